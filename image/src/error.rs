@@ -8,11 +8,11 @@ use super::config::ConfigError;
 use super::copy::CopyError;
 use super::digest::{Digest, ImageId};
 use super::disk::NoRoom;
-use super::instructions::ChangeError;
 use super::manifest::ManifestError;
 use super::reference::ReferenceError;
 use super::registry_error::RegistryError;
 use super::unpack::LayerError;
+use rswarm_dockerfile::ChangeError;
 
 /// An operation on images failed. `Display` shows only this level, so print the chain of sources too.
 #[derive(Debug, thiserror::Error)]

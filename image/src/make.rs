@@ -17,7 +17,6 @@ use super::config;
 use super::digest::{Digest, Hasher, ImageId};
 use super::error::ImageError;
 use super::index::{LayerRecord, Record};
-use super::instructions;
 use super::manifest;
 use super::of_container::{container_config, put_over};
 use super::reference::Reference;
@@ -111,7 +110,7 @@ impl ImageStore {
             let step = json!({ "created": created, "created_by": command.join(" "), "author": new.author,
                 "comment": new.comment, "empty_layer": changed.is_empty() });
             put_over(&mut config, new.config);
-            instructions::apply(&mut config, &new.changes)?;
+            rswarm_dockerfile::apply_changes(&mut config, &new.changes)?;
             for (key, value) in [
                 ("config", config.into()),
                 ("created", created.into()),
@@ -152,7 +151,7 @@ impl ImageStore {
         let tag = new.tag()?;
         let mut archive = tokio_util::io::SyncIoBridge::new(archive);
         let mut config = Map::new();
-        instructions::apply(&mut config, &new.changes)?;
+        rswarm_dockerfile::apply_changes(&mut config, &new.changes)?;
         let mut platform = platform.split('/').filter(|part| !part.is_empty());
         let (os, architecture) = (platform.next().unwrap_or("linux"), platform.next().unwrap_or(architecture()));
         let created = now();

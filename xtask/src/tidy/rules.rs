@@ -29,6 +29,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("store/src", &["HashMap", "HashSet"]),
     ("scheduler/src", &[]),
     ("stack/src", &[]),
+    ("dockerfile/src", &[]),
     ("manager/src/orchestrate", &[]),
     ("node/src/life", &[]),
     ("worker/src/plan", &[]),
