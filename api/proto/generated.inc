@@ -2925,7 +2925,7 @@ pub struct EnterOrder {
     pub container: ::prost::alloc::string::String,
     #[prost(
         oneof = "enter_order::What",
-        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500"
+        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1300, 1301, 1302"
     )]
     pub what: ::core::option::Option<enter_order::What>,
 }
@@ -2965,6 +2965,13 @@ pub mod enter_order {
         /// Reads an image of the node. `container` is not used.
         #[prost(message, tag = "500")]
         ReadBlob(super::ReadBlobOrder),
+        /// Since 0.3.0. `container` is the name or id of a node.
+        #[prost(message, tag = "1300")]
+        Build(super::BuildOrder),
+        #[prost(message, tag = "1301")]
+        ReadBuildCache(super::ReadBuildCacheOrder),
+        #[prost(message, tag = "1302")]
+        ReadBaseImage(super::ReadBlobOrder),
     }
 }
 /// user: empty = the container's user.
@@ -3102,6 +3109,15 @@ pub struct ReadBlobOrder {
     pub digest: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub offset: u64,
+}
+/// Builds an image on a node. Input and output are the messages of build.proto, each after its length as a varint.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildOrder {}
+/// Returns the cache record of a build step as a line of JSON, and then its layer as a tar archive.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadBuildCacheOrder {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WindowSize {
@@ -6254,6 +6270,488 @@ pub mod managers_server {
     pub const SERVICE_NAME: &str = "rswarm.v1.Managers";
     impl<T> tonic::server::NamedService for ManagersServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A message from the client. The first one is the request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BuildInput {
+    #[prost(oneof = "build_input::Input", tags = "1, 2")]
+    pub input: ::core::option::Option<build_input::Input>,
+}
+/// Nested message and enum types in `BuildInput`.
+pub mod build_input {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Input {
+        #[prost(message, tag = "1")]
+        Request(super::BuildRequest),
+        #[prost(message, tag = "2")]
+        Channel(super::ChannelMessage),
+    }
+}
+/// A message from the node. The last one is `result` or `failure`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BuildOutput {
+    #[prost(oneof = "build_output::Output", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    pub output: ::core::option::Option<build_output::Output>,
+}
+/// Nested message and enum types in `BuildOutput`.
+pub mod build_output {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Output {
+        #[prost(message, tag = "1")]
+        Step(super::BuildStep),
+        #[prost(message, tag = "2")]
+        Transfer(super::BuildTransfer),
+        #[prost(message, tag = "3")]
+        Log(super::BuildLog),
+        #[prost(message, tag = "4")]
+        Warning(super::BuildWarning),
+        #[prost(message, tag = "5")]
+        Instruction(super::BuildInstruction),
+        #[prost(message, tag = "6")]
+        Open(super::OpenChannel),
+        #[prost(message, tag = "7")]
+        Channel(super::ChannelMessage),
+        #[prost(message, tag = "8")]
+        Result(super::BuildResult),
+        #[prost(message, tag = "9")]
+        Failure(super::BuildFailure),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BuildRequest {
+    #[prost(message, optional, tag = "1")]
+    pub context: ::core::option::Option<BuildContext>,
+    /// Named contexts, as with --build-context.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub contexts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BuildContext,
+    >,
+    /// The Dockerfile's name for messages. Without `dockerfile`, also its path in the context. Empty: `Dockerfile`, then `dockerfile`.
+    #[prost(string, tag = "3")]
+    pub dockerfile_name: ::prost::alloc::string::String,
+    /// The Dockerfile, if it is not read from the context.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub dockerfile: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Content of NAME.dockerignore next to `dockerfile`, which replaces the .dockerignore of the context.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub dockerignore: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "6")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub args: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// OS/ARCHITECTURE\[/VARIANT\]. Empty: the platform of the node. For another platform, a node that has it builds the image.
+    #[prost(string, tag = "9")]
+    pub platform: ::prost::alloc::string::String,
+    /// Names for the image.
+    #[prost(string, repeated, tag = "10")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// no_cache_stages: only these stages ignore the cache. Empty: all.
+    #[prost(bool, tag = "11")]
+    pub no_cache: bool,
+    #[prost(string, repeated, tag = "12")]
+    pub no_cache_stages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Images whose cache records are wanted, in addition to those named in `tags`.
+    #[prost(string, repeated, tag = "13")]
+    pub cache_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Pull base images even if the node has them.
+    #[prost(bool, tag = "14")]
+    pub pull: bool,
+    /// Empty or `default`, `none`, `host`, or the name of a network of the node.
+    #[prost(string, tag = "15")]
+    pub network: ::prost::alloc::string::String,
+    /// NAME:ADDRESS or NAME=ADDRESS, as with --add-host.
+    #[prost(string, repeated, tag = "16")]
+    pub extra_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "17")]
+    pub limits: ::core::option::Option<BuildLimits>,
+    /// `network.host` and `security.insecure`: allow RUN --network=host and RUN --security=insecure.
+    #[prost(string, repeated, tag = "18")]
+    pub entitlements: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only report warnings and errors, and run nothing.
+    #[prost(bool, tag = "19")]
+    pub is_check: bool,
+    /// Store the result as an image on the node. Otherwise, only the cache and `exports` get it.
+    #[prost(bool, tag = "20")]
+    pub keeps_image: bool,
+    #[prost(enumeration = "BuildExport", repeated, tag = "21")]
+    pub exports: ::prost::alloc::vec::Vec<i32>,
+    /// Name or id of the node that builds. Empty: this node, if it has the platform.
+    #[prost(string, tag = "22")]
+    pub node: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildContext {
+    #[prost(oneof = "build_context::Source", tags = "1, 2, 3, 4")]
+    pub source: ::core::option::Option<build_context::Source>,
+}
+/// Nested message and enum types in `BuildContext`.
+pub mod build_context {
+    /// name: the client's name for the folder or archive, which the node repeats when it opens a channel.
+    /// key: identifies the folder among all that clients send. The node keeps its files, and next time asks only for those that changed.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Folder {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub key: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Source {
+        #[prost(message, tag = "1")]
+        Folder(Folder),
+        /// A tar archive that may be compressed, or just a Dockerfile.
+        #[prost(string, tag = "2")]
+        Archive(::prost::alloc::string::String),
+        /// A git repository, an archive or a Dockerfile.
+        #[prost(string, tag = "3")]
+        Url(::prost::alloc::string::String),
+        /// The name or id of an image. Only for named contexts.
+        #[prost(string, tag = "4")]
+        Image(::prost::alloc::string::String),
+    }
+}
+/// Limits for RUN steps, as for containers. 0 or empty: no limit, or the default.
+/// ulimits: NAME=SOFT\[:HARD\]. swap: memory plus swap; -1 = unlimited.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildLimits {
+    #[prost(uint64, tag = "1")]
+    pub memory: u64,
+    #[prost(sint64, tag = "2")]
+    pub swap: i64,
+    #[prost(uint64, tag = "3")]
+    pub cpu_shares: u64,
+    #[prost(uint64, tag = "4")]
+    pub cpu_period_us: u64,
+    #[prost(uint64, tag = "5")]
+    pub cpu_quota_us: u64,
+    #[prost(string, tag = "6")]
+    pub cpus: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub memory_nodes: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub shm_size: u64,
+    #[prost(string, repeated, tag = "9")]
+    pub ulimits: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "10")]
+    pub cgroup_parent: ::prost::alloc::string::String,
+}
+/// The current state of a step, sent when it starts and when it ends. Times are nanoseconds since 1970; 0 = not yet.
+/// id: counts from 1. title: as BuildKit shows it, e.g. `\[build 2/4\] RUN make` or `\[internal\] load build context`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildStep {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(string, tag = "2")]
+    pub title: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub started: u64,
+    #[prost(uint64, tag = "4")]
+    pub completed: u64,
+    #[prost(bool, tag = "5")]
+    pub is_cached: bool,
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+}
+/// Progress inside a step, identified by its name. current, total: bytes; 0 = unknown.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildTransfer {
+    #[prost(uint32, tag = "1")]
+    pub step: u32,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub current: u64,
+    #[prost(uint64, tag = "4")]
+    pub total: u64,
+    #[prost(uint64, tag = "5")]
+    pub started: u64,
+    #[prost(uint64, tag = "6")]
+    pub completed: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildLog {
+    #[prost(uint32, tag = "1")]
+    pub step: u32,
+    #[prost(bool, tag = "2")]
+    pub is_stderr: bool,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "4")]
+    pub at: u64,
+}
+/// rule: BuildKit's name of the check. Empty: the warning comes from no check. description: what the check is about.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildWarning {
+    #[prost(string, tag = "1")]
+    pub rule: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub position: ::core::option::Option<BuildPosition>,
+}
+/// Lines of the Dockerfile, counted from 1.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildPosition {
+    #[prost(string, tag = "1")]
+    pub dockerfile_name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub dockerfile: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub first_line: u32,
+    #[prost(uint32, tag = "4")]
+    pub last_line: u32,
+}
+/// The build has reached an instruction, for the classic builder's line `Step 2/5 : RUN make`.
+/// step: the id of the BuildStep that follows. 0: the instruction changes no files.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildInstruction {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(uint32, tag = "2")]
+    pub total: u32,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub step: u32,
+}
+/// All fields are empty unless the request has `keeps_image` or exports an image.
+/// id: digest of the image's config. digest: digest of its manifest. platform: OS/ARCHITECTURE\[/VARIANT\].
+/// node: name of the node that has the image. Empty: this node has it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildResult {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub platform: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
+}
+/// position: absent if no line is at fault. exit_code: that of a RUN step, or 0.
+/// is_invalid: the request or the Dockerfile is not valid, and no step has run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildFailure {
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub position: ::core::option::Option<BuildPosition>,
+    #[prost(sint32, tag = "3")]
+    pub exit_code: i32,
+    #[prost(bool, tag = "4")]
+    pub is_invalid: bool,
+}
+/// The node asks for something. The client answers with ChannelMessages that have the same id, and must keep reading the call meanwhile.
+/// Several channels can be open at once. If the client does not have what is asked for, it sends `missing`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenChannel {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(oneof = "open_channel::Wants", tags = "2, 3, 4, 5, 6, 7, 8")]
+    pub wants: ::core::option::Option<open_channel::Wants>,
+}
+/// Nested message and enum types in `OpenChannel`.
+pub mod open_channel {
+    /// The client sends `entries` until one has `is_last`. The node then sends `wanted` any number of times. The client answers each wanted
+    /// file with `file` messages, in any order. When the node has everything, it sends `end`.
+    /// paths: list only these paths with everything below them, their parents, and the targets of symlinks on the way. They may contain
+    /// wildcards. Empty: everything.
+    /// excludes: patterns from .dockerignore.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct ReadFolder {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "2")]
+        pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(string, repeated, tag = "3")]
+        pub excludes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Wants {
+        #[prost(message, tag = "2")]
+        Folder(ReadFolder),
+        /// The client sends the archive with this name as `data`, then `end`.
+        #[prost(string, tag = "3")]
+        Archive(::prost::alloc::string::String),
+        /// The client sends the secret with this id as `data`, then `end`.
+        #[prost(string, tag = "4")]
+        Secret(::prost::alloc::string::String),
+        /// The client sends its credentials for this registry (`docker.io`, `HOST:PORT`) as `data`, encoded like `registry_auth`, then `end`.
+        #[prost(string, tag = "5")]
+        Credentials(::prost::alloc::string::String),
+        /// The client sends `end` if it has the ssh agent with this id.
+        #[prost(string, tag = "6")]
+        HasAgent(::prost::alloc::string::String),
+        /// A connection to the ssh agent with this id: `data` in both directions, until one side sends `end`.
+        #[prost(string, tag = "7")]
+        Agent(::prost::alloc::string::String),
+        /// The node sends the export at this position in the request as `data`, then `end`. The client replies `end` once it has stored it.
+        #[prost(uint32, tag = "8")]
+        Export(u32),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChannelMessage {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    /// A message is at most 1 MiB long.
+    #[prost(oneof = "channel_message::Message", tags = "2, 3, 4, 5, 6, 7, 8")]
+    pub message: ::core::option::Option<channel_message::Message>,
+}
+/// Nested message and enum types in `ChannelMessage`.
+pub mod channel_message {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Nothing {}
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Entries {
+        #[prost(message, repeated, tag = "1")]
+        pub entries: ::prost::alloc::vec::Vec<super::ContextEntry>,
+        #[prost(bool, tag = "2")]
+        pub is_last: bool,
+    }
+    /// Regular files, by their position among all entries, counted from 0.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Wanted {
+        #[prost(uint32, repeated, tag = "1")]
+        pub entries: ::prost::alloc::vec::Vec<u32>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct FilePart {
+        #[prost(uint32, tag = "1")]
+        pub entry: u32,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub data: ::prost::bytes::Bytes,
+        #[prost(bool, tag = "3")]
+        pub is_last: bool,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct FileParts {
+        #[prost(message, repeated, tag = "1")]
+        pub parts: ::prost::alloc::vec::Vec<FilePart>,
+    }
+    /// A message is at most 1 MiB long.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Message {
+        #[prost(bytes, tag = "2")]
+        Data(::prost::bytes::Bytes),
+        #[prost(message, tag = "3")]
+        End(Nothing),
+        #[prost(message, tag = "4")]
+        Missing(Nothing),
+        #[prost(string, tag = "5")]
+        Error(::prost::alloc::string::String),
+        #[prost(message, tag = "6")]
+        Entries(Entries),
+        #[prost(message, tag = "7")]
+        Wanted(Wanted),
+        #[prost(message, tag = "8")]
+        File(FileParts),
+    }
+}
+/// path: relative, without `.` and `..`. A folder comes before its content.
+/// mode: as st_mode, with the type of the file.
+/// link: the target of a symlink. For a regular file, the path of an earlier entry of which it is a hard link.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ContextEntry {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub mode: u32,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+    #[prost(sint64, tag = "4")]
+    pub modified_ns: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub link: ::prost::bytes::Bytes,
+    #[prost(btree_map = "string, bytes", tag = "6")]
+    pub xattrs: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::bytes::Bytes,
+    >,
+}
+/// kind: `regular` (a step), `source.local` (a context) or `exec.cachemount`. Times are nanoseconds since 1970.
+/// is_shared: an image uses the same files, so removing the record frees no space.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildCacheRecord {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub size: u64,
+    #[prost(uint64, tag = "5")]
+    pub created: u64,
+    #[prost(uint64, tag = "6")]
+    pub last_used: u64,
+    #[prost(uint64, tag = "7")]
+    pub uses: u64,
+    #[prost(bool, tag = "8")]
+    pub is_in_use: bool,
+    #[prost(bool, tag = "9")]
+    pub is_shared: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BuildCacheList {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<BuildCacheRecord>,
+}
+/// all: also remove records that are shared with images.
+/// until: only records that were last used before this time, in nanoseconds since 1970. 0 = no limit.
+/// keep_bytes: stop when the cache is no larger than this. The records that were used last stay.
+/// ids, kinds: only these records. Empty: all.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PruneBuildCacheRequest {
+    #[prost(bool, tag = "1")]
+    pub all: bool,
+    #[prost(uint64, tag = "2")]
+    pub until: u64,
+    #[prost(uint64, tag = "3")]
+    pub keep_bytes: u64,
+    #[prost(string, repeated, tag = "4")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BuildExport {
+    /// A tar archive of the image's files, for --output type=tar and type=local.
+    Files = 0,
+    /// An archive like that of `image save`, for --output type=docker and type=oci.
+    Image = 1,
+}
+impl BuildExport {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Files => "BUILD_EXPORT_FILES",
+            Self::Image => "BUILD_EXPORT_IMAGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BUILD_EXPORT_FILES" => Some(Self::Files),
+            "BUILD_EXPORT_IMAGE" => Some(Self::Image),
+            _ => None,
+        }
     }
 }
 /// reference: the image's name with its digest.
@@ -11429,6 +11927,70 @@ pub mod node_api_client {
                 .insert(GrpcMethod::new("rswarm.v1.NodeApi", "PruneImages"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn build(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::BuildInput>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::BuildOutput>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Build");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Build"));
+            self.inner.streaming(req, path, codec).await
+        }
+        pub async fn list_build_cache(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rswarm.v1.NodeApi/ListBuildCache",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ListBuildCache"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the records that were removed.
+        pub async fn prune_build_cache(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PruneBuildCacheRequest>,
+        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rswarm.v1.NodeApi/PruneBuildCache",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "PruneBuildCache"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn check_login(
             &mut self,
             request: impl tonic::IntoRequest<super::LoginRequest>,
@@ -11921,6 +12483,25 @@ pub mod node_api_server {
             tonic::Response<super::PruneImagesReply>,
             tonic::Status,
         >;
+        /// Server streaming response type for the Build method.
+        type BuildStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::BuildOutput, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn build(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::BuildInput>>,
+        ) -> std::result::Result<tonic::Response<Self::BuildStream>, tonic::Status>;
+        async fn list_build_cache(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
+        /// Returns the records that were removed.
+        async fn prune_build_cache(
+            &self,
+            request: tonic::Request<super::PruneBuildCacheRequest>,
+        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
         async fn check_login(
             &self,
             request: tonic::Request<super::LoginRequest>,
@@ -13816,6 +14397,138 @@ pub mod node_api_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PruneImagesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rswarm.v1.NodeApi/Build" => {
+                    #[allow(non_camel_case_types)]
+                    struct BuildSvc<T: NodeApi>(pub Arc<T>);
+                    impl<T: NodeApi> tonic::server::StreamingService<super::BuildInput>
+                    for BuildSvc<T> {
+                        type Response = super::BuildOutput;
+                        type ResponseStream = T::BuildStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::BuildInput>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeApi>::build(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BuildSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rswarm.v1.NodeApi/ListBuildCache" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListBuildCacheSvc<T: NodeApi>(pub Arc<T>);
+                    impl<T: NodeApi> tonic::server::UnaryService<super::Empty>
+                    for ListBuildCacheSvc<T> {
+                        type Response = super::BuildCacheList;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Empty>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeApi>::list_build_cache(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListBuildCacheSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rswarm.v1.NodeApi/PruneBuildCache" => {
+                    #[allow(non_camel_case_types)]
+                    struct PruneBuildCacheSvc<T: NodeApi>(pub Arc<T>);
+                    impl<
+                        T: NodeApi,
+                    > tonic::server::UnaryService<super::PruneBuildCacheRequest>
+                    for PruneBuildCacheSvc<T> {
+                        type Response = super::BuildCacheList;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PruneBuildCacheRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeApi>::prune_build_cache(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PruneBuildCacheSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

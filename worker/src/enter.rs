@@ -301,6 +301,9 @@ fn question_of(what: What) -> Result<Question, String> {
         What::Processes(pb::ProcessesOrder { ps_args }) => return Ok(Question::Processes(ps_args)),
         What::Usage(pb::UsageOrder {}) => return Ok(Question::Usage),
         What::ReadBlob(_) => return Err("a request for a part of an image must not name a container".to_owned()),
+        What::Build(_) | What::ReadBuildCache(_) | What::ReadBaseImage(_) => {
+            return Err("a request about builds must name a node, not a container".to_owned());
+        }
         What::Exec(exec) => {
             if exec.argv.first().is_none_or(String::is_empty) {
                 return Err("no command specified".to_owned());

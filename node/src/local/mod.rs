@@ -1,6 +1,7 @@
 //! The API on the daemon's own socket. It works with and without a cluster.
 
 mod backup;
+mod builds;
 mod changes;
 mod containers;
 mod enter;

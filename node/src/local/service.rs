@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::LocalApi;
 use super::backup::BackupStream;
+use super::builds::BuildStream;
 use super::containers::{LogStream, RunStream};
 use super::enter::EnterStream;
 use super::events::EventStream;
@@ -32,6 +33,7 @@ macro_rules! forward {
             type EnterStream = EnterStream;
             type SaveBackupStream = BackupStream;
             type EventsStream = EventStream;
+            type BuildStream = BuildStream;
             $(
                 async fn $done(&self, request: Request<$done_message>) -> Answer<$done_answer> {
                     let (api, message) = (self.clone(), request.into_inner());
@@ -64,6 +66,7 @@ forward! {
         remove_image(pb::RemoveImageRequest) -> pb::RemoveImageReply = drop_image;
         tag_image(pb::TagImageRequest) -> pb::Empty = name_image;
         prune_images(pb::PruneImagesRequest) -> pb::PruneImagesReply = prune;
+        prune_build_cache(pb::PruneBuildCacheRequest) -> pb::BuildCacheList = prune_cache;
         create_volume(pb::Volume) -> pb::Volume = make_volume;
         remove_volume(pb::RemoveVolumeRequest) -> pb::Empty = drop_volume;
         create_network(pb::NetworkSpec) -> pb::Network = make_network;
@@ -96,6 +99,8 @@ forward! {
         list_images(pb::Empty) -> pb::ImageList = image_list;
         inspect_image(pb::Ref) -> pb::ImageDetails = image_details;
         save_images(pb::SaveImagesRequest) -> ArchiveStream = save;
+        build(Streaming<pb::BuildInput>) -> BuildStream = start_build;
+        list_build_cache(pb::Empty) -> pb::BuildCacheList = cache_list;
         check_login(pb::LoginRequest) -> pb::LoginReply = login;
         list_volumes(pb::Empty) -> pb::VolumeList = volume_list;
         get_volume(pb::Ref) -> pb::Volume = volume;
