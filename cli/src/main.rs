@@ -66,6 +66,8 @@ fn main() -> ExitCode {
             validate: daemon.validate,
             insecure_registries: daemon.insecure_registry,
             max_layer_size: daemon.max_layer_size,
+            build_cache_max_size: daemon.build_cache_max_size,
+            build_cache_max_age: daemon.build_cache_max_age,
             cgroup_parent: daemon.cgroup_parent,
             runtime: daemon.runtime,
             labels: daemon.label,

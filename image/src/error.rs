@@ -35,6 +35,9 @@ pub enum ImageError {
     /// Not all files of a container can be read.
     #[error("cannot read the container's files")]
     Files(#[source] CopyError),
+    /// The files of a build step cannot be stored or read as a layer.
+    #[error(transparent)]
+    Layered(io::Error),
     /// The manifest of the image cannot be used.
     #[error("image \"{reference}\" cannot be used")]
     Manifest {

@@ -1,9 +1,13 @@
-//! Creates images from archives that are downloaded from a web server.
+//! Downloads files from web servers, for `import` and for builds.
 
 use std::io;
+use std::time::SystemTime;
 
-use futures::TryStreamExt as _;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::Url;
+use reqwest::header::LAST_MODIFIED;
 use tokio_util::io::StreamReader;
 
 use super::digest::ImageId;
@@ -25,9 +29,17 @@ fn parse(text: &str) -> Result<Url, ImageError> {
     }
 }
 
+/// A file that is being downloaded.
+pub struct Download {
+    pub content: StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>,
+    /// Size in bytes, if the server states it.
+    pub size: Option<u64>,
+    /// Value of the header `Last-Modified`.
+    pub modified: Option<SystemTime>,
+}
+
 impl ImageStore {
-    /// Like [`ImageStore::import`], for an archive from a web server. The certificates and exceptions for registries
-    /// also apply to this server.
+    /// Like [`ImageStore::import`], for an archive from a web server.
     ///
     /// # Errors
     ///
@@ -37,8 +49,17 @@ impl ImageStore {
     ///
     /// Like [`ImageStore::import`].
     pub async fn import_from(&self, url: &str, platform: &str, new: NewImage) -> Result<ImageId, ImageError> {
+        self.import(self.download(url).await?.content, platform, new).await
+    }
+
+    /// Starts a download. The certificates and exceptions for registries also apply to this server.
+    ///
+    /// # Errors
+    ///
+    /// If the URL is not valid, or the server is unreachable or refuses the request.
+    pub async fn download(&self, url: &str) -> Result<Download, ImageError> {
         let target = parse(url)?;
-        let refused = |reason: String| ImageError::Download { url: url.to_owned(), reason };
+        let refused = |reason: String| ImageError::Download { url: without_password(url), reason };
         let port = target.port().map(|port| format!(":{port}")).unwrap_or_default();
         let server = format!("{}{port}", target.host_str().unwrap_or_default());
         let policy = &self.inner.policy;
@@ -48,9 +69,23 @@ impl ImageStore {
         if !answer.status().is_success() {
             return Err(refused(format!("{server} answered {}", answer.status())));
         }
-        let archive = StreamReader::new(Box::pin(answer.bytes_stream().map_err(io::Error::other)));
-        self.import(archive, platform, new).await
+        let modified =
+            answer.headers().get(LAST_MODIFIED).and_then(|text| httpdate::parse_http_date(text.to_str().ok()?).ok());
+        let size = answer.content_length();
+        Ok(Download {
+            content: StreamReader::new(answer.bytes_stream().map_err(io::Error::other).boxed()),
+            size,
+            modified,
+        })
     }
+}
+
+/// Returns a URL without user name and password, for messages.
+#[must_use]
+pub fn without_password(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let login = rest.split('/').next().and_then(|server| server.rfind('@'));
+    format!("{scheme}://{}", &rest[login.map_or(0, |at| at + 1)..])
 }
 
 #[cfg(test)]

@@ -46,9 +46,18 @@ pub(crate) struct LayerRecord {
     pub chain: Digest,
     /// Total size of the layer's files in bytes.
     pub size: u64,
+    /// Size in bytes of the uncompressed blob, if a build created the layer. Such a blob need not be stored, because
+    /// it can be written again from the layer's folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tar_size: Option<u64>,
 }
 
 impl Record {
+    /// Returns whether a build on this node created some of the layers.
+    pub(crate) fn is_built(&self) -> bool {
+        self.layers.iter().any(|layer| layer.tar_size.is_some())
+    }
+
     pub(crate) fn blobs(&self) -> impl Iterator<Item = Digest> {
         [self.id.0, self.manifest].into_iter().chain(self.index).chain(self.layers.iter().map(|layer| layer.blob))
     }

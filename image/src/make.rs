@@ -1,7 +1,7 @@
 //! Creates images without a build: from the changes of a container, or from an archive of files.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read as _, Write};
+use std::io::{BufWriter, Read as _, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,15 +11,16 @@ use serde_json::{Map, Value, json};
 use tokio::io::AsyncRead;
 
 use super::blobs::Folders;
+use super::built::ImageDraft;
 use super::changed::{changes, pack_changes};
 use super::compression::{Bounded, Compression, TooLong, decoder};
 use super::config;
-use super::digest::{Digest, Hasher, ImageId};
+use super::digest::{Digest, ImageId, Sealing};
 use super::error::ImageError;
 use super::index::{LayerRecord, Record};
 use super::manifest;
 use super::of_container::{container_config, put_over};
-use super::reference::Reference;
+use super::platform::architecture;
 use super::store::{Activity, Arrived, ImageStore, Inner, LayerPlan};
 
 const WRITE_BUFFER: usize = 256 << 10;
@@ -39,14 +40,7 @@ pub struct NewImage {
 
 impl NewImage {
     fn tag(&self) -> Result<Option<String>, ImageError> {
-        if self.reference.is_empty() {
-            return Ok(None);
-        }
-        let reference = Reference::parse(&self.reference)?;
-        match (reference.tagged_name(), reference.digest()) {
-            (Some(name), None) => Ok(Some(name)),
-            _ => Err(ImageError::Pinned(reference.familiar())),
-        }
+        (!self.reference.is_empty()).then(|| ImageDraft::tag(&self.reference)).transpose()
     }
 }
 
@@ -67,9 +61,9 @@ struct Draft {
 }
 
 /// A new layer in the store.
-struct Written {
-    blob: Digest,
-    diff_id: Digest,
+pub(crate) struct Written {
+    pub blob: Digest,
+    pub diff_id: Digest,
 }
 
 /// An image whose blobs are all in the store, but whose new layer is not unpacked yet.
@@ -123,7 +117,7 @@ impl ImageStore {
             add_step(&mut document, record.layers.len(), step);
             let written = match changed.is_empty() {
                 true => None,
-                false => Some(write_layer(&inner.folders, |out| {
+                false => Some(write_layer(&inner.folders, flate2::Compression::fast(), |out| {
                     pack_changes(&container.own, &changed, out).map_err(ImageError::Files)
                 })?),
             };
@@ -153,7 +147,8 @@ impl ImageStore {
         let mut config = Map::new();
         rswarm_dockerfile::apply_changes(&mut config, &new.changes)?;
         let mut platform = platform.split('/').filter(|part| !part.is_empty());
-        let (os, architecture) = (platform.next().unwrap_or("linux"), platform.next().unwrap_or(architecture()));
+        let os = platform.next().unwrap_or("linux");
+        let architecture = platform.next().map_or_else(architecture, str::to_owned);
         let created = now();
         let mut document = json!({ "os": os, "architecture": architecture, "created": created, "author": new.author,
             "config": config, "rootfs": { "type": "layers", "diff_ids": [] },
@@ -162,7 +157,7 @@ impl ImageStore {
             document["variant"] = variant.into();
         }
         let draft = move |inner: &Inner| {
-            let written = write_layer(&inner.folders, |out| {
+            let written = write_layer(&inner.folders, flate2::Compression::fast(), |out| {
                 let unreadable = |source| ImageError::Archive(super::tarball::TarError::Read(source).into());
                 let (mut disk, mut buffer) = (inner.folders.disk(), vec![0; WRITE_BUFFER]);
                 let max = inner.policy.layer_max.unwrap_or_else(|| disk.size());
@@ -218,15 +213,6 @@ impl ImageStore {
     }
 }
 
-/// Returns the processor architecture of this program in Go's spelling.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
 fn document_of(inner: &Inner, record: &Record) -> Result<Map<String, Value>, ImageError> {
     let refused =
         |error: serde_json::Error| ImageError::Config { reference: record.id.to_string(), source: error.into() };
@@ -263,8 +249,9 @@ impl Draft {
         let refused = |source| ImageError::Config { reference: "the new image".to_owned(), source };
         let (_, diff_ids) = config::parse(&json).map_err(refused)?;
         let id = folders.put(&json)?;
-        let blobs = self.below.iter().map(|layer| layer.blob).chain(written.as_ref().map(|layer| layer.blob));
-        let described = blobs.map(|blob| describe(folders, blob)).collect::<Result<Vec<_>, _>>()?;
+        let below = self.below.iter().map(|layer| describe(folders, layer));
+        let top = written.as_ref().map(|layer| describe_blob(folders, layer.blob));
+        let described = below.chain(top).collect::<Result<Vec<_>, _>>()?;
         let manifest = folders.put(&manifest::compose((id, json.len() as u64), &described))?;
         let chain = config::chain_ids(&diff_ids).pop();
         let layer = written.zip(chain).map(|(Written { blob, diff_id }, chain)| LayerPlan { blob, diff_id, chain });
@@ -273,9 +260,16 @@ impl Draft {
 }
 
 /// Returns the digest, the size and the compression of a layer's blob, as needed for a manifest.
-fn describe(folders: &Folders, blob: Digest) -> Result<(Digest, u64, Compression), ImageError> {
+pub(crate) fn describe(folders: &Folders, layer: &LayerRecord) -> Result<(Digest, u64, Compression), ImageError> {
+    match layer.tar_size {
+        Some(size) => Ok((layer.blob, size, Compression::None)),
+        None => describe_blob(folders, layer.blob),
+    }
+}
+
+pub(crate) fn describe_blob(folders: &Folders, blob: Digest) -> Result<(Digest, u64, Compression), ImageError> {
     let path = folders.blob(blob);
-    let missing = |_| ImageError::BlobMissing { reference: "the container's image".to_owned(), digest: blob };
+    let missing = |_| ImageError::BlobMissing { reference: "the base image".to_owned(), digest: blob };
     let mut file = File::open(&path).map_err(missing)?;
     let mut first = [0; 4];
     let known = super::frame::fill(&mut file, &mut first).map_err(ImageError::io("read the blob", &path))?;
@@ -283,41 +277,23 @@ fn describe(folders: &Folders, blob: Digest) -> Result<(Digest, u64, Compression
     Ok((blob, size, Compression::of(&first[..known])))
 }
 
-/// A writer that computes the digest of everything that is written to it.
-struct Sealing<W> {
-    inner: W,
-    hasher: Hasher,
-}
-
-impl<W: Write> Write for Sealing<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.inner.write(bytes)?;
-        self.hasher.update(&bytes[..written]);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
-}
-
 /// Stores the tar file that `pack` writes as the blob of a new layer. The blob is compressed, so that long runs of
 /// zeros take little space.
-fn write_layer(
+pub(crate) fn write_layer(
     folders: &Folders,
+    level: flate2::Compression,
     pack: impl FnOnce(&mut dyn Write) -> Result<(), ImageError>,
 ) -> Result<Written, ImageError> {
     let unfinished = folders.unfinished("layer");
     let path = unfinished.path();
     let file = File::create(path).map_err(ImageError::io("make", path))?;
-    let blob = Sealing { inner: BufWriter::with_capacity(WRITE_BUFFER, file), hasher: Hasher::default() };
-    let packed = GzEncoder::new(blob, flate2::Compression::fast());
-    let mut tar = Sealing { inner: packed, hasher: Hasher::default() };
+    let blob = Sealing::new(BufWriter::with_capacity(WRITE_BUFFER, file));
+    let mut tar = Sealing::new(GzEncoder::new(blob, level));
     pack(&mut tar)?;
-    let Sealing { inner, hasher: diff } = tar;
-    let mut blob = inner.finish().map_err(ImageError::io("write", path))?;
+    let diff_id = tar.digest();
+    let mut blob = tar.inner.finish().map_err(ImageError::io("write", path))?;
     blob.flush().map_err(ImageError::io("write", path))?;
-    let (diff_id, blob) = (diff.finish(), blob.hasher.finish());
+    let blob = blob.digest();
     if !folders.has_blob(blob) {
         folders.adopt(path, blob)?;
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -196,20 +197,29 @@ impl Drop for Offer<'_> {
 }
 
 impl ImageStore {
-    /// Opens a part of an image for another node, or the manifest if `part` is `None`. Only complete parts that belong
+    /// Opens a part of an image at `offset` for another node, or the manifest if `part` is `None`. Only complete parts that belong
     /// to the image are opened. This call blocks.
     ///
     /// # Errors
     ///
     /// If this node does not have the part.
-    pub fn open_part(&self, image: &str, part: Option<Digest>) -> Result<File, ImageError> {
+    pub fn open_part(&self, image: &str, part: Option<Digest>, offset: u64) -> Result<File, ImageError> {
         let inner = &self.inner;
         let unknown = || ImageError::Unknown(image.to_owned());
-        let part = match part {
-            None => inner.find(image)?.manifest,
-            Some(part) if inner.offers.has(image, part) => part,
-            Some(part) => inner.find(image)?.blobs().find(|blob| *blob == part).ok_or_else(unknown)?,
+        let opened = match part {
+            Some(part) if inner.offers.has(image, part) => File::open(inner.folders.blob(part)),
+            part => {
+                let record = inner.find(image)?;
+                let part = part.unwrap_or(record.manifest);
+                record.blobs().find(|blob| *blob == part).ok_or_else(unknown)?;
+                inner.open_part(&record, part).map(|(file, _)| file)
+            }
         };
-        File::open(inner.folders.blob(part)).map_err(|_| unknown())
+        let mut file = opened.map_err(|_| unknown())?;
+        // The blob of a built layer is a pipe, which cannot seek.
+        if file.seek(SeekFrom::Start(offset)).is_err() {
+            io::copy(&mut (&file).take(offset), &mut io::sink()).map_err(|_| unknown())?;
+        }
+        Ok(file)
     }
 }

@@ -162,23 +162,34 @@ impl<W: Write> Packer<W> {
 
     /// Writes the extended attributes of the next entry.
     fn attributes(&mut self, file: &impl std::os::fd::AsFd) -> io::Result<()> {
-        let mut records = Vec::new();
-        if let Some(value) = attribute(file, CAPABILITY) {
-            records.push((format!("SCHILY.xattr.{CAPABILITY}"), value));
-        }
-        if self.keeps_attributes {
-            let mut names = vec![0; XATTR_BYTES_MAX];
-            // Ignore errors: not all file systems support extended attributes.
-            let length = flistxattr(file, &mut names[..]).unwrap_or(0);
-            let names = names[..length].split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok());
-            let of_users = names.filter(|name| name.starts_with("user.") && !name.starts_with("user.overlay."));
-            records.extend(of_users.filter_map(|n| Some((format!("SCHILY.xattr.{n}"), attribute(file, n)?))));
-        }
+        let named = |(name, value)| (format!("SCHILY.xattr.{name}"), value);
+        let records: Vec<_> = attributes(file, self.keeps_attributes).into_iter().map(named).collect();
         if records.is_empty() {
             return Ok(());
         }
         self.archive.append_pax_extensions(records.iter().map(|(key, value)| (key.as_str(), value.as_slice())))
     }
+}
+
+/// Returns a file's capabilities and, with `of_users`, its attributes in the `user` namespace, sorted by name.
+pub(crate) fn attributes(file: &impl std::os::fd::AsFd, of_users: bool) -> Vec<(String, Vec<u8>)> {
+    let mut names = vec![0; XATTR_BYTES_USUAL];
+    let listed = match flistxattr(file, &mut names[..]) {
+        Err(Errno::RANGE) => {
+            names.resize(XATTR_BYTES_MAX, 0);
+            flistxattr(file, &mut names[..])
+        }
+        listed => listed,
+    };
+    // Ignore errors: not all file systems support extended attributes.
+    let names = names[..listed.unwrap_or(0)].split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok());
+    let is_kept = |name: &&str| {
+        *name == CAPABILITY || of_users && name.starts_with("user.") && !name.starts_with("user.overlay.")
+    };
+    let mut all: Vec<_> =
+        names.filter(is_kept).filter_map(|name| Some((name.to_owned(), attribute(file, name)?))).collect();
+    all.sort();
+    all
 }
 
 /// Returns an extended attribute, if the file has it.

@@ -27,6 +27,16 @@ impl fmt::Display for Platform {
 }
 
 impl Platform {
+    /// Parses `OS/ARCHITECTURE[/VARIANT]`.
+    fn parse(text: &str) -> Self {
+        let mut parts = text.splitn(3, '/').map(str::to_owned);
+        Self {
+            os: parts.next().unwrap_or_default(),
+            architecture: parts.next().unwrap_or_default(),
+            variant: parts.next(),
+        }
+    }
+
     /// Returns whether the platform is known. Some programs write an empty one.
     pub(crate) fn is_stated(&self) -> bool {
         !self.architecture.is_empty()
@@ -88,6 +98,12 @@ impl Machine {
         Self { os: normal_os(os), runs }
     }
 
+    /// Returns a machine of the platform `OS/ARCHITECTURE[/VARIANT]`.
+    pub(crate) fn of(platform: &str) -> Self {
+        let (os, architecture, variant) = Platform::parse(platform).normal();
+        Self::new(&os, &architecture, variant.parse().unwrap_or(1))
+    }
+
     /// Returns how well an image fits this machine: 0 is best, and `None` means that it cannot run.
     pub(crate) fn rank(&self, platform: &Platform) -> Option<usize> {
         let (os, architecture, variant) = platform.normal();
@@ -104,6 +120,30 @@ impl fmt::Display for Machine {
         let architecture = self.runs.iter().find(|(_, level)| level.is_empty()).or(self.runs.first());
         write!(f, "{}/{}", self.os, architecture.map_or(std::env::consts::ARCH, |(architecture, _)| architecture))
     }
+}
+
+/// Returns the processor architecture of this program in Go's spelling.
+pub(crate) fn architecture() -> String {
+    normal_arch(if cfg!(target_arch = "powerpc64") { "ppc64le" } else { std::env::consts::ARCH })
+}
+
+/// Returns the platform of this host, e.g. `linux/amd64`.
+#[must_use]
+pub fn host_platform() -> String {
+    HOST.to_string()
+}
+
+/// Returns whether this host can run the programs of a platform without an emulator.
+#[must_use]
+pub fn can_run(platform: &str) -> bool {
+    HOST.rank(&Platform::parse(platform)).is_some()
+}
+
+/// Returns whether two platforms have the same operating system and architecture. Variants are ignored.
+#[must_use]
+pub fn is_same_platform(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|text| Platform::parse(text).normal());
+    (one.0, one.1) == (other.0, other.1)
 }
 
 /// Returns the x86-64 level of this processor, as defined by the ABI.

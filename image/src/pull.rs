@@ -10,10 +10,11 @@ use super::compression::TooLong;
 use super::config::{self, ConfigError};
 use super::digest::{Digest, ImageId};
 use super::error::ImageError;
+use super::index::LayerRecord;
 use super::limits::{DOWNLOADS_AT_ONCE, INDEX_LOOKS_MAX};
 use super::manifest::{self, Descriptor, Document, Manifest};
 use super::neighbours::Neighbours;
-use super::platform::{HOST, Platform, places};
+use super::platform::{HOST, Machine, Platform, places};
 use super::reference::Reference;
 use super::registry::{Fetched, News, Purpose};
 use super::search::Search;
@@ -101,11 +102,56 @@ impl ImageStore {
         neighbours: Option<&dyn Neighbours>,
         progress: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<Image, ImageError> {
-        let asked = reference;
-        let reference = Reference::parse(reference)?;
-        let source = Source::new(&self.inner.policy, &reference, auth, Purpose::Pull, neighbours);
+        let parsed = Reference::parse(reference)?;
+        self.pull_from(reference, &Source::new(&self.inner.policy, &parsed, auth, Purpose::Pull, neighbours), &progress)
+            .await
+    }
+
+    /// Copies the image with this manifest digest from other nodes. It gets no name, and no registry is asked.
+    ///
+    /// # Errors
+    ///
+    /// If the nodes do not send the complete image.
+    pub async fn copy_from(
+        &self,
+        neighbours: &dyn Neighbours,
+        digest: &str,
+        progress: impl Fn(PullProgress) + Send + Sync,
+    ) -> Result<Image, ImageError> {
+        let reference = format!("image@{digest}");
+        let parsed = Reference::parse(&reference)?;
+        let mut source = Source::new(&self.inner.policy, &parsed, None, Purpose::Pull, Some(neighbours));
+        source.is_copy = true;
+        self.pull_from(&reference, &source, &progress).await.map_err(|error| match error {
+            ImageError::Registry(_) => {
+                ImageError::Download { url: digest.to_owned(), reason: "the transfer failed".into() }
+            }
+            other => other,
+        })
+    }
+
+    /// Like [`ImageStore::pull`], for a platform `OS/ARCHITECTURE[/VARIANT]` other than that of this host. The image gets
+    /// no tag, so that containers do not use it by mistake.
+    ///
+    /// # Errors
+    ///
+    /// Like [`ImageStore::pull`].
+    pub async fn pull_for(
+        &self,
+        platform: &str,
+        reference: &str,
+        auth: Option<&RegistryAuth>,
+        progress: impl Fn(PullProgress) + Send + Sync,
+    ) -> Result<Image, ImageError> {
+        let parsed = Reference::parse(reference)?;
+        let mut source = Source::new(&self.inner.policy, &parsed, auth, Purpose::Pull, None);
+        source.foreign = Some(Machine::of(platform));
+        self.pull_from(reference, &source, &progress).await
+    }
+
+    async fn pull_from(&self, asked: &str, source: &Source<'_>, report: Report<'_>) -> Result<Image, ImageError> {
         let activity = self.begin().await;
-        let pulled = self.pull_in(asked, &source, &activity, &progress).await;
+        let pulled = self.pull_in(asked, source, &activity, report).await;
         self.end(activity).await;
         pulled
     }
@@ -118,7 +164,8 @@ impl ImageStore {
         report: Report<'_>,
     ) -> Result<Image, ImageError> {
         let reference = source.reference;
-        if let Some(digest) = reference.digest() {
+        let is_native = source.foreign.is_none();
+        if let Some(digest) = reference.digest().filter(|_| is_native) {
             let (store, name) = (self.clone(), reference.digested_name(digest));
             if let Some(image) = crate::blocking(move || store.get(&name)).await? {
                 report(PullProgress { layer: None, step: PullStep::Exists });
@@ -131,7 +178,7 @@ impl ImageStore {
         let named = source.named(&troubles).await?;
         report(PullProgress { layer: None, step: PullStep::Resolved(named.digest) });
         let (index, chosen, manifest) = self.choose(source, named, &troubles).await?;
-        let index = match index {
+        let index = match index.filter(|_| is_native) {
             Some(index) => Some(self.put_blob(index.bytes).await?),
             None => None,
         };
@@ -153,7 +200,10 @@ impl ImageStore {
             layers.into_iter().map(|(blob, plan)| (blob.clone(), plan)).collect();
         let layers = futures::stream::iter(layers.into_iter().map(|(blob, plan)| async move {
             self.bring_blob(source, &blob, report).await?;
-            self.unpack(&reference.familiar(), plan, activity, report).await
+            let record = self.unpack(&reference.familiar(), plan, activity, report).await?;
+            // A copy of a built layer counts as built too, so that a push compresses it.
+            let tar_size = (source.is_copy && plan.blob == plan.diff_id).then_some(blob.size);
+            Ok::<_, ImageError>(LayerRecord { tar_size, ..record })
         }));
         let layers = layers.buffered(2 * DOWNLOADS_AT_ONCE).try_collect().await?;
         let arrived = Arrived {
@@ -162,8 +212,8 @@ impl ImageStore {
             index,
             created: config.created,
             layers,
-            tags: if reference.digest().is_some() { Vec::new() } else { reference.tagged_name().into_iter().collect() },
-            repo_digest: Some(reference.digested_name(index.unwrap_or(manifest_digest))),
+            tags: reference.tagged_name().filter(|_| is_native && reference.digest().is_none()).into_iter().collect(),
+            repo_digest: (!source.is_copy).then(|| reference.digested_name(index.unwrap_or(manifest_digest))),
         };
         let inner = Arc::clone(&self.inner);
         let image = crate::blocking(move || inner.commit(arrived)).await??;
@@ -232,7 +282,7 @@ impl ImageStore {
             Document::Image(manifest) => return Ok((None, named, manifest)),
             Document::Index(entries) => entries,
         };
-        let mut search = Search::new(&HOST, entries);
+        let mut search = Search::new(source.foreign.as_ref().unwrap_or(&HOST), entries);
         while let Some(candidate) = search.next() {
             let fetched = source.manifest(candidate.descriptor.digest, troubles).await?;
             match manifest::parse(&fetched.bytes) {

@@ -1,18 +1,22 @@
 //! Pushes images to registries.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, PoisonError};
 
 use futures::TryStreamExt as _;
 
 use super::auth::RegistryAuth;
 use super::digest::Digest;
 use super::error::ImageError;
+use super::index::{LayerRecord, Record};
 use super::limits::DOWNLOADS_AT_ONCE;
+use super::make::{describe_blob, write_layer};
 use super::manifest;
 use super::pull::troubles;
 use super::reference::Reference;
 use super::registry::{News, Purpose, Session};
-use super::store::{Activity, ImageStore, PullProgress, PullStep, Report};
+use super::store::{Activity, ImageStore, Inner, PullProgress, PullStep, Report};
+use super::unpack::LayerError;
 
 impl ImageStore {
     /// Pushes an image to the registry in its name, as in Docker. Returns the digest for pulling it.
@@ -44,15 +48,21 @@ impl ImageStore {
         &self,
         reference: &Reference,
         auth: Option<&RegistryAuth>,
-        _activity: &Activity,
+        activity: &Activity,
         report: Report<'_>,
     ) -> Result<Digest, ImageError> {
         let name = reference.familiar();
         let record = self.inner.find(&name)?;
-        let manifest = self.inner.folders.read(record.manifest)?;
         let troubles = troubles(report);
         let session = Session::open(&self.inner.policy, reference, auth, Purpose::Push, &troubles).await?;
-        let mut blobs: Vec<Digest> = record.layers.iter().map(|layer| layer.blob).chain([record.id.0]).collect();
+        let (inner, image, held) = (Arc::clone(&self.inner), record.clone(), Arc::clone(activity));
+        let (manifest, mut blobs) = crate::blocking(move || {
+            let _held = held;
+            inner.for_registry(&image)
+        })
+        .await??;
+        let pushed = Digest::of(&manifest);
+        blobs.push(record.id.0);
         blobs.sort();
         blobs.dedup();
         let (session, name) = (&session, &name);
@@ -79,7 +89,7 @@ impl ImageStore {
         sent.await?;
         let media_type = manifest::media_type_of(&manifest);
         session.put_manifest(reference.tag().unwrap_or("latest"), manifest, &media_type, &troubles).await?;
-        let (inner, digested, id) = (Arc::clone(&self.inner), reference.digested_name(record.manifest), record.id);
+        let (inner, digested, id) = (Arc::clone(&self.inner), reference.digested_name(pushed), record.id);
         crate::blocking(move || {
             let _lock = inner.index.lock();
             // If the image was removed in the meantime, there is no record to update.
@@ -93,6 +103,43 @@ impl ImageStore {
         })
         .await??;
         report(PullProgress { layer: None, step: PullStep::Done });
-        Ok(record.manifest)
+        Ok(pushed)
+    }
+}
+
+impl Inner {
+    /// Returns the manifest and the layers' blobs to push. Layers that a build created are compressed first, so the
+    /// manifest of a built image differs from the stored one.
+    fn for_registry(&self, image: &Record) -> Result<(Vec<u8>, Vec<Digest>), ImageError> {
+        let blobs = image.layers.iter().map(|layer| self.compressed(layer)).collect::<Result<Vec<_>, _>>()?;
+        if !image.is_built() {
+            return Ok((self.folders.read(image.manifest)?, blobs));
+        }
+        let described = blobs.iter().map(|blob| describe_blob(&self.folders, *blob)).collect::<Result<Vec<_>, _>>()?;
+        let config = (image.id.0, self.folders.read(image.id.0)?.len() as u64);
+        Ok((manifest::compose(config, &described), blobs))
+    }
+
+    /// Returns the blob to push for a layer. A compressed copy stays in the store until the next cleanup.
+    fn compressed(&self, layer: &LayerRecord) -> Result<Digest, ImageError> {
+        if layer.tar_size.is_none() {
+            return Ok(layer.blob);
+        }
+        let known = || self.compressed.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(blob) = known().get(&layer.blob).copied().filter(|blob| self.folders.has_blob(*blob)) {
+            return Ok(blob);
+        }
+        let written = write_layer(&self.folders, flate2::Compression::default(), |out| {
+            self.open_blob(layer)
+                .and_then(|(mut tar, _)| io::copy(&mut tar, out))
+                .map(drop)
+                .map_err(ImageError::Layered)
+        })?;
+        if written.diff_id != layer.blob {
+            let changed = LayerError::DiffId { expected: layer.blob, actual: written.diff_id };
+            return Err(ImageError::layer("the image to push", layer.blob, changed));
+        }
+        known().insert(layer.blob, written.blob);
+        Ok(written.blob)
     }
 }

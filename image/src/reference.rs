@@ -153,12 +153,14 @@ impl Reference {
     }
 
     /// Returns the complete name with the tag, e.g. `docker.io/library/nginx:latest`.
-    pub(crate) fn tagged_name(&self) -> Option<String> {
+    #[must_use]
+    pub fn tagged_name(&self) -> Option<String> {
         self.tag.as_ref().map(|tag| format!("{}:{tag}", self.name()))
     }
 
     /// Returns the complete name with a digest, e.g. `docker.io/library/nginx@sha256:…`.
-    pub(crate) fn digested_name(&self, digest: Digest) -> String {
+    #[must_use]
+    pub fn digested_name(&self, digest: Digest) -> String {
         format!("{}@{digest}", self.name())
     }
 

@@ -1,6 +1,7 @@
 //! Removes images, and content that no image uses.
 
 use std::collections::BTreeSet;
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
 use super::digest::{Digest, ImageId};
@@ -72,13 +73,30 @@ impl ImageStore {
         let layers = inner.sweep()?;
         Ok(layers.into_iter().map(|chain| Removed::Deleted(chain.to_string())).collect())
     }
+
+    /// Notes that a layer was released, so that [`ImageStore::collect_if_due`] has work to do.
+    pub fn collect_later(&self) {
+        self.inner.sweep_wanted.store(true, Ordering::Release);
+    }
+
+    /// Like [`ImageStore::collect_garbage`], but only if a cleanup was requested and has not happened yet.
+    ///
+    /// # Errors
+    /// Like [`ImageStore::collect_garbage`].
+    pub fn collect_if_due(&self) -> Result<(), ImageError> {
+        if self.inner.sweep_wanted.load(Ordering::Acquire) { self.collect_garbage().map(drop) } else { Ok(()) }
+    }
 }
 
 impl Inner {
     fn sweep(&self) -> Result<Vec<Digest>, ImageError> {
+        let holds = self.holds.lock();
+        // Read the holds first: a build stores its image before it releases the layers.
+        let held: Vec<_> = holds.iter().filter_map(Weak::upgrade).collect();
         let records = self.index.all();
-        let blobs: BTreeSet<_> = records.iter().flat_map(Record::blobs).collect();
-        let layers: BTreeSet<_> = records.iter().flat_map(|record| &record.layers).map(|layer| layer.chain).collect();
+        let used = || records.iter().flat_map(|record| &record.layers).chain(held.iter().map(|held| &held.id.record));
+        let blobs: BTreeSet<_> = records.iter().flat_map(Record::blobs).chain(used().map(|layer| layer.blob)).collect();
+        let layers: BTreeSet<_> = used().map(|layer| layer.chain).collect();
         self.folders.sweep(|blob| blobs.contains(&blob), |chain| layers.contains(&chain))
     }
 }

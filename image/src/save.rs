@@ -2,7 +2,6 @@
 //! and an OCI layout.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
@@ -10,7 +9,7 @@ use serde_json::json;
 use tar::{Builder, Header};
 
 use super::config::{self, ImageConfig};
-use super::digest::Digest;
+use super::digest::{Digest, Hashing};
 use super::error::ImageError;
 use super::index::Record;
 use super::manifest::media_type_of;
@@ -35,9 +34,9 @@ pub struct ImageDetails {
 }
 
 /// An image to save, and its names in the archive.
-struct Saved {
-    record: Record,
-    names: BTreeSet<String>,
+pub(crate) struct Saved {
+    pub record: Record,
+    pub names: BTreeSet<String>,
 }
 
 impl ImageStore {
@@ -87,20 +86,29 @@ impl ImageStore {
                 saved.names.extend(name);
             }
         }
+        self.write_archive(images.into_values(), out)
+    }
+
+    pub(crate) fn write_archive(
+        &self,
+        images: impl IntoIterator<Item = Saved>,
+        out: impl Write,
+    ) -> Result<(), ImageError> {
         let written = |source| ImageError::Write { source };
         let mut archive = Builder::new(out);
         let (mut list, mut index, mut done) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for Saved { record, names } in images.values() {
+        for Saved { record, names } in images {
             let manifest = self.inner.folders.read(record.manifest)?;
             for blob in [record.id.0, record.manifest].into_iter().chain(record.layers.iter().map(|layer| layer.blob)) {
                 if done.insert(blob) {
-                    let path = self.inner.folders.blob(blob);
-                    let file = File::open(&path).map_err(|_| ImageError::BlobMissing {
-                        reference: familiar_name(names.first().map_or("", String::as_str)).to_owned(),
-                        digest: blob,
-                    })?;
-                    let size = file.metadata().map_err(ImageError::io("read the blob", &path))?.len();
-                    append(&mut archive, &path_of(blob), size, file).map_err(written)?;
+                    let reference = familiar_name(names.first().map_or("", String::as_str));
+                    let missing = || ImageError::BlobMissing { reference: reference.to_owned(), digest: blob };
+                    let (file, size) = self.inner.open_part(&record, blob).map_err(|_| missing())?;
+                    let mut content = Hashing::new(file);
+                    append(&mut archive, &path_of(blob), size, &mut content).map_err(written)?;
+                    if content.finish() != blob {
+                        return Err(missing());
+                    }
                 }
             }
             let tags: Vec<&str> = names.iter().map(|name| familiar_name(name)).collect();

@@ -11,6 +11,7 @@ use super::error::ImageError;
 use super::hosts::{self, HostSettings};
 use super::manifest::Descriptor;
 use super::neighbours::{self, Neighbours};
+use super::platform::Machine;
 use super::policy::RegistryPolicy;
 use super::reference::Reference;
 use super::registry::{Fetched, Purpose, Report, Session};
@@ -23,6 +24,10 @@ pub(crate) struct Source<'a> {
     pub auth: Option<&'a RegistryAuth>,
     pub purpose: Purpose,
     pub neighbours: Option<&'a dyn Neighbours>,
+    /// The platform to pull for, if it is not that of this host.
+    pub foreign: Option<Machine>,
+    /// Set if the image is in no registry, so that only other nodes are asked.
+    pub is_copy: bool,
     /// Set when no other node has the image, so that the other nodes are not asked for each further part.
     is_alone: AtomicBool,
     /// Connection to the registry, opened on first use.
@@ -46,10 +51,14 @@ impl<'a> Source<'a> {
     ) -> Self {
         let is_alone = AtomicBool::new(neighbours.is_none());
         let (session, mirrors) = (OnceCell::new(), OnceCell::new());
-        Self { policy, reference, auth, purpose, neighbours, is_alone, session, mirrors }
+        Self { policy, reference, auth, purpose, neighbours, foreign: None, is_copy: false, is_alone, session, mirrors }
     }
 
     async fn mirrors(&self) -> Result<&[Mirror], RegistryError> {
+        if self.is_copy {
+            let (registry, reason) = (self.reference.registry().to_owned(), "the image is in no registry".to_owned());
+            return Err(RegistryError::Unreachable { registry, reason });
+        }
         let open = async || {
             let registry = self.reference.registry();
             let mut mirrors = Vec::new();

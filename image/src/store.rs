@@ -12,6 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, RwLock, Semaphore, watch};
 
 use super::blobs::Folders;
+use super::built::Holds;
 use super::config::{self, ImageConfig};
 use super::digest::{Digest, ImageId};
 use super::endpoint::Endpoint;
@@ -39,9 +40,12 @@ pub(crate) struct Inner {
     pub sweep_wanted: AtomicBool,
     pub downloads: Semaphore,
     pub unpacks: Semaphore,
-    pub blob_locks: Locks,
-    pub layer_locks: Locks,
+    pub blob_locks: DigestLocks,
+    pub layer_locks: DigestLocks,
     pub offers: Offers,
+    pub holds: Holds,
+    /// Compressed blobs that a push has created, by the digest of the uncompressed layer.
+    pub compressed: Mutex<HashMap<Digest, Digest>>,
     /// Lock file that prevents a second daemon from using the folder.
     _lock: File,
 }
@@ -123,10 +127,10 @@ pub(crate) type Activity = Arc<OwnedRwLockReadGuard<()>>;
 
 /// Locks by digest, so that parallel pulls download shared blobs only once.
 #[derive(Default)]
-pub(crate) struct Locks(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
+pub struct DigestLocks(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
 
-impl Locks {
-    pub(crate) async fn lock(&self, digest: Digest) -> OwnedMutexGuard<()> {
+impl DigestLocks {
+    pub async fn lock(&self, digest: Digest) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             locks.retain(|_, lock| lock.strong_count() > 0);
@@ -194,9 +198,11 @@ impl ImageStore {
                 sweep_wanted: AtomicBool::new(false),
                 downloads: Semaphore::new(DOWNLOADS_AT_ONCE),
                 unpacks: Semaphore::new(processors),
-                blob_locks: Locks::default(),
-                layer_locks: Locks::default(),
+                blob_locks: DigestLocks::default(),
+                layer_locks: DigestLocks::default(),
                 offers: Offers::default(),
+                holds: Holds::default(),
+                compressed: Mutex::default(),
                 _lock: lock,
             }),
         })
@@ -304,10 +310,10 @@ impl ImageStore {
         drop(activity);
         if self.inner.sweep_wanted.load(Ordering::Acquire) {
             let store = self.clone();
-            match crate::blocking(move || store.collect_garbage()).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "cannot remove unused image content"),
-                Err(error) => tracing::warn!(%error, "cannot remove unused image content"),
+            if let Err(error) =
+                crate::blocking(move || store.collect_garbage()).await.map_err(ImageError::from).flatten()
+            {
+                tracing::warn!(%error, "cannot remove unused image content");
             }
         }
     }
@@ -341,7 +347,7 @@ impl ImageStore {
             .await??
         };
         tell(PullStep::Done);
-        Ok(LayerRecord { blob: layer.blob, chain: layer.chain, size })
+        Ok(LayerRecord { blob: layer.blob, chain: layer.chain, size, tar_size: None })
     }
 }
 
@@ -369,11 +375,13 @@ impl Inner {
         }
         if let Some(digest) = reference.digest() {
             // An image that was loaded from an archive has no name with a digest, and another image may have lost its
-            // name to a newer one. Find such an image by its digest, which guarantees the same content.
+            // name to a newer one. Find such an image by its digest, which guarantees the same content. A built image
+            // may have had any name.
             let repository = reference.name();
             let is_it = |record: &Record| {
                 (record.manifest == digest || record.index == Some(digest))
-                    && (record.tags.iter().any(|tag| repository_of(tag) == repository)
+                    && (record.is_built()
+                        || record.tags.iter().any(|tag| repository_of(tag) == repository)
                         || (record.tags.is_empty() && record.repo_digests.is_empty()))
             };
             return self.index.all().into_iter().find(is_it).ok_or_else(unknown);
@@ -410,13 +418,10 @@ impl Inner {
     /// Adds an image with its names to the index. This call blocks.
     pub(crate) fn commit(&self, arrived: Arrived) -> Result<Image, ImageError> {
         let _lock = self.index.lock();
-        let (mut tags, mut repo_digests) = match self.index.by_id(arrived.id) {
-            Some(before) => (before.tags, before.repo_digests),
-            None => (BTreeSet::new(), BTreeSet::new()),
-        };
-        tags.extend(arrived.tags);
-        repo_digests.extend(arrived.repo_digest);
-        let record = Record {
+        let before = self.index.by_id(arrived.id);
+        let (tags, repo_digests) = before.clone().map(|before| (before.tags, before.repo_digests)).unwrap_or_default();
+        // A built image keeps its manifest when it is pulled, because services may refer to it by that digest.
+        let mut record = before.filter(|before| before.is_built() && self.image(before).is_ok()).unwrap_or(Record {
             id: arrived.id,
             manifest: arrived.manifest,
             index: arrived.index,
@@ -425,7 +430,9 @@ impl Inner {
             repo_digests,
             created: arrived.created,
             named: 0,
-        };
+        });
+        record.tags.extend(arrived.tags);
+        record.repo_digests.extend(arrived.repo_digest);
         self.index.put(record.clone(), &self.folders)?;
         self.image(&record)
     }

@@ -14,7 +14,7 @@ use super::sparse::Map;
 
 /// Kind of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     File,
     HardLink,
     Symlink,
@@ -26,7 +26,7 @@ pub(crate) enum Kind {
 
 /// An entry of an archive, including its long names and extended attributes.
 #[derive(Clone, Debug)]
-pub(crate) struct Member {
+pub struct Member {
     pub path: Vec<u8>,
     pub link: Vec<u8>,
     pub kind: Kind,

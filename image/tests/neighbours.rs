@@ -4,7 +4,7 @@
 mod support;
 
 use std::collections::VecDeque;
-use std::io::{Cursor, Read as _, Seek as _, SeekFrom};
+use std::io::{Cursor, Read as _};
 use std::sync::Mutex;
 
 use bytes::Bytes;
@@ -38,10 +38,9 @@ impl Other {
 impl Neighbours for Other {
     fn part(&self, wanted: WantedPart) -> BoxStream<'static, Result<Piece, NeighbourError>> {
         self.asked.lock().unwrap().push(wanted.clone());
-        let Ok(mut file) = self.store.open_part(&self.image, wanted.digest) else {
+        let Ok(mut file) = self.store.open_part(&self.image, wanted.digest, wanted.offset) else {
             return stream::iter([Err(NeighbourError::Nobody)]).boxed();
         };
-        file.seek(SeekFrom::Start(wanted.offset)).unwrap();
         let mut content = Vec::new();
         file.read_to_end(&mut content).unwrap();
         let is_layer = content.starts_with(&[0x1f, 0x8b]) || wanted.offset > 0;
@@ -77,9 +76,9 @@ async fn an_image_that_no_registry_has_comes_from_another_node_whole_or_not_at_a
     assert!(asked.iter().any(|wanted| wanted.offset == 40), "it goes on where it was cut off: {asked:?}");
     assert!(asked.iter().any(|wanted| wanted.except.contains("liar")), "who lies is not asked again: {asked:?}");
     // This node can now share the image with others, but nothing else.
-    assert!(taker.open_part(&pinned, Some(Digest::of(&built.blobs[0]))).is_ok());
-    assert!(taker.open_part(&pinned, Some(Digest::of(b"of another image"))).is_err());
-    assert!(taker.open_part("web:2", Some(Digest::of(&built.blobs[0]))).is_err());
+    assert!(taker.open_part(&pinned, Some(Digest::of(&built.blobs[0])), 0).is_ok());
+    assert!(taker.open_part(&pinned, Some(Digest::of(b"of another image")), 0).is_err());
+    assert!(taker.open_part("web:2", Some(Digest::of(&built.blobs[0])), 0).is_err());
 }
 
 #[tokio::test]

@@ -17,6 +17,8 @@ pub struct ConfigFile {
     pub run_dir: Option<PathBuf>,
     pub insecure_registries: Vec<String>,
     pub max_layer_size: Option<String>,
+    pub build_cache_max_size: Option<String>,
+    pub build_cache_max_age: Option<String>,
     pub cgroup_parent: Option<String>,
     pub runtime: Option<String>,
     pub labels: Vec<String>,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use nix::sys::signal::Signal;
 use rswarm_api::events::EventLog;
+use rswarm_build::{Builder, BuilderConfig};
 use rswarm_docker_api::Engine;
 use rswarm_image::{ImageStore, RegistryPolicy};
 use rswarm_manager::Environment;
@@ -15,9 +16,10 @@ use rswarm_netd::{Launch, Listeners};
 use rswarm_runtime::volume::{Plugins, Volumes};
 use rswarm_runtime::{Backend, Defaults, Runtime, RuntimeConfig};
 use rswarm_types::TimestampMs;
-use rswarm_worker::has_run_since_boot;
 use rswarm_worker::local::networks::LocalNetworks;
+use rswarm_worker::{BuildOrder, has_run_since_boot};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -35,7 +37,7 @@ use crate::{open_files, resume, serve, shutdown};
 /// Log targets of this program's crates.
 const OUR_CRATES: &str = "rswarm_node=LEVEL,rswarm_manager=LEVEL,rswarm_worker=LEVEL,rswarm_overlay=LEVEL,\
                           rswarm_netd=LEVEL,rswarm_runtime=LEVEL,rswarm_raft=LEVEL,rswarm_api=LEVEL,rswarm_docker_api=LEVEL,\
-                          rswarm_metrics=LEVEL";
+                          rswarm_build=LEVEL,rswarm_metrics=LEVEL";
 /// Maximum time to wait for open streams when the daemon stops.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -47,6 +49,9 @@ pub struct Daemon {
     pub exe: PathBuf,
     pub runtime: Runtime,
     pub images: ImageStore,
+    pub builder: Builder,
+    /// Passes requests from the builds of other nodes from the worker to the builder.
+    pub build_orders: mpsc::Sender<BuildOrder>,
     pub volumes: Volumes,
     pub networks: LocalNetworks,
     /// Events of this node.
@@ -162,6 +167,21 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     let volumes = Volumes::open(data.join("volumes"), Plugins::default(), runtime.clone())?;
     let networks = LocalNetworks::open(data.join("networks"))?;
     let socket = settings.run_dir.join("rswarm.sock");
+    let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+    let stop_builds = stop.child_token();
+    let builder = Builder::open(BuilderConfig {
+        data_dir: data.join("build"),
+        run_dir: settings.run_dir.join("build"),
+        runtime: runtime.clone(),
+        images: images.clone(),
+        daemon: rswarm_client::Daemon::new(rswarm_client::socket_channel(&socket)),
+        cache_bytes_max: settings.build_cache.max_size,
+        cache_age_max: settings.build_cache.max_age,
+        tasks: tasks.clone(),
+        stop: stop_builds.clone(),
+    })?;
+    tasks.spawn(builder.keep().boxed());
+    let (build_orders, orders_of_builds) = mpsc::channel(1);
     let (membership, inbox) = Membership::new();
     let daemon = Arc::new(Daemon {
         settings,
@@ -170,14 +190,15 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         exe,
         runtime,
         images,
+        builder,
+        build_orders,
         volumes,
         networks,
         events: EventLog::default(),
         gateway: Gateway::new(Target::Nowhere(String::new())),
-        tasks: TaskTracker::new(),
+        tasks,
         membership,
     });
-    let stop = CancellationToken::new();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut power = signal(SignalKind::from_raw(Signal::SIGPWR as i32))?;
@@ -196,6 +217,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     daemon.membership.until_open().await;
     daemon.tasks.spawn(daemon.volumes.clone().keep(stop.clone()).boxed());
     let api = LocalApi::new(Arc::clone(&daemon));
+    daemon.tasks.spawn(api.clone().answer_builds(orders_of_builds, stop.clone()).boxed());
     serve::local((&socket, group), api, daemon.gateway.clone(), &daemon.tasks, stop.clone())?;
     let engine = Engine::new(&socket, daemon.tasks.clone(), stop.clone());
     serve::docker(&listeners, &engine, &daemon.tasks)?;
@@ -212,6 +234,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         _ = power.recv() => true,
     };
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    stop_builds.cancel();
     if host_stops {
         daemon.move_out().await;
     }

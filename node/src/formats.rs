@@ -17,8 +17,9 @@ use crate::files::{DataDir, FilesError};
 const FILE: &str = "formats.json";
 
 /// Each kind of file, with the format version that this program reads and writes.
-const FORMATS: [(&str, u32); 14] = [
+const FORMATS: [(&str, u32); 15] = [
     ("autolock.json", 1),
+    ("build", 1),
     ("containers", 1),
     ("engine-id", 1),
     ("former-nodes", 1),

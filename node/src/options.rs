@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rswarm_build::CACHE_AGE_DEFAULT;
 use rswarm_image::RegistryPolicy;
 use rswarm_runtime::DefaultCapabilities;
 use rswarm_types::limits::{CONTROL_PORT, FEATURE_LEVEL};
@@ -46,6 +47,10 @@ pub struct DaemonOptions {
     pub insecure_registries: Vec<String>,
     /// Maximum size of an unpacked image layer, e.g. `100g`.
     pub max_layer_size: Option<String>,
+    /// Maximum size of the build cache, e.g. `20g`.
+    pub build_cache_max_size: Option<String>,
+    /// Time after which unused records of the build cache are removed, e.g. `168h`.
+    pub build_cache_max_age: Option<String>,
     pub cgroup_parent: Option<String>,
     /// Container runtime: empty for the embedded one, `runc`, `crun`, or a path.
     pub runtime: Option<String>,
@@ -97,6 +102,8 @@ pub enum OptionsError {
     Registry(String),
     #[error("invalid --max-layer-size: {0}")]
     MaxLayerSize(String),
+    #[error("invalid --build-cache-max-{0}: {1}")]
+    BuildCache(&'static str, String),
     #[error(
         "invalid --runtime \"{0}\": allowed are \"embedded\", or an OCI runtime on PATH (runc, crun) or its absolute path"
     )]
@@ -136,6 +143,7 @@ pub struct Settings {
     pub insecure_registries: Vec<String>,
     /// Maximum size of an unpacked layer in bytes; `None` means the size of the disk.
     pub max_layer_size: Option<u64>,
+    pub build_cache: BuildCacheLimits,
     pub cgroup_parent: String,
     /// Path of the container runtime; `None` means the embedded one.
     pub runtime: Option<PathBuf>,
@@ -157,6 +165,27 @@ pub struct Settings {
     pub log_level: String,
     pub log_driver: LogDriver,
     pub generic_resources: Vec<GenericResource>,
+}
+
+/// Limits of the build cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BuildCacheLimits {
+    /// Size in bytes; `None` means a tenth of the disk.
+    pub max_size: Option<u64>,
+    pub max_age: Duration,
+}
+
+impl BuildCacheLimits {
+    fn parse(size: Option<String>, age: Option<String>) -> Result<Self, OptionsError> {
+        let size = size.map(|text| parse_bytes(&text)).transpose();
+        let age = age.map(|text| parse_duration(&text)).transpose();
+        Ok(Self {
+            max_size: size.map_err(|error| OptionsError::BuildCache("size", error.to_string()))?.map(|size| size.0),
+            max_age: age
+                .map_err(|error| OptionsError::BuildCache("age", error.to_string()))?
+                .unwrap_or(CACHE_AGE_DEFAULT),
+        })
+    }
 }
 
 impl Settings {
@@ -254,6 +283,10 @@ fn merge(options: DaemonOptions, file: ConfigFile) -> Result<Settings, OptionsEr
         run_dir: options.run_dir.or(file.run_dir).unwrap_or_else(|| RUN_DIR.into()),
         insecure_registries: registries,
         max_layer_size,
+        build_cache: BuildCacheLimits::parse(
+            options.build_cache_max_size.or(file.build_cache_max_size),
+            options.build_cache_max_age.or(file.build_cache_max_age),
+        )?,
         cgroup_parent: cgroup_parent.trim_end_matches('/').to_owned(),
         runtime: options.runtime.or(file.runtime).map(|r| find_runtime(&r)).transpose()?.flatten(),
         labels,

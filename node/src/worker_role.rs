@@ -121,6 +121,7 @@ fn config(
         images: daemon.images.clone(),
         volumes: daemon.volumes.clone(),
         events: daemon.events.clone(),
+        builds: daemon.build_orders.clone(),
         networks: daemon.networks.clone(),
         description: NodeDescription {
             former: daemon.data.former_nodes(),

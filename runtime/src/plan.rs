@@ -235,6 +235,8 @@ pub enum MountSource {
         #[serde(default)]
         options: Vec<String>,
     },
+    /// A file or folder in a stack of layers, the top layer last. Changes to it are discarded.
+    Layers { layers: Vec<PathBuf>, path: String },
     /// An existing volume.
     Volume { name: String, path: PathBuf, subpath: String, copy: bool },
     Tmpfs {
@@ -244,6 +246,23 @@ pub enum MountSource {
         #[serde(default)]
         options: Vec<String>,
     },
+}
+
+impl MountSource {
+    /// Returns a bind mount of an existing file or folder, without the mounts below it.
+    #[must_use]
+    pub fn of_host(path: PathBuf) -> Self {
+        let options = Vec::new();
+        Self::Bind {
+            path,
+            recursive: false,
+            create: false,
+            follows_host: false,
+            is_shared: false,
+            writable_below: false,
+            options,
+        }
+    }
 }
 
 /// A resource limit, named like `RLIMIT_…` without the prefix.

@@ -14,6 +14,7 @@ use rswarm_runtime::{
 };
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 
 use crate::agent::CallError;
@@ -22,6 +23,8 @@ use crate::worker::Worker;
 
 /// Maximum number of messages that wait for the client, each with up to 64 KiB.
 pub const ENTER_QUEUE: usize = 4;
+/// Size in bytes of the pieces in which images and layers are sent.
+const PIECE_BYTES: usize = 256 << 10;
 
 /// Returns the exit code of a command as soon as it has exited, even if its client has disconnected before. Returns
 /// `None` if there was no command, or if the exit code is unknown.
@@ -38,7 +41,36 @@ pub struct Caller {
     pub hears: mpsc::Sender<pb::EnterMessage>,
 }
 
+/// A request from the build of another node, which a manager has allowed.
+pub struct BuildOrder {
+    pub what: What,
+    pub caller: Caller,
+}
+
 impl Caller {
+    /// Sends everything from a reader as output, and ends the connection.
+    pub async fn send(mut self, mut content: impl AsyncRead + Unpin) {
+        let send = async {
+            loop {
+                let mut piece = Vec::with_capacity(PIECE_BYTES);
+                match content.read_buf(&mut piece).await {
+                    Ok(0) => return Some(End::default()),
+                    Ok(_) if !tell(&self.hears, Message::Output(piece.into())).await => return None,
+                    Ok(_) => {}
+                    Err(error) => return Some(End { error: error.to_string(), ..End::default() }),
+                }
+            }
+        };
+        let ended = tokio::select! {
+            ended = send => ended,
+            // The client has disconnected.
+            () = async { while self.says.next().await.is_some() {} } => None,
+        };
+        if let Some(end) = ended {
+            self.end(end).await;
+        }
+    }
+
     /// Ends the connection with an error.
     pub async fn refuse(self, failure: EnterFailure, error: String) {
         self.end(End { code: 0, error, failure: failure.into() }).await;
@@ -156,8 +188,14 @@ impl Worker {
     /// Serves a client that reaches this node through a manager. Ends after the manager has received everything.
     pub(crate) async fn answer(&self, mut caller: Caller) {
         let Some(order) = caller.order().await else { return };
-        if let (Some(What::ReadBlob(part)), true) = (&order.what, order.container.is_empty()) {
-            return self.inner.host.give_part(part.clone(), caller).await;
+        match order.what.clone().filter(|_| order.container.is_empty()) {
+            Some(What::ReadBlob(part) | What::ReadBaseImage(part)) => {
+                return self.inner.host.give_part(part, caller).await;
+            }
+            Some(what @ (What::Build(_) | What::ReadBuildCache(_))) => {
+                return self.inner.host.order_build(BuildOrder { what, caller }).await;
+            }
+            _ => {}
         }
         match order.container.parse() {
             Ok(id) => self.enter(id, order, caller).await,

@@ -11,6 +11,7 @@ use futures::stream::BoxStream;
 use imbl::OrdMap;
 use ipnet::Ipv4Net;
 use rswarm_api::pb;
+use rswarm_runtime::Sandbox;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::examination::{Examination, ExamineRequest};
@@ -22,7 +23,7 @@ use rswarm_types::units::TimestampMs;
 use rswarm_types::{NodeId, TaskId};
 use tokio::sync::watch;
 
-use crate::enter::{Caller, Ending, no_ending};
+use crate::enter::{BuildOrder, Caller, Ending, no_ending};
 pub use crate::health::{Check, ProbeResult};
 pub use crate::plan::Container;
 
@@ -228,6 +229,16 @@ pub trait Host: Send + Sync + 'static {
     async fn enter(&self, _id: TaskId, _order: pb::EnterOrder, caller: Caller) -> Ending {
         caller.refuse(pb::EnterFailure::Other, "this host does not give access to its containers".to_owned()).await;
         no_ending()
+    }
+
+    /// Returns the network settings and files for the container of a task whose sandbox exists.
+    async fn sandbox(&self, _task: &AssignedTask, _assignments: &Assignments) -> Result<Sandbox, String> {
+        Err("this host does not build images".to_owned())
+    }
+
+    /// Passes a request from the build of another node on to this node's builder.
+    async fn order_build(&self, order: BuildOrder) {
+        order.caller.refuse(pb::EnterFailure::Other, "this host does not build images".to_owned()).await;
     }
 
     /// Sends a part of a local image to another node.

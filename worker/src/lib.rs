@@ -17,6 +17,7 @@ mod payload_files;
 pub mod plan;
 
 mod agent;
+mod build_sandbox;
 mod claims;
 mod departure;
 mod enter;
@@ -44,7 +45,8 @@ mod tunnel_keys;
 mod view;
 
 pub use agent::{CallError, ContainerChange};
-pub use enter::{Caller, ENTER_QUEUE};
+pub use build_sandbox::BuildSandbox;
+pub use enter::{BuildOrder, Caller, ENTER_QUEUE};
 pub use health::{CheckLog, CheckRun};
 pub use ledger::{LedgerError, LedgerPlace, MemoryLedger};
 pub use network::taken_ports;

@@ -1,31 +1,25 @@
 //! Transfers images between nodes through the managers, because nodes do not accept connections from each other.
 
 use std::collections::BTreeSet;
-use std::io::{Seek as _, SeekFrom};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream, TryStreamExt as _};
 use rswarm_api::pb::dispatcher_client::DispatcherClient;
-use rswarm_api::pb::enter_message::{End, Message};
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_image::{ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
 use rswarm_types::NodeId;
-use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use crate::enter::{Caller, tell};
+use crate::enter::Caller;
 use crate::limits::NEEDED_TIMEOUT;
 use crate::shared::Shared;
 use crate::worker::Worker;
-
-/// Size in bytes of the pieces in which a part of an image (a blob or the manifest) is sent.
-const PIECE_BYTES: usize = 256 << 10;
 
 /// Access to the other nodes that have an image.
 pub struct OtherNodes {
@@ -86,38 +80,16 @@ fn piece(part: pb::BlobPart) -> Result<Piece, NeighbourError> {
 }
 
 /// Sends a part of an image to another node.
-pub async fn give(images: &ImageStore, order: pb::ReadBlobOrder, mut caller: Caller) {
+pub async fn give(images: &ImageStore, order: pb::ReadBlobOrder, caller: Caller) {
     let store = images.clone();
     let opened = rswarm_runtime::blocking(move || {
         let digest = if order.digest.is_empty() { None } else { Some(order.digest.parse().ok()?) };
-        let mut file = store.open_part(&order.image, digest).ok()?;
-        file.seek(SeekFrom::Start(order.offset)).ok()?;
-        Some(file)
+        store.open_part(&order.image, digest, order.offset).ok()
     });
     let Some(file) = opened.await.ok().flatten() else {
         return caller.refuse(pb::EnterFailure::NoContainer, "this node does not have the image".to_owned()).await;
     };
-    let mut file = tokio::fs::File::from_std(file);
-    file.set_max_buf_size(PIECE_BYTES);
-    let send = async {
-        loop {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            match file.read_buf(&mut piece).await {
-                Ok(0) => return Some(End::default()),
-                Ok(_) if !tell(&caller.hears, Message::Output(piece.into())).await => return None,
-                Ok(_) => {}
-                Err(error) => return Some(End { error: error.to_string(), ..End::default() }),
-            }
-        }
-    };
-    let ended = tokio::select! {
-        ended = send => ended,
-        // The reader has disconnected.
-        () = async { while caller.says.next().await.is_some() {} } => None,
-    };
-    if let Some(end) = ended {
-        caller.end(end).await;
-    }
+    caller.send(tokio::fs::File::from_std(file)).await;
 }
 
 impl Worker {

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::agent::{Agent, Event, Standalones};
+use crate::enter::BuildOrder;
 use crate::examine::Disk;
 use crate::host::Host;
 use crate::host_network::tell_host_network;
@@ -98,6 +99,8 @@ pub struct WorkerConfig {
     pub volumes: Volumes,
     /// Receives the events of this node's containers and images.
     pub events: EventLog,
+    /// Receives the requests from the builds of other nodes.
+    pub builds: mpsc::Sender<BuildOrder>,
     /// Networks of this node alone. They exist before it joins a cluster and after it leaves.
     pub networks: LocalNetworks,
     pub description: NodeDescription,
@@ -173,6 +176,7 @@ impl WorkerConfig {
             standalone: Arc::default(),
             restarting: Arc::default(),
             gateway: Mutex::default(),
+            builds: self.builds.clone(),
             payloads: PayloadFiles::new(self.run_dir.join(PAYLOADS)),
             facts: NodeFacts {
                 id: node,

@@ -26,6 +26,12 @@ pub struct Daemon {
     /// Maximum size of an unpacked image layer, e.g. 100g [default: the size of the disk]
     #[arg(long, value_name = "SIZE")]
     pub max_layer_size: Option<String>,
+    /// Maximum size of the build cache, e.g. 20g [default: a tenth of the disk]
+    #[arg(long, value_name = "SIZE")]
+    pub build_cache_max_size: Option<String>,
+    /// Remove records from the build cache that were not used for this long [default: 1440h]
+    #[arg(long, value_name = "DURATION")]
+    pub build_cache_max_age: Option<String>,
     /// Parent cgroup of all containers [default: /rswarm]
     #[arg(long, value_name = "PATH")]
     pub cgroup_parent: Option<String>,

@@ -19,7 +19,7 @@ use crate::rootfs::Root;
 pub const INIT_PATH: &str = "/.rswarm-init";
 /// Paths that are mounted in every container. Their mount points may have been created for this purpose, so they are
 /// not changes.
-const MOUNTED: [&str; 7] =
+pub(crate) const MOUNTED: [&str; 7] =
     ["dev", "proc", "sys", "etc/hosts", "etc/hostname", "etc/resolv.conf", INIT_PATH.split_at(1).1];
 /// Attribute that overlayfs sets on a folder that was renamed without copying its content.
 const REDIRECT: &str = "trusted.overlay.redirect";
@@ -150,7 +150,7 @@ impl Comparing {
 }
 
 /// Compares metadata only, as Docker does, not contents.
-fn is_same(was: &Stat, is: &Stat) -> bool {
+pub(crate) fn is_same(was: &Stat, is: &Stat) -> bool {
     let time = |stat: &Stat| (stat.st_mtime, stat.st_mtime_nsec);
     (was.st_mode, was.st_uid, was.st_gid, was.st_rdev) == (is.st_mode, is.st_uid, is.st_gid, is.st_rdev)
         && (is_folder(is) || (was.st_size == is.st_size && time(was) == time(is)))

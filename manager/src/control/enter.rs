@@ -4,6 +4,7 @@
 use futures::stream::{BoxStream, StreamExt};
 use rswarm_api::pb;
 use rswarm_api::pb::enter_message::Message;
+use rswarm_api::pb::enter_order::What;
 use rswarm_store::State;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
@@ -20,13 +21,15 @@ use crate::dispatcher::{Entry, call};
 
 /// Feature level of nodes that support this.
 const ENTER_LEVEL: u32 = 2;
+/// Feature level of nodes that serve the builds of other nodes.
+const BUILD_LEVEL: u32 = 3;
 /// Maximum number of messages that wait for the client. Each contains up to 64 KiB.
 const QUEUE_LENGTH: usize = 4;
 
 pub(super) type EnterStream = BoxStream<'static, Result<pb::EnterMessage, Status>>;
 
 impl ControlService {
-    /// Opens a stream to a container. The caller needs write access to the cluster.
+    /// Opens a stream to a container, or to the builder of a node. The caller needs write access to the cluster.
     pub(super) async fn enter(&self, request: Request<Streaming<pb::EnterMessage>>) -> Result<EnterStream, Status> {
         self.permit(&request, Need::Write)?;
         let mut says = request.into_inner();
@@ -35,17 +38,30 @@ impl ControlService {
             return Err(Status::invalid_argument("the first message must contain the order"));
         };
         let state = self.read().await?.state;
-        let needs_run =
-            !matches!(order.what, Some(pb::enter_order::What::ReadFiles(_) | pb::enter_order::What::WriteFiles(_)));
-        let task = find(&state, &order.container, needs_run).map_err(refuse)?;
-        let node = task.node.and_then(|node| state.node(node)).cloned().ok_or_else(|| {
-            refuse(Refusal::Conflict(format!("task {} has no container: it is not assigned to a node", task.name())))
-        })?;
+        let is_for_build =
+            matches!(order.what, Some(What::Build(_) | What::ReadBuildCache(_) | What::ReadBaseImage(_)));
+        let node = if is_for_build {
+            state.find_node(&std::mem::take(&mut order.container)).map_err(refuse)?.clone()
+        } else {
+            let needs_run = !matches!(order.what, Some(What::ReadFiles(_) | What::WriteFiles(_)));
+            let task = find(&state, &order.container, needs_run).map_err(refuse)?;
+            order.container = task.id.to_string();
+            task.node.and_then(|node| state.node(node)).cloned().ok_or_else(|| {
+                refuse(Refusal::Conflict(format!(
+                    "task {} has no container: it is not assigned to a node",
+                    task.name()
+                )))
+            })?
+        };
         drop(state);
-        order.container = task.id.to_string();
-        if level::is_older(&node, ENTER_LEVEL) {
+        let unreachable = |node: &Node, why: &str| match is_for_build {
+            true => Refusal::Conflict(format!("the node cannot be reached: {why}")),
+            false => unreachable(node, why),
+        };
+        let needed = if is_for_build { BUILD_LEVEL } else { ENTER_LEVEL };
+        if level::is_older(&node, needed) {
             return Err(refuse(
-                level::lacking(ENTER_LEVEL, [&*node]).unwrap_or_else(|| unreachable(&node, "its version is too old")),
+                level::lacking(needed, [&*node]).unwrap_or_else(|| unreachable(&node, "its version is too old")),
             ));
         }
         if node.is_lost() {

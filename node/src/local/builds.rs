@@ -1,23 +1,63 @@
 //! Calls that build images and manage the build cache.
 
 use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb;
+use rswarm_api::pb::build_input::Input;
+use rswarm_api::pb::build_output::Output;
+use rswarm_worker::BuildOrder;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use super::LocalApi;
+use crate::errors::chain;
 
 pub(super) type BuildStream = BoxStream<'static, Result<pb::BuildOutput, Status>>;
 
 impl LocalApi {
-    pub(super) async fn start_build(&self, _: Streaming<pb::BuildInput>) -> Result<BuildStream, Status> {
-        Err(Status::unimplemented("this daemon cannot build images yet"))
+    pub(super) async fn start_build(&self, mut input: Streaming<pb::BuildInput>) -> Result<BuildStream, Status> {
+        let Some(Input::Request(request)) = input.message().await?.and_then(|message| message.input) else {
+            return Err(Status::invalid_argument("the first message of a build must contain the request"));
+        };
+        let worker = self.daemon.worker().await.map_err(|error| Status::failed_precondition(chain(&*error)))?;
+        let input =
+            input.take_while(|message| std::future::ready(message.is_ok())).filter_map(async |message| message.ok());
+        let (api, tags) = (self.clone(), if request.keeps_image { request.tags.clone() } else { Vec::new() });
+        let publish = move |message: &pb::BuildOutput| match &message.output {
+            Some(Output::Result(result)) if !result.id.is_empty() => {
+                api.tell("builder", "build", &result.id, &[("result", "success")]);
+                tags.iter().for_each(|tag| api.tell("image", "tag", &result.id, &[("name", tag)]));
+            }
+            Some(Output::Failure(_)) => api.tell("builder", "build", "", &[("result", "failure")]),
+            _ => {}
+        };
+        Ok(self.daemon.builder.build(worker, request, input.boxed()).inspect(publish).map(Ok).boxed())
     }
 
     pub(super) async fn cache_list(&self, _: pb::Empty) -> Result<pb::BuildCacheList, Status> {
-        Ok(pb::BuildCacheList::default())
+        let builder = self.daemon.builder.clone();
+        let records = rswarm_runtime::blocking(move || builder.cache()).await;
+        Ok(pb::BuildCacheList { records: records.map_err(|error| Status::internal(error.to_string()))? })
     }
 
-    pub(super) async fn prune_cache(&self, _: pb::PruneBuildCacheRequest) -> Result<pb::BuildCacheList, Status> {
-        Ok(pb::BuildCacheList::default())
+    pub(super) async fn prune_cache(&self, request: pb::PruneBuildCacheRequest) -> Result<pb::BuildCacheList, Status> {
+        let builder = self.daemon.builder.clone();
+        let removed =
+            rswarm_runtime::blocking(move || builder.prune(&request)).await.map_err(|error| error.to_string());
+        let records = removed.flatten().map_err(Status::internal)?;
+        let reclaimed: u64 = records.iter().filter(|record| !record.is_shared).map(|record| record.size).sum();
+        self.tell("builder", "prune", "", &[("reclaimed", &reclaimed.to_string())]);
+        Ok(pb::BuildCacheList { records })
+    }
+
+    /// Serves the requests that the builds of other nodes send to this node, until `stop` is cancelled.
+    pub async fn answer_builds(self, mut orders: mpsc::Receiver<BuildOrder>, stop: CancellationToken) {
+        while let Some(Some(BuildOrder { what, caller })) = stop.run_until_cancelled(orders.recv()).await {
+            let Some(worker) = self.daemon.running_worker() else { continue };
+            let builder = self.daemon.builder.clone();
+            let answering = async move { builder.answer(worker, what, caller).await };
+            self.daemon.tasks.spawn(stop.clone().run_until_cancelled_owned(answering).boxed());
+        }
     }
 }

@@ -42,7 +42,7 @@ impl LocalApi {
         let record = standing.ok_or_else(|| Status::not_found(format!("no such container: {name}")))?.record;
         let (images, image) = (self.daemon.images.clone(), record.spec.task.container.image.clone());
         let found = blocking(move || images.get(&image).ok_or(ImageError::Unknown(image))).await?;
-        let own = self.daemon.data.join("containers").join(id.to_string()).join("upper");
+        let own = self.daemon.runtime.own_layer(&id.to_string());
         Ok(Files { record, layers: found.layers, own })
     }
 

@@ -270,6 +270,11 @@ impl Runtime {
         self.inner.dir(id).join("files")
     }
 
+    /// Returns the folder with the files that a container has written, in the format of overlayfs.
+    pub fn own_layer(&self, id: &str) -> PathBuf {
+        self.inner.dir(id).join("upper")
+    }
+
     /// Returns the folders that contain a container's files, by Docker's names such as `UpperDir`. `layers` are the
     /// layers of its image, bottom first, if the image still exists. `pid` is the first process, or 0.
     pub fn layers_of(&self, id: &str, layers: Option<Vec<PathBuf>>, pid: u32) -> BTreeMap<String, String> {

@@ -109,7 +109,7 @@ fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Fail
         let source = match &mount.source {
             MountSource::Bind { path, .. } => path.clone(),
             MountSource::Volume { path, subpath, .. } => path.join(subpath),
-            MountSource::Tmpfs { .. } => return None,
+            MountSource::Tmpfs { .. } | MountSource::Layers { .. } => return None,
         };
         Some((mount.target.clone(), source, mount.read_only))
     });

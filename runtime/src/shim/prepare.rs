@@ -177,6 +177,9 @@ fn sources(
                     None => Source::Host(path.clone()),
                 }
             }
+            MountSource::Layers { layers, path } => {
+                Source::Host(of_layers(dir, layers, path, number).map_err(|e| context(&e))?)
+            }
             MountSource::Volume { name, path, subpath, copy } => {
                 if !path.is_dir() {
                     return Err(Failure::other(format!("mount {}: no such volume: {name}", mount.target)));
@@ -255,6 +258,14 @@ fn pinned(dir: &StateDir, volume: &Path, subpath: &str, number: usize) -> io::Re
     let target = mount_point(dir, "subpath", number, &source)?;
     rustix::mount::mount_bind(&source, &target)?;
     Ok(target)
+}
+
+/// Mounts layers in the state folder, and returns a mount point with their file or folder at `path`.
+fn of_layers(dir: &StateDir, layers: &[PathBuf], path: &str, number: usize) -> io::Result<PathBuf> {
+    let folder = |kind| mount_point(dir, kind, number, Path::new("/"));
+    let merged = folder("layers")?;
+    mount_rootfs(layers, &folder("upper")?, &folder("work")?, &merged, false).map_err(io::Error::other)?;
+    pinned(dir, &merged, path, number)
 }
 
 /// Writes `/etc/hosts` and similar files, and rswarm's init program.

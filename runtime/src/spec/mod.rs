@@ -259,15 +259,7 @@ fn mounts(id: &str, spec: &ContainerSpec, image: &ImageConfig, node: NodePaths<'
     };
     let mut planned: Vec<PlannedMount> = all_mounts(id, image, spec).iter().map(planned).collect();
     for (place, file) in spec.files.iter().enumerate() {
-        let source = MountSource::Bind {
-            path: node.payloads.join(place.to_string()),
-            recursive: false,
-            create: false,
-            follows_host: false,
-            is_shared: false,
-            writable_below: false,
-            options: Vec::new(),
-        };
+        let source = MountSource::of_host(node.payloads.join(place.to_string()));
         let target = container_path(&file.path()).unwrap_or_default();
         planned.push(PlannedMount { target, read_only: true, source });
     }

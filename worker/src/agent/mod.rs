@@ -27,6 +27,7 @@ use crate::plan::{Container, Local, Locals, Moment, Orders, Planner, Step, Welln
 use crate::shared::Shared;
 use crate::view::{ContainerView, standalone_view, view};
 
+mod build_sandboxes;
 mod by_hand;
 mod calls;
 mod events;
@@ -39,6 +40,8 @@ mod standalone;
 mod task_networks;
 mod watches;
 
+use build_sandboxes::BuildSandboxes;
+pub use build_sandboxes::SandboxRequest;
 pub use by_hand::of_service;
 pub use calls::{Answer, Call, CallError, ContainerChange};
 use events::ContainerFacts;
@@ -80,6 +83,7 @@ pub enum Event {
     Standing(TaskId, oneshot::Sender<Option<Standing>>),
     /// The managers rejected the network attachments of a standalone container, for this reason.
     Refused(TaskId, String),
+    BuildSandbox(Box<SandboxRequest>),
 }
 
 /// The result of work on a container.
@@ -125,6 +129,7 @@ pub struct Agent {
     mended_at: Instant,
     gateway: Option<ipnet::Ipv4Net>,
     standalones: Standalones,
+    builds: BuildSandboxes,
     /// The cluster's orders, together with this node's standalone containers and networks.
     merged: Option<Arc<Assignments>>,
     /// Tasks whose container may lack new versions of secrets and configs.
@@ -150,6 +155,7 @@ impl Agent {
             (task, Local { status, host_ports, ..Local::default() })
         });
         let began = Instant::now();
+        let builds = BuildSandboxes::new(remembered.orders.is_none() && !host.sandboxes().is_empty());
         let mut agent = Self {
             host,
             ledger,
@@ -176,6 +182,7 @@ impl Agent {
             mended_at: began,
             gateway: remembered.gateway,
             standalones,
+            builds,
             merged: None,
             outdated: BTreeSet::new(),
             must_exchange: false,
@@ -262,6 +269,7 @@ impl Agent {
         self.mend_ledger();
         self.observe();
         self.look_at_networks();
+        self.release_build_sandboxes();
         if now >= self.plugins_at {
             self.plugins_at = now + PLUGINS_PERIOD;
             self.look_at_plugins();
@@ -282,7 +290,7 @@ impl Agent {
                 must_plan_again |= self.perform(step);
             }
             if !must_plan_again {
-                self.order_networks(&orders, plan.sandboxes);
+                self.order_networks(&orders, self.builds.with(plan.sandboxes));
                 self.watch_health();
                 self.publish();
                 let wake_ms = plan.wake_ms.into_iter().chain(tend_ms).min();
@@ -468,7 +476,11 @@ impl Agent {
                 let managers = self.shared.managers.borrow().clone();
                 self.take_orders(Assignments { tasks, services, endpoints, managers, ..known }, false).await;
             }
-            Event::Networks { order, result } => self.take_networks(&order, result),
+            Event::Networks { order, result } => {
+                self.take_build_networks(&order, &result);
+                self.take_networks(&order, result);
+            }
+            Event::BuildSandbox(request) => self.take_sandbox_request(*request),
             Event::Deed(id, action, attributes) => {
                 let more: Vec<(&str, String)> = attributes.iter().map(|(key, value)| (&**key, value.clone())).collect();
                 self.tell_deed(id, &action, &more);

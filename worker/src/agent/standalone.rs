@@ -186,7 +186,7 @@ impl Standalones {
         !places.is_empty()
     }
 
-    fn detach(&self, id: TaskId, places: &[Attachment]) {
+    pub(super) fn detach(&self, id: TaskId, places: &[Attachment]) {
         let Some(networks) = &self.networks else { return };
         for place in places {
             if let Err(error) = networks.detach(place.network, id) {
@@ -201,7 +201,8 @@ impl Agent {
     /// no orders yet and this node may have tasks of services, because the planner would remove these tasks.
     pub(super) fn table(&mut self) -> Option<Arc<Assignments>> {
         let is_stranger = |id: TaskId| self.standalones.records.get(id).is_none();
-        let knows_own_only = !self.standalones.records.is_empty() && !self.tasks.iter().any(|(id, _)| is_stranger(id));
+        let has_own = !self.standalones.records.is_empty() || self.builds.has_work();
+        let knows_own_only = has_own && !self.tasks.iter().any(|(id, _)| is_stranger(id));
         if self.orders.is_none() && !knows_own_only {
             return None;
         }
@@ -226,7 +227,8 @@ impl Agent {
         }
         self.standalones.must_publish = true;
         let none = Arc::default();
-        let merged = merge(self.orders.as_ref().unwrap_or(&none), &self.standalones.own());
+        let mut merged = merge(self.orders.as_ref().unwrap_or(&none), &self.standalones.own());
+        merged.tasks.extend(self.builds.tasks());
         let last = self.merged.take().unwrap_or_default();
         let mut changed = Vec::new();
         for change in merged.tasks.changes(&last.tasks) {

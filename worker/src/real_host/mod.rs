@@ -38,10 +38,10 @@ use rswarm_types::template;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::{NodeId, TaskId};
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::claims::{self, Claim};
-use crate::enter::{self, Caller, Ending};
+use crate::enter::{self, BuildOrder, Caller, Ending};
 use crate::examine::{self, Disk};
 use crate::files;
 use crate::health::{Check, ProbeResult, check_of};
@@ -100,6 +100,7 @@ pub struct RealHost {
     pub restarting: Arc<Mutex<BTreeSet<TaskId>>>,
     pub payloads: PayloadFiles,
     pub facts: NodeFacts,
+    pub builds: mpsc::Sender<BuildOrder>,
     /// Last known address and subnet of the containers' gateway.
     pub gateway: Mutex<Option<Ipv4Net>>,
 }
@@ -215,17 +216,8 @@ impl Host for RealHost {
         let expanded = self.expanded(task).map_err(failed)?;
         let task = &*expanded;
         let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
-        let mut sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
+        let sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
         self.check_joined(task, assignments).map_err(failed)?;
-        sandbox.host = Arc::clone(&task.host);
-        let hosts = &task.spec.task.container.hosts;
-        if hosts.iter().any(|entry| entry.address == HostAddress::Node) {
-            let addresses = match sandbox.netns {
-                NetNs::Host => vec![Ipv4Addr::LOCALHOST.into()],
-                _ => self.overlay.gateway().await.map(|net| net.addr().into()).into_iter().collect(),
-            };
-            sandbox.hosts.push_str(&files::node_hosts(hosts, &addresses));
-        }
         let mut plan = self.plan(task, &image, &sandbox).map_err(|error| failed(error.to_string()))?;
         let image_of =
             |other: &AssignedTask| self.images.get(&other.spec.task.container.image).map(|image| image.config);
@@ -464,6 +456,25 @@ impl Host for RealHost {
 
     async fn enter(&self, id: TaskId, order: pb::EnterOrder, caller: Caller) -> Ending {
         enter::serve(&self.runtime, id, order, caller).await
+    }
+
+    async fn sandbox(&self, task: &AssignedTask, assignments: &Assignments) -> Result<Sandbox, String> {
+        let mut sandbox = self.network_of(task, assignments).await?;
+        sandbox.host = Arc::clone(&task.host);
+        let hosts = &task.spec.task.container.hosts;
+        if hosts.iter().any(|entry| entry.address == HostAddress::Node) {
+            let addresses = match sandbox.netns {
+                NetNs::Host => vec![Ipv4Addr::LOCALHOST.into()],
+                _ => self.overlay.gateway().await.map(|net| net.addr().into()).into_iter().collect(),
+            };
+            sandbox.hosts.push_str(&files::node_hosts(hosts, &addresses));
+        }
+        Ok(sandbox)
+    }
+
+    async fn order_build(&self, order: BuildOrder) {
+        // Ignore errors: the daemon is stopping, and the other node sees the connection end.
+        let _ = self.builds.send(order).await;
     }
 
     async fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) {

@@ -19,7 +19,7 @@ use crate::plan::Container;
 const SHARED_MAX: usize = 8;
 
 impl RealHost {
-    pub(super) async fn sandbox(&self, task: &AssignedTask, assignments: &Assignments) -> Result<Sandbox, String> {
+    pub(super) async fn network_of(&self, task: &AssignedTask, assignments: &Assignments) -> Result<Sandbox, String> {
         let mut task = task;
         // Limit the steps, because the chain may be a cycle.
         for _ in 0..=SHARED_MAX {

@@ -25,9 +25,10 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-manager", 5),
     ("rswarm-worker", 5),
     ("rswarm-docker-api", 5),
-    ("rswarm-node", 6),
-    ("rswarm", 7),
-    ("rswarm-cluster-tests", 8),
+    ("rswarm-build", 6),
+    ("rswarm-node", 7),
+    ("rswarm", 8),
+    ("rswarm-cluster-tests", 9),
     ("xtask", 0),
 ];
 

@@ -1,0 +1,172 @@
+//! Clones git repositories for `ADD` and for contexts, with the node's own `git` program.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rswarm_api::pb::open_channel::Wants;
+use rswarm_dockerfile::{Access, GitUrl};
+use rswarm_image::{Merged, without_password};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::Command;
+
+use crate::build::Build;
+use crate::failure::{Failure, Result, blocking};
+use crate::limits::SECRET_BYTES_MAX;
+use crate::progress::StepLog;
+use crate::run::agent::Agent;
+use crate::scratch::Scratch;
+
+/// Exit code of a shell that cannot find a program.
+const NOT_FOUND: i32 = 127;
+/// Variables of the daemon that git gets. Its other settings, such as passwords, are not for the clients of builds.
+const INHERITED: [&str; 7] = ["PATH", "http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
+
+/// The files of a commit.
+pub struct Checkout {
+    pub scratch: Scratch,
+    /// The requested folder of the repository.
+    pub folder: PathBuf,
+    pub commit: String,
+}
+
+struct Git<'a> {
+    folder: &'a Path,
+    env: Vec<(&'static str, String)>,
+}
+
+/// Kills git's helpers, such as ssh, when a build is cancelled.
+struct ProcessGroup(Option<Pid>);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(leader) = self.0 {
+            let _ = kill_process_group(leader, Signal::KILL);
+        }
+    }
+}
+
+impl Git<'_> {
+    async fn run(&self, args: &[&str]) -> Result<String> {
+        let mut command = Command::new("/bin/sh");
+        // The modes of the files must not depend on the daemon's umask.
+        command.args(["-c", "umask 022 && exec git \"$@\"", "git"]).args(args).current_dir(self.folder);
+        command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        command.envs([
+            ("GIT_TERMINAL_PROMPT", "0"),
+            ("GIT_CONFIG_NOSYSTEM", "1"),
+            ("HOME", "/dev/null"),
+            ("LC_ALL", "C"),
+        ]);
+        // Other protocols would read files of this node or run programs.
+        command.env("GIT_ALLOW_PROTOCOL", "http:https:ssh:git").envs(self.env.iter().cloned());
+        let child =
+            command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
+        let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let output = child.wait_with_output().await?;
+        group.0 = None;
+        match output.status.code() {
+            Some(0) => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+            Some(NOT_FOUND) => Err(Failure::new("git is not installed on this node")),
+            _ => Err(Failure::new(String::from_utf8_lossy(&output.stderr).trim())),
+        }
+    }
+
+    /// Checks out a branch, tag or commit, and returns the commit's id.
+    async fn check_out(&self, repository: &GitUrl) -> Result<String> {
+        let reference = if repository.reference.is_empty() { "HEAD" } else { &repository.reference };
+        if reference.starts_with('-') || reference.contains([':', '*', '+']) {
+            return Err(Failure::invalid(format!("\"{reference}\" is not a branch, tag or commit")));
+        }
+        self.run(&["init", "--quiet"]).await?;
+        self.run(&["remote", "add", "--", "origin", &repository.remote]).await?;
+        // Simple web servers cannot send a single commit, and no server accepts an abbreviated commit id.
+        let mut wanted = "FETCH_HEAD";
+        if self.run(&["fetch", "--quiet", "--depth=1", "origin", reference]).await.is_err()
+            && let Err(failure) = self.run(&["fetch", "--quiet", "origin", reference]).await
+        {
+            if !reference.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                return Err(failure);
+            }
+            self.run(&["fetch", "--quiet", "--tags", "origin"]).await?;
+            wanted = reference;
+        }
+        self.run(&["checkout", "--quiet", "--detach", wanted]).await?;
+        self.run(&["submodule", "update", "--quiet", "--init", "--recursive"]).await?;
+        // The image must not contain a password from the URL.
+        self.run(&["remote", "set-url", "--", "origin", &public_url(&repository.remote)]).await?;
+        fs::remove_file(self.folder.join(".git/FETCH_HEAD"))?;
+        self.run(&["rev-parse", "HEAD"]).await
+    }
+}
+
+fn public_url(remote: &str) -> String {
+    if remote.starts_with("http") { without_password(remote) } else { remote.to_owned() }
+}
+
+/// Returns the settings that make git log in to a web server with the secret `GIT_AUTH_TOKEN` or `GIT_AUTH_HEADER`, as
+/// BuildKit does.
+async fn login(build: &Build, remote: &str) -> Result<Vec<(&'static str, String)>> {
+    let url = without_password(remote);
+    let server: Vec<&str> = url.splitn(4, '/').take(3).collect();
+    let host = server.get(2).copied().unwrap_or_default();
+    for id in [
+        format!("GIT_AUTH_HEADER.{host}"),
+        format!("GIT_AUTH_TOKEN.{host}"),
+        "GIT_AUTH_HEADER".into(),
+        "GIT_AUTH_TOKEN".into(),
+    ] {
+        let Some(secret) = build.client.ask(Wants::Secret(id.clone()), SECRET_BYTES_MAX).await? else { continue };
+        let secret = String::from_utf8_lossy(&secret).trim().to_owned();
+        let value = if id.contains("_TOKEN") {
+            format!("basic {}", STANDARD.encode(format!("x-access-token:{secret}")))
+        } else {
+            secret
+        };
+        // Variables do not appear in the list of processes, unlike arguments.
+        return Ok(vec![
+            ("GIT_CONFIG_COUNT", "1".into()),
+            ("GIT_CONFIG_KEY_0", format!("http.{}/.extraheader", server.join("/"))),
+            ("GIT_CONFIG_VALUE_0", format!("Authorization: {value}")),
+        ]);
+    }
+    Ok(Vec::new())
+}
+
+pub async fn clone(build: &Build, repository: &GitUrl, keeps_git_dir: bool, log: &StepLog) -> Result<Checkout> {
+    let (scratch, private) = (build.shared.scratch.folder()?, build.shared.private.folder()?);
+    let shown = format!("cloning {}", public_url(&repository.remote));
+    log.transfer(&shown, 0, 0);
+    let mut git = Git { folder: scratch.path(), env: Vec::new() };
+    let mut agent = None;
+    if repository.remote.starts_with("http") {
+        git.env = login(build, &repository.remote).await?;
+    } else if !repository.remote.starts_with("git://") {
+        let socket = private.path().join("agent");
+        agent = Agent::open(&build.client, "default", &socket, Access { uid: 0, gid: 0, mode: 0o600 }).await?;
+        // Only the client's keys are offered, not those of this node. Like BuildKit, accept any key of the server.
+        let ssh = "ssh -F /dev/null -o BatchMode=yes -o IdentityFile=/dev/null -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no";
+        git.env = vec![("SSH_AUTH_SOCK", socket.display().to_string()), ("GIT_SSH_COMMAND", ssh.into())];
+    }
+    let commit = tokio::select! {
+        commit = git.check_out(repository) => commit,
+        never = Agent::serve_all(agent.as_slice()) => match never {},
+    };
+    let commit = commit
+        .map_err(|failure| Failure::new(format!("cannot clone {}: {failure}", public_url(&repository.remote))))?;
+    log.done(&shown, 0);
+    let subfolder = repository.subfolder.clone();
+    blocking(move || {
+        if !keeps_git_dir {
+            fs::remove_dir_all(scratch.path().join(".git"))?;
+        }
+        let files = Merged::open(&[scratch.path().to_owned()])?;
+        if !files.is_folder(Path::new(&subfolder))? {
+            return Err(Failure::new(format!("the repository has no folder \"{subfolder}\"")));
+        }
+        Ok(Checkout { folder: scratch.path().join(files.resolve(Path::new(&subfolder))?), scratch, commit })
+    })
+    .await
+}

@@ -1,0 +1,34 @@
+//! Builds images from Dockerfiles, on this node's own runtime.
+//!
+//! ```text
+//! request ─▶ Dockerfile ─▶ plan (crate `dockerfile`) ─▶ stages, side by side ─▶ image
+//!                                  each step: key ─▶ this node's cache ─▶ other nodes' caches ─▶ run or copy ─▶ layer
+//! ```
+//!
+//! Every client uses the same call, which `api/proto/build.proto` defines.
+
+mod builder;
+
+mod build;
+mod request;
+mod stage;
+
+mod base_image;
+mod context;
+mod copy;
+mod export;
+mod run;
+
+mod cache;
+mod cluster;
+mod forward;
+
+mod client;
+mod failure;
+mod key;
+mod limits;
+mod progress;
+mod scratch;
+
+pub use builder::{Builder, BuilderConfig};
+pub use limits::CACHE_AGE_DEFAULT;

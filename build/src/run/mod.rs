@@ -1,0 +1,226 @@
+//! Runs the command of a `RUN` step in a container, and turns the files that it wrote into a layer.
+
+pub mod agent;
+mod mounts;
+mod output;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use rswarm_dockerfile::{Mount, Network, Run, Source, Stage};
+use rswarm_image::{Digest, ImageConfig, Layer, can_run, remove_mount_points};
+use rswarm_runtime::{ContainerPlan, ContainerState, LogPlan, NodePaths, Runtime, Sandbox, container_plan};
+use rswarm_types::errors::chain;
+use rswarm_types::host_access::HostAccess;
+use rswarm_worker::BuildSandbox;
+use tokio::sync::OnceCell;
+use tokio::sync::broadcast::error::RecvError;
+use tokio_util::sync::CancellationToken;
+
+use crate::builder::Shared;
+use crate::copy;
+use crate::failure::{Failure, Result, blocking};
+use crate::key::Key;
+use crate::limits::LOG_BYTES_MAX;
+use crate::progress::StepLog;
+use crate::stage::{Snapshot, Stages};
+use agent::Agent;
+use mounts::Mounts;
+use output::Output;
+
+/// Start of the ids of build containers. The worker ignores them, because they are not task ids.
+const ID_PREFIX: &str = "build-";
+
+/// The network of a stage's steps, which is created for the first one that runs. Stages do not share it, because they
+/// may use the same ports at the same time.
+#[derive(Default)]
+pub struct StageNetwork(OnceCell<Arc<BuildSandbox>>);
+
+/// A `RUN` instruction whose cache key is known.
+pub struct Running<'a> {
+    stages: &'a Stages<'a>,
+    stage: &'a Stage,
+    run: &'a Run,
+    pub key: Digest,
+}
+
+/// Everything that a step's container needs until it has been removed.
+struct Container {
+    shared: Arc<Shared>,
+    plan: ContainerPlan,
+    below: Snapshot,
+    mounts: Mounts,
+    log: StepLog,
+    /// The command as messages show it.
+    command: String,
+    _network: Arc<BuildSandbox>,
+}
+
+impl<'a> Running<'a> {
+    pub async fn prepare(stages: &'a Stages<'a>, stage: &'a Stage, run: &'a Run) -> Result<Self> {
+        let (mut keyed, mut key) = (Run { proxy_env: Vec::new(), ..run.clone() }, Key::new("run"));
+        for mount in &mut keyed.mounts {
+            match mount {
+                Mount::Bind { from, path, .. } => {
+                    key = key.with(&copy::digest(stages.build, &stages.files(from).await?, path).await?);
+                    // The key contains the content instead of the position of a stage, which other edits change.
+                    *from = Source::Scratch;
+                }
+                Mount::Cache { from, .. } => *from = Source::Scratch,
+                _ => {}
+            }
+        }
+        Ok(Self { stages, stage, run, key: key.with(&(keyed, &stage.platform)).finish() })
+    }
+
+    /// # Cancel safety
+    /// If the future is dropped, the container is killed and removed.
+    pub async fn run(self, below: &Snapshot, network: &StageNetwork, log: &StepLog) -> Result<Layer> {
+        let shared = &self.stages.build.shared;
+        let mounts = Mounts::prepare(self.stages, self.run, self.stage.is_cache_ignored).await?;
+        let slot = Arc::clone(&shared.runs).acquire_owned().await.map_err(|_| Failure::cancelled())?;
+        let network = self.network(network).await?;
+        let container = Container {
+            shared: Arc::clone(shared),
+            plan: self.plan(below, &mounts, &network.sandbox)?,
+            below: below.clone(),
+            mounts,
+            log: log.clone(),
+            command: self.run.argv.join(" "),
+            _network: network,
+        };
+        let cancel = CancellationToken::new();
+        let _cancels_when_dropped = cancel.clone().drop_guard();
+        let running = async move {
+            let layer = container.run(&cancel).await;
+            remove(&container.shared.config.runtime, &container.plan.id).await;
+            drop(slot);
+            layer
+        };
+        shared.config.tasks.spawn(running.boxed()).await?.map_err(|mut failure| {
+            if !can_run(&self.stage.platform) && failure.message.to_lowercase().contains("exec format error") {
+                let platform = &self.stage.platform;
+                failure.message += &format!(
+                    "\n       this node cannot run programs for {platform}: add a node that can, or install an emulator"
+                );
+            }
+            failure
+        })
+    }
+
+    async fn network(&self, of_stage: &StageNetwork) -> Result<Arc<BuildSandbox>> {
+        match (self.run.network, self.stages.build.request.network.as_str()) {
+            (Network::None, _) => self.open_network("none").await,
+            (Network::Host, _) => self.open_network("host").await,
+            (Network::Default, "" | "default") => {
+                of_stage.0.get_or_try_init(|| self.open_network("bridge")).await.cloned()
+            }
+            (Network::Default, name) => of_stage.0.get_or_try_init(|| self.open_network(name)).await.cloned(),
+        }
+    }
+
+    async fn open_network(&self, name: &str) -> Result<Arc<BuildSandbox>> {
+        let build = self.stages.build;
+        let sandbox = build.worker.build_sandbox(name, &build.settings.spec).await;
+        sandbox.map(Arc::new).map_err(|error| Failure::new(error.to_string()))
+    }
+
+    fn plan(&self, below: &Snapshot, mounts: &Mounts, sandbox: &Sandbox) -> Result<ContainerPlan> {
+        let (build, run) = (self.stages.build, self.run);
+        let id = format!("{ID_PREFIX}{}", build.shared.scratch.name());
+        let image = ImageConfig {
+            cmd: run.argv.clone(),
+            workdir: run.dir.clone(),
+            user: run.user.clone(),
+            ..ImageConfig::default()
+        };
+        let host = Arc::new(HostAccess { privileged: run.is_privileged, ..HostAccess::clone(&build.settings.host) });
+        let layers = if below.layers.is_empty() { vec![mounts.empty.clone()] } else { below.folders() };
+        // Steps have no volumes, secrets or configs of the cluster.
+        let paths = NodePaths { volumes: Path::new(""), payloads: Path::new("") };
+        let (sandbox, defaults) = (Sandbox { host, ..sandbox.clone() }, build.shared.config.runtime.defaults());
+        let refused = |error: rswarm_runtime::PlanError| Failure::new(error.to_string());
+        let mut plan =
+            container_plan(&id, &build.settings.spec, &image, &layers, &sandbox, paths, defaults).map_err(refused)?;
+        plan.env = Vec::new();
+        // Of two variables with the same name, the earlier one in this list counts.
+        let mut names = std::collections::HashSet::new();
+        let all = mounts.env.iter().chain(&run.env).chain(&run.proxy_env);
+        plan.env.extend(all.filter(|variable| names.insert(variable.split('=').next())).cloned());
+        plan.mounts.clone_from(&mounts.planned);
+        plan.log = LogPlan { file_bytes: 2 * LOG_BYTES_MAX as u64, files: 2, packs: false };
+        plan.check_arguments().map_err(refused)?;
+        Ok(plan)
+    }
+}
+
+impl Container {
+    async fn run(&self, cancel: &CancellationToken) -> Result<Layer> {
+        let (runtime, id) = (&self.shared.config.runtime, &self.plan.id);
+        // Tools look for BuildKit's wording.
+        let failed = |why: &str, exit_code| Failure {
+            exit_code,
+            ..Failure::new(format!("process {:?} did not complete successfully: {why}", self.command))
+        };
+        runtime.start(self.plan.clone()).await.map_err(|error| failed(&error.text, error.exit_code().unwrap_or(0)))?;
+        let mut output = Output::new(runtime, id, &self.log);
+        // Following the log notices the exit late, so wait for that separately.
+        tokio::select! {
+            () = cancel.cancelled() => return Err(Failure::cancelled()),
+            () = exit(runtime, id) => {}
+            sent = output.send(true) => sent?,
+            never = Agent::serve_all(&self.mounts.agents) => match never {},
+        }
+        output.send(false).await?;
+        match runtime.state(id) {
+            Some(ContainerState::Exited(exit)) if exit.code == 0 => {}
+            Some(ContainerState::Exited(exit)) if exit.oom => {
+                return Err(failed(&format!("out of memory: exit code: {}", exit.code), exit.code));
+            }
+            Some(ContainerState::Exited(exit)) => return Err(failed(&format!("exit code: {}", exit.code), exit.code)),
+            Some(ContainerState::Lost(why)) => return Err(failed(&why, 0)),
+            Some(ContainerState::Running { .. }) | None => return Err(failed("its log cannot be read", 0)),
+        }
+        let (own, images, below) = (runtime.own_layer(id), self.shared.config.images.clone(), self.below.clone());
+        let targets: Vec<String> = self.plan.mounts.iter().map(|mount| mount.target.clone()).collect();
+        blocking(move || {
+            remove_mount_points(&own, &below.folders(), &targets)?;
+            Ok(images.add_layer(&own, below.layers.last())?)
+        })
+        .await
+    }
+}
+
+/// Waits until a container no longer runs.
+async fn exit(runtime: &Runtime, id: &str) {
+    let mut exits = runtime.exits();
+    while matches!(runtime.state(id), Some(ContainerState::Running { .. })) {
+        if exits.recv().await == Err(RecvError::Closed) {
+            return;
+        }
+    }
+}
+
+/// Returns the ids of all containers of builds.
+pub fn containers(runtime: &Runtime) -> Vec<String> {
+    runtime.observe().keys().filter(|id| id.starts_with(ID_PREFIX)).cloned().collect()
+}
+
+/// Kills and removes a container of a build.
+pub async fn remove(runtime: &Runtime, id: &str) {
+    let removing = async {
+        if matches!(runtime.state(id), Some(ContainerState::Running { .. })) {
+            runtime.kill(id)?;
+            exit(runtime, id).await;
+        }
+        runtime.delete(id, true).await
+    };
+    if let Err(error) = removing.await {
+        tracing::warn!(
+            container.id = id,
+            error = chain(&error),
+            "cannot remove a build's container; the next daemon retries"
+        );
+    }
+}

@@ -1,0 +1,149 @@
+//! Prepares the mounts of a `RUN` step.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rswarm_api::pb::open_channel::Wants;
+use rswarm_dockerfile::{Access, Mount, Run};
+use rswarm_image::Digest;
+use rswarm_runtime::{MountSource, PlannedMount};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+
+use super::agent::Agent;
+use crate::cache::{FolderKind, Lease};
+use crate::copy::copy_folder;
+use crate::failure::{Failure, Result, blocking};
+use crate::key::Key;
+use crate::limits::SECRET_BYTES_MAX;
+use crate::scratch::Scratch;
+use crate::stage::Stages;
+
+/// The mounts of a step. Their sources exist as long as this value.
+pub struct Mounts {
+    pub planned: Vec<PlannedMount>,
+    /// Variables with secrets and with the path of an agent, as `NAME=VALUE`.
+    pub env: Vec<String>,
+    pub agents: Vec<Agent>,
+    /// An empty folder, for stacks without layers, which the kernel cannot mount.
+    pub empty: PathBuf,
+    caches: BTreeMap<Digest, Lease>,
+    files: Scratch,
+    private: Scratch,
+}
+
+pub fn set_access(path: &Path, access: Access) -> io::Result<()> {
+    std::os::unix::fs::chown(path, Some(access.uid), Some(access.gid))?;
+    fs::set_permissions(path, Permissions::from_mode(access.mode))
+}
+
+/// Returns the key of a cache mount. As in BuildKit, mounts with other owners or modes are other caches.
+fn cache_key(id: &str, access: Access) -> Digest {
+    Key::new("mount").with(&(id, access)).finish()
+}
+
+impl Mounts {
+    /// With `is_fresh`, cache mounts that this build has not used yet start empty.
+    pub async fn prepare(stages: &Stages<'_>, run: &Run, is_fresh: bool) -> Result<Self> {
+        let shared = &stages.build.shared;
+        let (files, private) = (shared.scratch.folder()?, shared.private.folder()?);
+        let empty = files.path().join("empty");
+        fs::create_dir(&empty)?;
+        let caches = lease_caches(stages, run, is_fresh).await?;
+        let mut mounts =
+            Self { planned: Vec::new(), env: Vec::new(), agents: Vec::new(), empty, caches, files, private };
+        if let Some((target, text)) = &run.script {
+            let path = mounts.files.path().join("script");
+            fs::write(&path, text).and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o755)))?;
+            mounts.bind(path, target, true);
+        }
+        for (number, mount) in run.mounts.iter().enumerate() {
+            mounts.add(stages, number, mount).await?;
+        }
+        // Outer mounts come first, so that they do not hide inner ones.
+        mounts.planned.sort_by_key(|mount| mount.target.matches('/').count());
+        Ok(mounts)
+    }
+
+    fn bind(&mut self, path: PathBuf, target: &str, read_only: bool) {
+        self.planned.push(PlannedMount { target: target.to_owned(), read_only, source: MountSource::of_host(path) });
+    }
+
+    async fn add(&mut self, stages: &Stages<'_>, number: usize, mount: &Mount) -> Result<()> {
+        let (client, private) = (&stages.build.client, self.private.path().join(number.to_string()));
+        match mount {
+            Mount::Bind { target, from, path, is_writable } => {
+                let mut layers = stages.files(from).await?.folders;
+                layers.extend(layers.is_empty().then(|| self.empty.clone()));
+                let source = MountSource::Layers { layers, path: format!("/{path}") };
+                self.planned.push(PlannedMount { target: target.clone(), read_only: !is_writable, source });
+            }
+            Mount::Cache { target, id, is_read_only, from, path, access, .. } => {
+                let folder = self.caches[&cache_key(id, *access)].path();
+                if !folder.exists() {
+                    let first = copy_folder(stages.build, &stages.files(from).await?, path).await?;
+                    set_access(first.path(), *access)?;
+                    match renameat_with(CWD, first.path(), CWD, &folder, RenameFlags::NOREPLACE) {
+                        // Another step has created the cache in the meantime.
+                        Ok(()) | Err(Errno::EXIST) => {}
+                        Err(errno) => return Err(errno.into()),
+                    }
+                }
+                self.bind(folder, target, *is_read_only);
+            }
+            Mount::Tmpfs { target, size_bytes } => {
+                let source = MountSource::Tmpfs {
+                    bytes: size_bytes.unwrap_or(0),
+                    mode: Some(0o1777),
+                    options: vec!["exec".into()],
+                };
+                self.planned.push(PlannedMount { target: target.clone(), read_only: false, source });
+            }
+            Mount::Secret { id, target, env, is_required, access } => {
+                let secret = client.ask(Wants::Secret(id.clone()), SECRET_BYTES_MAX).await;
+                let Some(secret) = secret.map_err(|failure| Failure::new(format!("secret {id}: {failure}")))? else {
+                    let missing =
+                        Failure::new(format!("secret {id}: not found; pass it with --secret id={id},src=FILE"));
+                    return if *is_required { Err(missing) } else { Ok(()) };
+                };
+                self.env.extend(env.iter().map(|name| format!("{name}={}", String::from_utf8_lossy(&secret))));
+                if let Some(target) = target {
+                    fs::write(&private, secret).and_then(|()| set_access(&private, *access))?;
+                    self.bind(private, target, true);
+                }
+            }
+            Mount::Ssh { id, target, is_required, access } => {
+                let Some(agent) = Agent::open(client, id, &private, *access).await? else {
+                    let missing = Failure::new(format!("no ssh agent \"{id}\" is forwarded; pass it with --ssh {id}"));
+                    return if *is_required { Err(missing) } else { Ok(()) };
+                };
+                self.env.extend(self.agents.is_empty().then(|| format!("SSH_AUTH_SOCK={target}")));
+                self.agents.push(agent);
+                self.bind(private, target, false);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Waits for the caches of a step. All steps take them in the same order, so that two never wait for each other.
+async fn lease_caches(stages: &Stages<'_>, run: &Run, is_fresh: bool) -> Result<BTreeMap<Digest, Lease>> {
+    let wanted = run.mounts.iter().filter_map(|mount| match mount {
+        Mount::Cache { id, target, sharing, access, .. } => Some((cache_key(id, *access), (id, target, *sharing))),
+        _ => None,
+    });
+    let (wanted, mut leases): (BTreeMap<_, _>, _) = (wanted.collect(), BTreeMap::new());
+    for (key, (id, target, sharing)) in wanted {
+        let (shared, started) = (Arc::clone(&stages.build.shared), stages.build.started);
+        if is_fresh && shared.cache.folder_last_used(key).is_some_and(|used| used < started) {
+            blocking(move || Ok(shared.cache.remove_folder(key)?)).await?;
+        }
+        let description = format!("cached mount {target} with id \"{id}\"");
+        leases.insert(key, stages.build.shared.cache.lease(FolderKind::Mount, key, &description, sharing).await?);
+    }
+    Ok(leases)
+}
