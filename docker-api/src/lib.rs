@@ -6,6 +6,7 @@
 
 mod answer;
 mod at;
+mod build;
 mod container_call;
 pub mod docker_json;
 pub mod door;

@@ -7,7 +7,8 @@ use crate::at::{
     attach, containers, events, files, image_from, images, inspect_running, logs, networks, nodes, payloads, services,
     swarm, system, tasks, volumes,
 };
-use crate::json::{Json, Object};
+use crate::build;
+use crate::json::Json;
 use crate::request::Asked;
 use crate::server::Engine;
 
@@ -98,10 +99,12 @@ pub async fn route(engine: &Engine, asked: Asked) -> Result<Answer, Refused> {
         ("POST", ["images", name @ .., "push"]) => images::push(engine, &asked, &name.join("/")).await,
         ("DELETE", ["images", name @ ..]) if !name.is_empty() => images::remove(engine, &asked, &name.join("/")).await,
 
-        // rswarm does not build images, so there is no build cache.
-        ("POST", ["build", "prune"]) => {
-            Ok(ok(Object::new().with("CachesDeleted", Json::Null).with("SpaceReclaimed", 0u64)))
-        }
+        ("POST", ["build"]) => build::classic::build(engine, asked).await,
+        ("POST", ["build", "cancel"]) => build::classic::cancel(engine, &asked),
+        ("POST", ["build", "prune"]) => build::cache::prune(engine, &asked).await,
+        ("POST", ["session"]) => build::session::open(engine, &asked),
+        ("POST", ["grpc"]) => build::control::open(engine, &asked),
+
         // rswarm has no managed plugins. Volume plugins are separate programs.
         ("GET", ["plugins"]) => Ok(ok(Json::List(Vec::new()))),
         ("GET", ["plugins", name @ .., "json"]) => {
@@ -158,13 +161,6 @@ async fn payload(engine: &Engine, asked: Asked, kind: PayloadKind, path: &[&str]
 /// Returns an error for features of Docker that rswarm does not have yet.
 fn later(method: &str, path: &[&str]) -> Option<Refused> {
     let what = match (method, path) {
-        ("POST", ["build"]) => {
-            "docker build is not built yet: docker buildx create --driver docker-container --use creates a builder that runs in a \
-             container; push what it builds, or load it with docker load"
-        }
-        ("POST", ["session" | "grpc"]) => {
-            "BuildKit is not built in: docker buildx create --driver docker-container --use creates a builder that runs in a container"
-        }
         ("PUT", ["volumes", _]) => "cluster volumes are not built yet",
         (_, ["plugins", ..]) => "managed plugins are not built yet; volume plugins work as separate programs",
         _ => return None,

@@ -26,7 +26,7 @@ use crate::filters::Filters;
 use crate::time::moment;
 
 /// Returns the `until` filter of a prune in milliseconds since 1970. Only older objects are removed.
-fn until(filters: &Filters) -> Result<Option<u64>, Refused> {
+pub fn until(filters: &Filters) -> Result<Option<u64>, Refused> {
     let Some(text) = filters.values("until").last() else { return Ok(None) };
     let ago =
         parse_duration(text).ok().map(|ago| now_ns().saturating_sub(u64::try_from(ago.as_nanos()).unwrap_or(u64::MAX)));

@@ -148,6 +148,6 @@ pub async fn disk_usage(engine: &Engine, asked: &Asked) -> Result<Answer, Refuse
         docker_json::volume(volume).and(Object::new().with("UsageData", usage).into())
     };
     add("Volumes", "volume", volumes.iter().map(volume).collect());
-    add("BuildCache", "build-cache", Vec::new());
-    Ok(ok(shown))
+    let cache = if is_wanted("build-cache") { crate::build::cache::listed(engine).await? } else { Json::Null };
+    Ok(ok(shown.with("BuildCache", cache)))
 }

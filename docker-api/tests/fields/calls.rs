@@ -199,6 +199,11 @@ pub const OPTIONS: &[(&str, &str)] = &[
     ("type", "volume"),
     ("since", "2"),
     ("until", "2"),
+    ("version", "2"),
+    ("buildargs", r#"{"a":"b"}"#),
+    ("labels", r#"{"a":"b"}"#),
+    ("cachefrom", r#"["a"]"#),
+    ("outputs", r#"[{"Type":"cacheonly"}]"#),
 ];
 
 /// Returns all requests that have fields or options.
@@ -260,6 +265,12 @@ pub fn calls() -> Vec<Call> {
         ask("DELETE /images/busybox").with::<RemoveImageOptions>(),
         ask("POST /images/busybox/push").with::<PushImageOptions>(),
         ask("POST /images/busybox/tag?repo=a").with::<TagImageOptions>(),
+        ask("POST /build").with::<BuildImageOptions>().idle(&[
+            ("?rm", "steps leave no containers"),
+            ("?forcerm", "steps leave no containers"),
+            ("?session", "only for version 2"),
+        ]),
+        ask("POST /build/prune").with::<PruneBuildOptions>(),
         ask("POST /images/load")
             .with::<ImportImageOptions>()
             .idle(&[("?quiet", "nothing is told but what was loaded")]),
@@ -406,6 +417,10 @@ pub fn replies(call: &str) -> Vec<Vec<u8>> {
             return [LogBatch::Lines(vec![log(false), log(true)]), LogBatch::Last]
                 .map(|batch| encoded(&batch.to_pb()))
                 .into();
+        }
+        "NodeApi/Build" => {
+            let result = pb::BuildResult { id: image().id, ..Default::default() };
+            encoded(&pb::BuildOutput { output: Some(pb::build_output::Output::Result(result)) })
         }
         "NodeApi/ListImages" => encoded(&pb::ImageList { images: vec![image()] }),
         "NodeApi/InspectImage" => {
