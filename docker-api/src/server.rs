@@ -46,7 +46,14 @@ impl Engine {
     /// `stop` is cancelled.
     pub fn new(socket: &Path, tasks: TaskTracker, stop: CancellationToken) -> Arc<Self> {
         let daemon = Daemon::new(socket_channel(socket));
-        Arc::new(Self { daemon, tasks, stop, sessions: Arc::default(), builds: Arc::default(), socket: socket.to_owned() })
+        Arc::new(Self {
+            daemon,
+            tasks,
+            stop,
+            sessions: Arc::default(),
+            builds: Arc::default(),
+            socket: socket.to_owned(),
+        })
     }
 }
 
@@ -144,7 +151,8 @@ mod tests {
         let engine = Engine::new(Path::new("/nobody"), TaskTracker::new(), CancellationToken::new());
         let (mut client, server) = UnixStream::pair().unwrap();
         engine.tasks.spawn(talk(Arc::clone(&engine), server).boxed());
-        let head = format!("POST /v1.43/build?squash=1 HTTP/1.1\r\nHost: docker\r\nContent-Length: {BODY_BYTES}\r\n\r\n");
+        let head =
+            format!("POST /v1.43/build?squash=1 HTTP/1.1\r\nHost: docker\r\nContent-Length: {BODY_BYTES}\r\n\r\n");
         client.write_all(head.as_bytes()).await.unwrap();
         client.write_all(&vec![0; BODY_BYTES]).await.unwrap();
         // The connection can still be used.

@@ -49,7 +49,11 @@ async fn clients_find_headers_and_errors_as_docker_has_them() {
         ("POST /services/web/update", 400, "invalid service version '': strconv.ParseUint"),
         ("POST /volumes/create\n{}", 400, "unsupported Content-Type header (): must be 'application/json'"),
         ("GET /networks?filters=%7B%22bogus%22%3A%5B%5D%7D", 400, "invalid filter 'bogus'"),
-        ("POST /v1.43/build", 501, "docker buildx create --driver docker-container"),
+        ("POST /v1.43/build?squash=1", 501, "the build option squash is not supported"),
+        ("POST /v1.43/build?labels=x", 400, "invalid value for labels"),
+        ("POST /v1.43/build?version=3", 400, "invalid value for version"),
+        ("POST /build/cancel", 400, "build ID not provided"),
+        ("POST /grpc", 400, "/grpc needs the header"),
         ("GET /plugins", 200, "[]"),
     ] {
         let answer = ask(&socket, request).await;

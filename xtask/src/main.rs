@@ -6,6 +6,7 @@ mod bench;
 mod ci;
 mod demo;
 mod deps;
+mod docker;
 mod images;
 mod install;
 mod json;
@@ -47,6 +48,7 @@ cargo xtask COMMAND
                       deploy the stack files in a folder, and compare the stored objects
                       with those of Docker [default: $RSWARM_STACKS, else ../shared/stacks];
                       --docker deploys with Docker's own client
+  record-builds       build the Dockerfiles of the tests with Docker, and store the results
   images              build the images for the demo and the tests from Debian packages
   package [--program FILE] [--out FOLDER] [--level 1-9]
                       build a .deb, an .rpm and a .tar.gz from the release build, or from
@@ -99,6 +101,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["accept-stacks", "--docker", folder] => accept_stacks(Some(folder), stacks::Client::Docker),
         ["accept-stacks"] => accept_stacks(None, stacks::Client::Rswarm),
         ["accept-stacks", folder] => accept_stacks(Some(folder), stacks::Client::Rswarm),
+        ["record-builds"] => docker::record_builds(),
         ["images"] => images::run(),
         ["vagrant"] => vagrant::run(),
         ["package", rest @ ..] => package::run(rest),
@@ -111,7 +114,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         [command, rest @ ..] => {
-            let known = ["accept-stacks", "demo", "test", "ci", "tidy", "deps", "images", "vagrant"];
+            let known = ["accept-stacks", "demo", "test", "ci", "tidy", "deps", "images", "record-builds", "vagrant"];
             if known.contains(command) {
                 Err(format!("unknown arguments for {command}: {}\n\n{HELP}", rest.join(" ")).into())
             } else {

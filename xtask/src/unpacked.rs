@@ -5,23 +5,24 @@ use std::process::Command;
 
 use crate::{Result, sh};
 
+const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+
 /// Package lists for apt: those of this machine, or other ones in a separate folder.
 #[derive(Default)]
 pub struct Lists(Vec<String>);
 
 impl Lists {
-    /// Downloads the package lists of other sources, given in the format of `sources.list`. The machine's own apt
-    /// configuration stays unchanged.
+    /// Downloads the package lists of another Debian release. The machine's own apt configuration stays unchanged.
     ///
     /// # Errors
     /// Returns an error if the lists cannot be downloaded.
-    pub fn of(name: &str, sources: &str) -> Result<Lists> {
-        let root = sh::target_dir().join("unpacked").join(format!("apt-{name}"));
+    pub fn of(release: &str) -> Result<Lists> {
+        let root = sh::target_dir().join("unpacked").join(format!("apt-{release}"));
         for folder in ["lists/partial", "cache/archives/partial"] {
             std::fs::create_dir_all(root.join(folder)).map_err(|e| format!("cannot create {}: {e}", root.display()))?;
         }
         let list = root.join("sources.list");
-        std::fs::write(&list, sources)?;
+        std::fs::write(&list, sources(release)?)?;
         let option = |name: &str, path: &Path| format!("{name}={}", path.display());
         let options = [
             option("Dir::Etc::SourceList", &list),
@@ -41,6 +42,32 @@ impl Lists {
     }
 }
 
+/// Returns the package sources of a release, on the mirrors that this machine uses.
+fn sources(release: &str) -> Result<String> {
+    let format = "$(ORIGIN) $(CODENAME) $(REPO_URI) $(COMPONENT)";
+    let targets =
+        sh::output(&mut sh::command("apt-get", &["indextargets", "--format", format, "Created-By: Packages"]))?;
+    let sources: String = targets.lines().filter_map(|target| source(target, release)).collect();
+    if sources.is_empty() {
+        return Err("apt knows no Debian mirror; update its lists: apt-get update".into());
+    }
+    Ok(sources)
+}
+
+/// Returns the source for another release, from a line such as `Debian bookworm-security http://… main`. Leaves out
+/// packages that are not part of a release yet.
+fn source(target: &str, release: &str) -> Option<String> {
+    let [origin, codename, mirror, component] = target.split(' ').collect::<Vec<_>>().try_into().ok()?;
+    let part = codename.split_once('-').map_or("", |(_, part)| part);
+    let suite = match part {
+        "" => release.to_owned(),
+        "security" => format!("{release}-security"),
+        _ => return None,
+    };
+    let is_it = origin == "Debian" && component == "main";
+    is_it.then(|| format!("deb [signed-by={KEYS}] {mirror} {suite} main\n"))
+}
+
 /// Returns the folder `name` with the files of exactly these packages. The caller must also list their dependencies.
 ///
 /// Downloads the packages only if the folder does not exist or the list has changed.
@@ -56,6 +83,18 @@ pub fn folder(name: &str, packages: &[&str]) -> Result<PathBuf> {
 /// # Errors
 /// Returns the same errors as [`folder`].
 pub fn folder_by(name: &str, packages: &[&str], lists: &Lists) -> Result<PathBuf> {
+    fill(name, packages, |debs| download(debs, packages, lists))
+}
+
+/// Like [`folder`], with packages of another Debian release.
+///
+/// # Errors
+/// Returns the same errors as [`folder`].
+pub fn folder_of(release: &str, name: &str, packages: &[&str]) -> Result<PathBuf> {
+    fill(name, packages, |debs| download(debs, packages, &Lists::of(release)?))
+}
+
+fn fill(name: &str, packages: &[&str], download: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let root = sh::target_dir().join("unpacked").join(name);
     let list = root.with_extension("list");
     let wanted = packages.join("\n");
@@ -68,7 +107,7 @@ pub fn folder_by(name: &str, packages: &[&str], lists: &Lists) -> Result<PathBuf
     let debs = root.with_extension("debs");
     remove(std::fs::remove_dir_all(&debs))?;
     std::fs::create_dir_all(&debs).map_err(|e| format!("cannot create {}: {e}", debs.display()))?;
-    download(&debs, packages, lists)?;
+    download(&debs)?;
     for deb in sh::files(&debs, &[".deb"])? {
         sh::output(sh::command("dpkg-deb", &["--extract"]).arg(&deb).arg(&root))?;
     }
@@ -131,6 +170,17 @@ fn remove(result: std::io::Result<()>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_release_comes_from_the_same_mirrors() {
+        let of = |target| source(target, "bullseye");
+        let line = |mirror, suite| Some(format!("deb [signed-by={KEYS}] {mirror} {suite} main\n"));
+        assert_eq!(of("Debian bookworm http://m/debian/ main"), line("http://m/debian/", "bullseye"));
+        assert_eq!(of("Debian bookworm-security http://m/s/ main"), line("http://m/s/", "bullseye-security"));
+        for other in ["Debian bookworm-updates http://m/debian/ main", "Docker bookworm http://d/ stable", ""] {
+            assert_eq!(of(other), None, "{other}");
+        }
+    }
 
     #[test]
     fn packages_are_read_from_what_apt_prints() {

@@ -105,7 +105,7 @@ pub fn image(name: &str) -> Result<PathBuf> {
 }
 
 /// Looks for a file in the folders above the running program: target/debug/deps, target/debug and target.
-fn built(name: &str) -> Result<Option<PathBuf>> {
+pub(super) fn built(name: &str) -> Result<Option<PathBuf>> {
     let program = std::env::current_exe().context("cannot tell which program is running")?;
     Ok(program.ancestors().skip(1).take(3).map(|folder| folder.join(name)).find(|path| path.exists()))
 }

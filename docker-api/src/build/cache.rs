@@ -168,7 +168,8 @@ mod tests {
             is_shared,
             ..Default::default()
         };
-        let records = vec![record("ab", "regular", true), record("bc", "regular", false), record("cd", "source.local", false)];
+        let records =
+            vec![record("ab", "regular", true), record("bc", "regular", false), record("cd", "source.local", false)];
         let ids = |filters: &[&str]| {
             let filters: Vec<String> = filters.iter().map(|filter| (*filter).to_owned()).collect();
             select(records.clone(), &filters).map(|found| found.into_iter().map(|record| record.id).collect::<Vec<_>>())

@@ -18,9 +18,9 @@ use tonic::Status;
 
 use super::call::{self, Archive, Client, QUEUE_LENGTH};
 use super::frontend::invalid;
+use super::grpc;
 use super::progress::{Trace, warning_text};
 use super::query::{self, UPLOAD};
-use super::grpc;
 use crate::answer::{Answer, Refused, empty, stream as streamed};
 use crate::docker_json::image_name;
 use crate::json::{Json, Object};
@@ -57,7 +57,9 @@ pub async fn build(engine: &Engine, asked: Asked) -> Result<Answer, Refused> {
     let (body, is_read) = archive(asked);
     let archive = match remote.as_str() {
         "" => body.clone(),
-        UPLOAD => engine.builds.uploads.wait(&id).await.ok_or_else(|| Refused::invalid("the context has not arrived"))?,
+        UPLOAD => {
+            engine.builds.uploads.wait(&id).await.ok_or_else(|| Refused::invalid("the context has not arrived"))?
+        }
         _ => Archive::default(),
     };
     drop(body);

@@ -152,7 +152,8 @@ async fn send_files(
             send(Packet { stat, ..Packet::new(Packet::ENTRY, 0) }).await;
         }
         while let Packet { kind: Packet::REQUEST, id, .. } = requested.recv().await.ok_or_else(ended)? {
-            let member = members.get(id as usize).ok_or_else(|| Status::aborted("the client requests an unknown file"))?;
+            let member =
+                members.get(id as usize).ok_or_else(|| Status::aborted("the client requests an unknown file"))?;
             archive.seek(io::SeekFrom::Start(member.offset)).await?;
             let capacity = usize::try_from(member.stat.size).map_or(PART_BYTES, |size| size.clamp(1, PART_BYTES));
             let mut parts = ReaderStream::with_capacity((&mut archive).take(member.stat.size), capacity);
@@ -191,7 +192,9 @@ mod tests {
         }
         let members = members(&archive.into_inner().unwrap()).unwrap();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let shown = members.iter().map(|Member { stat, .. }| format!("{} {} {}", text(&stat.path), stat.size, text(&stat.link)));
+        let shown = members
+            .iter()
+            .map(|Member { stat, .. }| format!("{} {} {}", text(&stat.path), stat.size, text(&stat.link)));
         assert_eq!(shown.collect::<Vec<_>>(), ["a 0 ", "a/same 3 ", "a.b 0 z", "z 0 a/same"]);
     }
 }

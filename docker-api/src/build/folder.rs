@@ -75,10 +75,13 @@ pub fn packet(message: Bytes) -> Result<Packet, Status> {
 /// The queue has no limit, because the client may read no requests while it sends. It holds at most one number for each
 /// file.
 fn open(session: &Session, folder: &ReadFolder) -> Result<(mpsc::UnboundedSender<Vec<u32>>, Messages), Status> {
-    let [paths, excludes] = [&folder.paths, &folder.excludes].map(|all| all.iter().map(String::as_str).collect::<Vec<_>>());
-    let metadata = metadata(&[("dir-name", &[&folder.name]), ("followpaths", &paths), ("exclude-patterns", &excludes)])?;
+    let [paths, excludes] =
+        [&folder.paths, &folder.excludes].map(|all| all.iter().map(String::as_str).collect::<Vec<_>>());
+    let metadata =
+        metadata(&[("dir-name", &[&folder.name]), ("followpaths", &paths), ("exclude-patterns", &excludes)])?;
     let (sender, wanted) = mpsc::unbounded_channel();
-    let requests = UnboundedReceiverStream::new(wanted).flat_map(stream::iter).map(|id| Packet::new(Packet::REQUEST, id));
+    let requests =
+        UnboundedReceiverStream::new(wanted).flat_map(stream::iter).map(|id| Packet::new(Packet::REQUEST, id));
     let packets = requests.chain(stream::iter([Packet::new(Packet::END, 0)])).map(|packet| grpc::encode(&packet));
     Ok((sender, session.call("/moby.filesync.v1.FileSync/DiffCopy", metadata, packets.boxed())))
 }
@@ -203,7 +206,10 @@ fn resolve(listed: &BTreeMap<PathBuf, (u32, Stat)>, path: &Path) -> Option<u32> 
                 continue 'links;
             }
         }
-        return listed.get(&reached).filter(|(_, stat)| file_type(stat.mode) == FileType::RegularFile).map(|(id, _)| *id);
+        return listed
+            .get(&reached)
+            .filter(|(_, stat)| file_type(stat.mode) == FileType::RegularFile)
+            .map(|(id, _)| *id);
     }
     None
 }

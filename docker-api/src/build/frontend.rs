@@ -157,7 +157,9 @@ impl Plan {
                     ("push", _) if kind == "moby" => {}
                     ("dest" | "load" | "buildinfo-attrs", _) | ("push" | "platform-split", "false") => {}
                     ("mode", "copy") | ("store" | "unpack", "true") => {}
-                    _ if key.starts_with("annotation") => self.warnings.push(format!("{key} is not supported, and is ignored")),
+                    _ if key.starts_with("annotation") => {
+                        self.warnings.push(format!("{key} is not supported, and is ignored"))
+                    }
                     _ => return Err(needs_buildkit(&format!("--output type={kind},{key}={value}"))),
                 }
             }
@@ -166,7 +168,12 @@ impl Plan {
     }
 
     /// Finds the client's sessions, and reads the Dockerfile from it.
-    pub async fn prepare(self, builds: &Builds, client: &mut Client, events: &Events) -> Result<pb::BuildRequest, Status> {
+    pub async fn prepare(
+        self,
+        builds: &Builds,
+        client: &mut Client,
+        events: &Events,
+    ) -> Result<pb::BuildRequest, Status> {
         let mut request = self.request;
         client.exports = self.exports;
         for (name, id) in self.sessions {
@@ -203,7 +210,8 @@ async fn read_dockerfile(client: &Client, folder: &str, request: &mut pb::BuildR
     let mut paths = vec![name.clone(), ignore_file.clone()];
     paths.extend((name == "Dockerfile").then(|| DOCKERFILE.to_owned()));
     let mut files = folder::read(client.folder(folder)?, folder, paths).await?;
-    let missing = || Status::invalid_argument(format!("failed to read dockerfile: open {name}: no such file or directory"));
+    let missing =
+        || Status::invalid_argument(format!("failed to read dockerfile: open {name}: no such file or directory"));
     request.dockerfile = Some(files.remove(name).or_else(|| files.remove(DOCKERFILE)).ok_or_else(missing)?);
     request.dockerignore = files.remove(&ignore_file);
     Ok(())

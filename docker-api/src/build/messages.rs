@@ -29,7 +29,7 @@ pub struct Any {
     pub value: Bytes,
 }
 
-    /// `google.rpc.Status`.
+/// `google.rpc.Status`.
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -40,20 +40,19 @@ pub struct RpcStatus {
     pub details: Vec<Any>,
 }
 
-    /// Any message whose first field is a string that names an object.
+/// Any message whose first field is a string that names an object.
 #[derive(Clone, PartialEq, Message)]
 pub struct Text {
     #[prost(string, tag = "1")]
     pub text: String,
 }
 
-    /// Any message whose first field is a part of a byte stream, or a secret.
+/// Any message whose first field is a part of a byte stream, or a secret.
 #[derive(Clone, PartialEq, Message)]
 pub struct Data {
     #[prost(bytes = "bytes", tag = "1")]
     pub data: Bytes,
 }
-
 
 // Package `moby.buildkit.v1`.
 
@@ -135,7 +134,7 @@ pub struct Cache {
     pub exports: Vec<Typed>,
 }
 
-    /// An exporter, or a place for the cache.
+/// An exporter, or a place for the cache.
 #[derive(Clone, PartialEq, Message)]
 pub struct Typed {
     #[prost(string, tag = "1")]
@@ -162,7 +161,7 @@ pub struct Progress {
     pub warnings: Vec<VertexWarning>,
 }
 
-    /// A step of a build.
+/// A step of a build.
 #[derive(Clone, PartialEq, Message)]
 pub struct Vertex {
     #[prost(string, tag = "1")]
@@ -279,7 +278,6 @@ pub struct UsageRecord {
     pub is_shared: bool,
 }
 
-
 // Package `moby.buildkit.v1.frontend`.
 
 #[derive(Clone, PartialEq, Message)]
@@ -334,7 +332,7 @@ pub struct Reference {
     pub definition: Option<Definition>,
 }
 
-    /// `error` is an encoded [`RpcStatus`].
+/// `error` is an encoded [`RpcStatus`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Return {
     #[prost(bytes = "bytes", optional, tag = "2")]
@@ -349,10 +347,9 @@ pub struct StatFile {
     pub path: String,
 }
 
-
 // Package `pb`: LLB, BuildKit's graph of operations.
 
-    /// Each item is an encoded [`Operation`]. The last one only points to the result.
+/// Each item is an encoded [`Operation`]. The last one only points to the result.
 #[derive(Clone, PartialEq, Message)]
 pub struct Definition {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -407,7 +404,6 @@ pub struct Position {
     pub line: u32,
 }
 
-
 // Services of a session.
 
 #[derive(Clone, PartialEq, Message)]
@@ -418,7 +414,7 @@ pub struct Credentials {
     pub secret: String,
 }
 
-    /// A message of the file transfer. `kind` is one of the constants of this type.
+/// A message of the file transfer. `kind` is one of the constants of this type.
 #[derive(Clone, PartialEq, Message)]
 pub struct Packet {
     #[prost(int32, tag = "1")]
@@ -431,7 +427,7 @@ pub struct Packet {
     pub data: Bytes,
 }
 
-    /// `mode` has the bits of Go's `FileMode`.
+/// `mode` has the bits of Go's `FileMode`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Stat {
     #[prost(bytes = "bytes", tag = "1")]
@@ -455,7 +451,6 @@ pub struct Stat {
     #[prost(btree_map = "string, bytes", tag = "10")]
     pub xattrs: BTreeMap<String, Bytes>,
 }
-
 
 impl Packet {
     /// An entry of the folder. A packet without `stat` ends the list.

@@ -68,7 +68,8 @@ impl Trace {
             Output::Warning(warning) => {
                 if self.step.is_none() {
                     let (title, now) = ("[internal] check the build".to_owned(), now_ns());
-                    let step = pb::BuildStep { id: u32::MAX, title, started: now, completed: now, ..Default::default() };
+                    let step =
+                        pb::BuildStep { id: u32::MAX, title, started: now, completed: now, ..Default::default() };
                     progress = self.convert(Output::Step(step))?;
                 }
                 progress.warnings.push(VertexWarning {

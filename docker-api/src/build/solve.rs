@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
+use super::Builds;
 use super::call::{self, Client, Events, QUEUE_LENGTH};
 use super::frontend::Plan;
 use super::grpc::{self, Messages};
@@ -26,7 +27,6 @@ use super::messages::{
 };
 use super::progress::{self, Trace};
 use super::registry::{Registered, Registry};
-use super::Builds;
 
 /// The builds of one connection.
 pub struct Solver {
@@ -128,7 +128,8 @@ impl Solver {
                 dockerfile: Some(format!("FROM scratch\nCOPY {}\n", serde_json::json!([path, "/"])).into()),
                 ..Default::default()
             };
-            let built = call::run(&self.socket, request, Client { session, ..Client::default() }, &mpsc::channel(1).0).await;
+            let built =
+                call::run(&self.socket, request, Client { session, ..Client::default() }, &mpsc::channel(1).0).await;
             built.map_err(|failure| Status::unknown(failure.message))
         };
         found.await.err().unwrap_or_else(|| needs_buildkit(&format!("the build policy in {path}")))
@@ -155,7 +156,11 @@ impl Solver {
         if !is_temporary {
             lock(&self.state).temporary.remove(&built.id);
             // Like Docker, report the id as both digests. Clients use either as the id.
-            let fields = [("containerimage.digest", &built.id), ("containerimage.config.digest", &built.id), ("image.name", &names)];
+            let fields = [
+                ("containerimage.digest", &built.id),
+                ("containerimage.config.digest", &built.id),
+                ("image.name", &names),
+            ];
             let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
             *lock(&job.exported) = fields.map(|(key, value)| (key.to_owned(), value.clone())).collect();
         } else if earlier.iter().all(|image| image.id != built.id) {

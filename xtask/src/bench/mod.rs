@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode, Stdio};
 use measure::Measure;
 
 use crate::rights::Rights;
-use crate::{Result, images, install, sh};
+use crate::{Result, docker, images, install, sh};
 
 /// Groups of rows, with the other systems that can be measured in each.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -20,6 +20,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("stack", &["docker"]),
     ("exec", &["docker"]),
     ("lists", &["docker"]),
+    ("build", &["docker"]),
     ("density", &[]),
     ("containers", &["runc", "crun"]),
     ("leader", &["docker", "etcd"]),
@@ -51,6 +52,12 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     install::ensure(&[install::DEMO, install::BENCH])?;
     if has_peers {
         install::ensure(&[install::PEERS])?;
+    }
+    if names.is_empty() || names.contains(&"build") {
+        docker::unpack_clients()?;
+        if has_peers {
+            docker::unpack_daemon()?;
+        }
     }
     images::build()?;
     build()?;

@@ -10,7 +10,7 @@ use std::time::Instant;
 use needs::{LABS, Selection};
 
 use crate::rights::{self, Rights};
-use crate::{Result, images, install, sh};
+use crate::{Result, docker, images, install, sh};
 
 #[derive(Debug, Default, PartialEq, Clone, Copy)]
 struct Counts {
@@ -38,6 +38,7 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
     })?;
     if !is_quick && rights == Rights::Hosts {
         images::build()?;
+        docker::unpack_clients()?;
     }
     sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
     let skipped = Skipped::new(rights, reason, is_quick)?;

@@ -5,6 +5,7 @@
 //! tabs. Lines that start with `note` are notes.
 #![expect(clippy::print_stdout, reason = "its output is read by cargo xtask bench")]
 
+mod build;
 mod containers;
 mod create;
 mod density;
@@ -39,7 +40,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, density, leader, node, writes, containers, dns or disk
+    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, containers, dns or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun or dnsmasq, if the group supports it
     who: String,
@@ -82,6 +83,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("exec", "docker") => exec::run(&Docker::new(1, 0)?),
         ("lists", "rswarm") => lists::run(&Rswarm::new(1, 0)?, arguments.services),
         ("lists", "docker") => lists::run(&Docker::new(1, 0)?, arguments.services),
+        ("build", "rswarm" | "docker") => build::run(who),
         ("leader", "rswarm") => failover::leader(&Rswarm::new(3, 0)?, 20),
         ("leader", "docker") => failover::leader(&Docker::new(3, 0)?, 5),
         ("leader", "etcd") => failover::leader(&Etcd::new()?, 20),
