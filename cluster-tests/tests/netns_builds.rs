@@ -1,0 +1,154 @@
+//! Builds in a cluster: the cache of other nodes, builds on other nodes, limits, and builds that are interrupted.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::time::Duration;
+
+use rswarm_cluster_tests::lab::Host;
+use rswarm_cluster_tests::lab::cluster::{Cluster, must, refused, rswarm};
+
+/// Folder for contexts. Each host has its own.
+const WORK: &str = "/run/work";
+/// Its first stage writes a random number, so an image with the same id can only come from the cache.
+const APP: &str = "\
+FROM busybox:1.35 AS make
+RUN cat /proc/sys/kernel/random/uuid > /id && rm /bin/wc
+FROM busybox:1.35
+COPY --from=make /id /id
+RUN rm -r /bin/yes /tmp && mkdir /tmp && ln /id /id2
+COPY version /
+CMD [\"sleep\", \"100000\"]
+";
+const SLOW: &str = "\
+FROM busybox:1.35
+RUN --mount=type=secret,id=key --mount=type=cache,target=/cache --mount=target=/context exec sleep 100000
+";
+
+fn sh(host: &Host, script: &str) -> String {
+    host.exec(&["sh", "-ec", script]).unwrap().text().unwrap().trim().to_owned()
+}
+
+/// Writes a context, and returns its folder.
+fn context(host: &Host, name: &str, dockerfile: &str, version: &str) -> String {
+    let folder = format!("{WORK}/{name}");
+    let script = r#"mkdir -p "$0" && printf %s "$1" > "$0/Dockerfile" && printf %s "$2" > "$0/version""#;
+    host.exec(&["sh", "-ec", script, &folder, dockerfile, version]).unwrap().text().unwrap();
+    folder
+}
+
+/// Builds an image, and returns its id and the progress output.
+#[track_caller]
+fn build(host: &Host, options: &str) -> (String, String) {
+    let output = rswarm(host, &format!("build --progress plain --iidfile {WORK}/id {options}"));
+    assert!(output.is_success(), "build {options}\n{}", output.stderr);
+    (sh(host, &format!("cat {WORK}/id")), output.stderr)
+}
+
+/// Returns the temporary files, containers and namespaces of builds on a host without containers.
+fn leftovers(host: &Host) -> String {
+    let folders = "/var/lib/rswarm/containers /run/rswarm/build /run/rswarm/shim";
+    let files = sh(host, &format!("find {folders} -mindepth 1 -maxdepth 1; grep -E ' /(run|var/lib)/rswarm/.*/' /proc/mounts || true"));
+    format!("{files}{}", "sleep".repeat(host.container_processes("sleep").len()))
+}
+
+fn await_image(cluster: &Cluster, node: &str, name: &str) {
+    cluster.until("the managers know the image", || {
+        let line = format!("service create --detach --replicas 0 --resolve-image never --name known {name}");
+        let said = rswarm(cluster.manager(), &line).stderr;
+        cluster.run("service rm known");
+        said.contains(node)
+    });
+}
+
+#[test]
+fn nodes_share_images_and_caches_and_builds_leave_nothing_behind() {
+    let cluster = Cluster::with(1, 2, &["--build-cache-max-size", "40m"]);
+    interrupted_builds_leave_nothing(&cluster, cluster.host("w2"));
+    caches_and_images_move_between_nodes(&cluster);
+    limits_hold(&cluster);
+}
+
+fn interrupted_builds_leave_nothing(cluster: &Cluster, host: &Host) {
+    let (app, slow) = (context(host, "app", APP, "1"), context(host, "slow", SLOW, "1"));
+    let (before, _) = build(host, &format!("-t before {app}"));
+    let start = |name: &str| {
+        host.spawn(name, &["rswarm", "build", "--secret", &format!("id=key,src={slow}/version"), &slow]).unwrap();
+        cluster.until("the step runs", || host.container_processes("sleep").len() == 1);
+        assert!(leftovers(host).contains("/run/rswarm/build/"));
+    };
+    start("client");
+    host.kill("client").unwrap();
+    cluster.until("a killed client's build is gone", || leftovers(host).is_empty());
+
+    start("second");
+    host.sigkill_daemon().unwrap();
+    host.start_daemon(&[]).unwrap();
+    host.await_socket(Duration::from_secs(30)).unwrap();
+    cluster.until("a killed daemon's build is gone", || leftovers(host).is_empty());
+
+    // The cache survives the restart and the removal of the image.
+    must(host, "image rm before");
+    assert_eq!(build(host, &app).0, before);
+    must(host, &format!("image rm {before}"));
+    must(host, "builder prune --all --force");
+    let layers = must(host, "image inspect --format '{{len .RootFS.Layers}}' busybox:1.35");
+    assert_eq!(sh(host, "ls /var/lib/rswarm/images/layers | wc -l"), layers.trim());
+    assert_eq!(sh(host, "find /var/lib/rswarm/build -mindepth 2"), "");
+}
+
+fn caches_and_images_move_between_nodes(cluster: &Cluster) {
+    let (m1, w1, w2) = (cluster.manager(), cluster.host("w1"), cluster.host("w2"));
+    let app = context(m1, "app", APP, "1");
+    let (first, _) = build(m1, &format!("-t app {app}"));
+    await_image(cluster, "m1", "app");
+    cluster.create("--name app --mode global --resolve-image never app");
+    cluster.await_running("app", 3);
+    let files = "sh -c 'cat /id /version; test ! -e /bin/yes -a /id -ef /id2'";
+    let [here, there] = [m1, w2].map(|host| must(host, &format!("exec {} {files}", cluster.container(host.name(), "app").unwrap())));
+    assert_eq!(here, there);
+    cluster.run("service rm app");
+
+    // A worker may neither use the cache of others nor build on them, until it may change the cluster.
+    context(w1, "app", APP, "1");
+    refused(w1, &format!("build --on m1 {app}")).says(2, &["rswarm node update --control"]);
+    assert_ne!(build(w1, &format!("-t app {app}")).0, first);
+    must(w1, "image rm app");
+    must(w1, "builder prune --all --force");
+    cluster.run("node update --control full w1");
+    cluster.until("w1 may read the cluster", || rswarm(w1, "node ls").is_success());
+    let (second, progress) = build(w1, &format!("-t app {app}"));
+    assert_eq!(second, first, "{progress}");
+    assert!(progress.contains("copying from node m1"), "{progress}");
+
+    // A base image that only another node has.
+    let child = context(m1, "child", "FROM base\nRUN cat /version > /seen\n", "");
+    build(w1, &format!("-t base {}", context(w1, "app", APP, "2")));
+    await_image(cluster, "w1", "base");
+    build(m1, &format!("-t child {child}"));
+    assert_eq!(must(m1, "run --rm child cat /seen"), "2");
+
+    // The other node builds with the client's files and secrets, and both have the image afterwards.
+    let dockerfile = "FROM busybox:1.35\nCOPY version /\nRUN --mount=type=secret,id=key cmp /run/secrets/key /version\n";
+    let far = context(m1, "far", dockerfile, "3");
+    let (id, _) = build(m1, &format!("--on w2 -t far --secret id=key,src={far}/version {far}"));
+    for host in [m1, w2] {
+        assert_eq!(must(host, "image inspect --format {{.Id}} far").trim(), id);
+    }
+    assert!(must(w2, "builder du --verbose").contains("cmp") && !must(m1, "builder du --verbose").contains("cmp"));
+    refused(m1, &format!("build --on w2 --no-cache {far}")).says(1, &[">>> RUN --mount", "exit code: 2"]);
+    refused(m1, &format!("build --on nobody {far}")).says(2, &["nobody"]);
+}
+
+fn limits_hold(cluster: &Cluster) {
+    let host = cluster.manager();
+    let loud = context(host, "loud", "FROM busybox:1.35\nRUN yes $(seq 200) | head -c 10000000; echo; echo last words; false\n", "");
+    let failure = refused(host, &format!("build --progress plain {loud}"));
+    failure.says(1, &["output clipped, log limit 8MiB reached", "last words\n"]);
+
+    let greedy = context(host, "greedy", "FROM busybox:1.35\nRUN head -c 200m /dev/zero | tail\n", "");
+    refused(host, &format!("build --memory 16m --memory-swap 16m {greedy}")).says(1, &["exit code: 137"]);
+
+    // The first stage is in no image, and larger than the cache may be.
+    let large = "FROM busybox:1.35 AS large\nRUN head -c 50000000 /dev/zero > /large\nFROM scratch\nCOPY --from=large /bin/sh /\n";
+    build(host, &context(host, "large", large, ""));
+    cluster.until("the cache is within its limit", || sh(host, "find /var/lib/rswarm/images/layers -name large").is_empty());
+}

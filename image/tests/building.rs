@@ -1,0 +1,130 @@
+//! Tests layers and images that builds create, without containers.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod support;
+
+use std::fs;
+use std::io::{Cursor, Read as _};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use rswarm_image::{Digest, ImageDraft, ImageStore, Kind, Layer, LayerWriter, Member, Merged, remove_mount_points};
+use serde_json::json;
+use support::{Registry, refused, store, tar_of};
+
+/// Creates a folder. Names that end with a slash are folders, and `NAME>TARGET` is a symbolic link.
+fn folder(parent: &Path, name: &str, files: &[&str]) -> PathBuf {
+    let root = parent.join(name);
+    fs::create_dir(&root).unwrap();
+    for file in files {
+        let (path, target) = file.split_once('>').map_or((*file, None), |(path, target)| (path, Some(target)));
+        fs::create_dir_all(root.join(path.rsplit_once('/').map_or("", |(above, _)| above))).unwrap();
+        match target {
+            Some(target) => symlink(target, root.join(path)).unwrap(),
+            None if path.ends_with('/') => {}
+            None => fs::write(root.join(path), if path.ends_with("empty") { "" } else { path }).unwrap(),
+        }
+    }
+    root
+}
+
+fn listing(root: &Path) -> String {
+    let mut paths = Vec::new();
+    let files = Merged::open(&[root.to_owned()]).unwrap();
+    let mut note = |path: &Path, _: &rswarm_image::MergedFile<'_>| {
+        paths.push(path.display().to_string());
+        Ok(true)
+    };
+    files.walk(Path::new(""), &mut note).unwrap();
+    paths.join(" ")
+}
+
+fn draft(layer: Layer, name: &str) -> ImageDraft {
+    let document = json!({ "os": "linux", "architecture": support::host_arch() }).as_object().unwrap().clone();
+    ImageDraft { document, layers: vec![layer], tags: vec![ImageDraft::tag(name).unwrap()] }
+}
+
+async fn built(store: &ImageStore, files: PathBuf, name: &str) -> rswarm_image::BuiltImage {
+    let (store, name) = (store.clone(), name.to_owned());
+    let build = move || store.store_built(&draft(store.add_layer(&files, None).unwrap(), &name)).unwrap();
+    rswarm_image::blocking(build).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_built_image_can_be_saved_pushed_and_pulled_again_without_losing_its_digest() {
+    let (root, registry) = (tempfile::tempdir().unwrap(), Registry::anonymous());
+    let [here, loader, puller] = ["here", "loader", "puller"].map(|name| store(&root.path().join(name)));
+    let name = format!("{}/app:1", registry.address);
+    let image = built(&here, folder(root.path(), "step", &["app/main", "bin>app"]), &name).await;
+    assert_eq!(fs::read_dir(root.path().join("here/blobs/sha256")).unwrap().count(), 2, "only config and manifest");
+
+    let mut archive = Vec::new();
+    here.save(std::slice::from_ref(&name), &mut archive).unwrap();
+    loader.load(Cursor::new(archive)).await.unwrap();
+    assert_eq!(listing(&loader.get(&name).unwrap().layers[0]), "app app/main bin");
+
+    let pushed = here.push(&name, None, |_| {}).await.unwrap();
+    assert_ne!(pushed, image.manifest.to_string(), "the pushed layers are compressed");
+    assert_eq!(puller.pull(&name, None, |_| {}).await.unwrap().id, image.id);
+    here.pull(&name, None, |_| {}).await.unwrap();
+    assert!(here.get(&format!("{name}@{}", image.manifest)).is_some(), "services refer to this digest");
+
+    // Another node resumes in the middle of the layer.
+    let layer = here.details(&name).unwrap().layers[0].0;
+    let [whole, rest] = [0, 700].map(|offset| {
+        let mut bytes = Vec::new();
+        here.open_part(&name, Some(layer), offset).unwrap().read_to_end(&mut bytes).unwrap();
+        bytes
+    });
+    assert_eq!((Digest::of(&whole), &whole[700..]), (layer, &rest[..]));
+}
+
+#[tokio::test]
+async fn a_layer_that_was_changed_on_the_disk_is_not_saved() {
+    let root = tempfile::tempdir().unwrap();
+    let store = store(&root.path().join("images"));
+    built(&store, folder(root.path(), "step", &["file"]), "app").await;
+    fs::write(store.get("app").unwrap().layers[0].join("file"), "FILE").unwrap();
+    assert!(refused(store.save(&["app".to_owned()], Vec::new())).contains("is not in this store"));
+}
+
+#[test]
+fn a_cleanup_keeps_a_layer_until_it_is_released() {
+    let root = tempfile::tempdir().unwrap();
+    let store = store(&root.path().join("images"));
+    let layer = store.add_layer(&folder(root.path(), "step", &["file"]), None).unwrap();
+    let id = layer.id().clone();
+    store.collect_garbage().unwrap();
+    assert!(store.find_layer(id.clone()).is_some());
+    drop(layer);
+    store.collect_garbage().unwrap();
+    assert!(store.find_layer(id).is_none());
+}
+
+#[test]
+fn links_in_lower_layers_are_followed_but_never_out_of_the_image() {
+    let root = tempfile::tempdir().unwrap();
+    let outside = folder(root.path(), "outside", &[]);
+    let escape = format!("out>{}", outside.display());
+    let lower = folder(root.path(), "lower", &["usr/lib/", "lib>usr/lib", "up>../../..", "loop>loop", &escape]);
+    let upper = folder(root.path(), "upper", &[]);
+    let mut writer = LayerWriter::open(&upper, &[lower]).unwrap();
+    let mut add = |path: &str| writer.add(&Member::new(Path::new(path), Kind::File, 0o644), &mut std::io::empty());
+    add("lib/a").unwrap();
+    add("up/b").unwrap();
+    add("loop/c").unwrap_err();
+    assert!(add("usr").unwrap_err().to_string().contains("cannot replace a folder"));
+    assert_eq!(listing(&upper), "b usr usr/lib usr/lib/a");
+    add("out/d").unwrap();
+    writer.unpack(&tar_of(&[("out/e", b"")])[..], Path::new("")).unwrap();
+    assert_eq!(listing(&outside), "");
+}
+
+#[test]
+fn mount_points_are_removed_but_the_step_s_own_files_stay() {
+    let root = tempfile::tempdir().unwrap();
+    let lower = folder(root.path(), "lower", &["run/", "var/run>/run", "etc/passwd"]);
+    let upper = folder(root.path(), "upper", &["proc/", "run/secrets/empty", "cache/go/", "cache/own", "made/"]);
+    remove_mount_points(&upper, &[lower], &["/var/run/secrets/empty".into(), "/cache/go".into()]).unwrap();
+    assert_eq!(listing(&upper), "cache cache/own made");
+}
