@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_types::parse::nearest;
+
 use crate::command::{Command, Statement};
 use crate::limits;
 use crate::lines::Line;
@@ -173,24 +175,9 @@ impl Checks {
 
 /// Returns ` (did you mean NAME?)` if one of the `known` names is similar to `name`. `prefix` precedes the name.
 pub(crate) fn hint<'a>(name: &str, known: impl IntoIterator<Item = &'a str>, prefix: &str) -> String {
-    let allowed = if name.len() > 4 { 2 } else { 1 };
-    let near = known.into_iter().filter(|other| name.len() <= 64 && other.len().abs_diff(name.len()) <= allowed);
-    let best = near.take(limits::WARNINGS).map(|other| (distance(name, other), other)).min();
-    best.filter(|(distance, _)| *distance <= allowed && name.len() > 1)
-        .map_or(String::new(), |(_, other)| format!(" (did you mean {prefix}{other}?)"))
-}
-
-/// Returns the number of bytes that must be added, removed or replaced to turn one name into the other, ignoring case.
-fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for letter in one.bytes() {
-        let mut diagonal = row[0];
-        row[0] += 1;
-        for (at, wanted) in other.bytes().enumerate() {
-            let replaced = diagonal + usize::from(!letter.eq_ignore_ascii_case(&wanted));
-            diagonal = row[at + 1];
-            row[at + 1] = replaced.min(row[at] + 1).min(diagonal + 1);
-        }
-    }
-    row[other.len()]
+    // The time for a comparison grows with the lengths of both names.
+    let is_short = |name: &&str| (2..=64).contains(&name.len());
+    let known: Vec<&str> = known.into_iter().filter(is_short).take(limits::WARNINGS).collect();
+    let near = Some(name).filter(is_short).and_then(|name| nearest(name, &known));
+    near.map_or(String::new(), |other| format!(" (did you mean {prefix}{other}?)"))
 }

@@ -67,18 +67,11 @@ fn source(command: &CopyCommand, path: &str, from: &Source, checksum: Option<Str
     // A context may be written as `github.com/…`, but here that is a folder.
     let repository = GitUrl::parse(path).filter(|_| !path.starts_with("github.com/"));
     let is_url = path.starts_with("http://") || path.starts_with("https://");
-    let is_hex = |text: &str| text.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c));
     if !command.is_add && (is_url || repository.is_some()) {
         return Err("a source cannot be a URL: use ADD".into());
     }
     if let Some(repository) = repository {
-        if let Some((_, query)) = repository.remote.split_once('?') {
-            return Err(format!("\"{query}\" in a git URL is not supported: allowed are ref, branch, tag and subdir"));
-        }
-        if let Some(checksum) = checksum.as_ref().filter(|checksum| !is_hex(checksum)) {
-            return Err(format!("--checksum cannot be \"{checksum}\": use a commit id for a git repository"));
-        }
-        return Ok(CopySource::Git { repository, keeps_git_dir: command.keeps_git_dir, checksum });
+        return git(repository, command.keeps_git_dir, checksum);
     }
     if is_url {
         let is_valid =
@@ -98,4 +91,32 @@ fn source(command: &CopyCommand, path: &str, from: &Source, checksum: Option<Str
         None => names::absolute("/", path),
     };
     Ok(CopySource::Files { from: from.clone(), pattern, unpacks: command.unpacks.unwrap_or(command.is_add) })
+}
+
+/// Returns a git source. The query of its URL may give the same options as the flags of `ADD`.
+fn git(repository: GitUrl, mut keeps_git_dir: bool, mut checksum: Option<String>) -> Result<CopySource, String> {
+    let (remote, query) = repository.remote.split_once('?').unwrap_or((&repository.remote, ""));
+    for parameter in query.split_terminator('&') {
+        match parameter.split_once('=').unwrap_or((parameter, "true")) {
+            ("keep-git-dir", "true" | "1") => keeps_git_dir = true,
+            ("keep-git-dir", "false" | "0") if !keeps_git_dir => {}
+            ("checksum" | "commit", id) if checksum.as_ref().is_none_or(|given| given == id) => {
+                checksum = Some(id.into())
+            }
+            _ => {
+                return Err(format!(
+                    "\"{parameter}\" in a git URL is unknown or contradicts a flag: \
+                     allowed are ref, branch, tag, subdir, checksum and keep-git-dir"
+                ));
+            }
+        }
+    }
+    if let Some(checksum) = checksum.as_ref().filter(|checksum| checksum.is_empty() || !is_hex(checksum)) {
+        return Err(format!("--checksum cannot be \"{checksum}\": use a commit id for a git repository"));
+    }
+    Ok(CopySource::Git { repository: GitUrl { remote: remote.to_owned(), ..repository }, keeps_git_dir, checksum })
+}
+
+fn is_hex(text: &str) -> bool {
+    text.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
 }

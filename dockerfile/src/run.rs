@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_types::parse::csv::split_csv;
+
 use crate::expand::Expander;
 use crate::lines::{Heredoc, Line};
 use crate::names;
@@ -55,7 +57,7 @@ pub(crate) struct MountPlace<'a> {
 impl MountFields {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut fields = BTreeMap::new();
-        for field in csv(text) {
+        for field in split_csv(text)?.into_iter().filter(|field| !field.is_empty()) {
             let (key, value) = field.split_once('=').map_or((field.as_str(), None), |(key, value)| (key, Some(value)));
             let key = match key.to_ascii_lowercase().as_str() {
                 "src" => "source",
@@ -212,15 +214,3 @@ const KEYS: [&str; 14] = [
     "gid",
     "env",
 ];
-
-/// Splits `text` at commas. A field in double quotes may contain commas.
-fn csv(text: &str) -> Vec<String> {
-    let mut is_quoted = false;
-    let fields = text.split(|letter| {
-        is_quoted ^= letter == '"';
-        letter == ',' && !is_quoted
-    });
-    let unquoted =
-        |field: &str| field.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(field).to_owned();
-    fields.filter(|field| !field.is_empty()).map(unquoted).collect()
-}

@@ -2,7 +2,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::tree::{Node, Value};
+use crate::merge;
+use crate::tree::{Entry, Node, Value};
 
 /// The folder of a compose file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +40,9 @@ impl Folder {
 
     /// Makes the relative paths in a service absolute, so that the service can be merged into a file in another folder.
     pub fn anchor_service(&self, service: &mut Node) {
+        if let Some(build) = service.get_mut("build") {
+            self.anchor_build(build);
+        }
         for key in ["env_file", "label_file"] {
             self.anchor_each(service, key, |folder, node| {
                 let is_long = matches!(node.value, Value::Map(_));
@@ -54,6 +58,33 @@ impl Folder {
                 *text = format!("{}:{rest}", folder.join(source).full.display());
             }
         });
+    }
+
+    /// Gives a `build:` section its long form, with absolute paths for its contexts and sockets.
+    pub fn anchor_build(&self, build: &mut Node) {
+        *build = merge::long_build(build.clone());
+        if build.get("context").is_none() {
+            build.take("context");
+            let place = build.place;
+            if let Value::Map(entries) = &mut build.value {
+                entries.insert(0, Entry { key: "context".into(), place, value: Node::text(place, ".") });
+            }
+        }
+        let anchor_local = |node: &mut Node| {
+            if !node.scalar().is_some_and(is_remote_context) {
+                self.anchor(Some(node));
+            }
+        };
+        for entry in build.entries_mut() {
+            match entry.key.as_str() {
+                "context" => anchor_local(&mut entry.value),
+                "additional_contexts" | "ssh" => {
+                    entry.value = merge::pairs_as_map(entry.value.clone());
+                    entry.value.entries_mut().iter_mut().for_each(|pair| anchor_local(&mut pair.value));
+                }
+                _ => {}
+            }
+        }
     }
 
     /// Makes the paths of the files for secrets and configs absolute.
@@ -79,6 +110,11 @@ impl Folder {
             *text = self.join(&*text).full.to_string_lossy().into_owned();
         }
     }
+}
+
+/// Returns whether a build context is a URL, an image or a service, and not a folder.
+pub fn is_remote_context(text: &str) -> bool {
+    text.contains("://") || ["git@", "github.com/", crate::SERVICE_CONTEXT].iter().any(|start| text.starts_with(start))
 }
 
 /// Removes `.` from a path, and `..` together with the name before it.

@@ -7,7 +7,8 @@ pub const TOP: [&str; 9] =
     ["version", "name", "include", "services", "networks", "volumes", "secrets", "configs", "models"];
 
 /// Supported keys of services.
-pub const SERVICE: [&str; 49] = [
+pub const SERVICE: [&str; 50] = [
+    "build",
     "cap_add",
     "cap_drop",
     "command",
@@ -85,10 +86,9 @@ pub const LATER: [&str; 20] = [
 
 /// Keys of services that are ignored with a warning. Docker does the same, or they only have a meaning for `docker
 /// compose`.
-pub const UNSUPPORTED: [&str; 19] = [
+pub const UNSUPPORTED: [&str; 18] = [
     "annotations",
     "attach",
-    "build",
     "cgroup_parent",
     "cgroupns_mode",
     "develop",

@@ -29,6 +29,7 @@ mod text;
 mod tree;
 mod yaml;
 
+pub use convert::build::{Build, SERVICE_CONTEXT};
 pub use text::{NotText, decode};
 pub use yaml::FILE_BYTES_MAX;
 
@@ -81,6 +82,8 @@ pub struct Stack {
     pub payloads: Vec<NewPayload>,
     /// The services in the order of the files. Networks are named by name, and images are as in the file.
     pub services: Vec<ServiceSpec>,
+    /// The `build:` sections of the services, in the same order.
+    pub builds: Vec<Build>,
     /// Warnings for the user, for example about ignored keys. Where Docker has the same warning, its text is used.
     pub warnings: Vec<String>,
 }

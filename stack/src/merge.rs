@@ -98,6 +98,10 @@ fn service_key(key: &str, base: Node, over: Node) -> Node {
         "environment" | "labels" | "sysctls" | "annotations" => pairs(base, over),
         "networks" => merge_keys(names_as_map(base), names_as_map(over), &|_, base, over| deep(base, over)),
         "depends_on" => merge_keys(names_as_map(base), names_as_map(over), &replace),
+        "build" => merge_keys(long_build(base), long_build(over), &|key, base, over| match key {
+            "args" | "additional_contexts" | "ssh" => pairs(base, over),
+            _ => service_key(key, base, over),
+        }),
         "healthcheck" => healthcheck(base, over),
         "ulimits" => merge_keys(base, over, &replace),
         "extra_hosts" => append(hosts_as_list(base), hosts_as_list(over)),
@@ -253,8 +257,17 @@ fn file_target(node: &Node) -> Option<String> {
     named.scalar().map(str::to_owned)
 }
 
+/// Converts `build: CONTEXT` to a mapping.
+pub fn long_build(node: Node) -> Node {
+    let place = node.place;
+    match node.value {
+        Value::Text(_) => Node { place, value: Value::Map(vec![Entry { key: "context".into(), place, value: node }]) },
+        _ => node,
+    }
+}
+
 /// Converts a list of `KEY=VALUE` to a mapping.
-fn pairs_as_map(node: Node) -> Node {
+pub fn pairs_as_map(node: Node) -> Node {
     list_as_map(node, |place, text| match text.split_once('=') {
         Some((key, value)) => (key.to_owned(), Node::text(place, value)),
         None => (text.to_owned(), Node { place, value: Value::Null }),

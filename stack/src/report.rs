@@ -149,6 +149,15 @@ impl<'a> Report<'a> {
         }
     }
 
+    /// Runs `read`, and returns its errors instead of reporting them.
+    pub fn apart(&mut self, read: impl FnOnce(&mut Self)) -> Vec<StackError> {
+        let before = (std::mem::take(&mut self.errors), std::mem::take(&mut self.told), self.is_full);
+        read(self);
+        let errors = self.located_errors();
+        (self.errors, self.told, self.is_full) = before;
+        errors
+    }
+
     /// Returns whether further errors would be dropped.
     pub fn is_full(&self) -> bool {
         self.is_full
@@ -218,6 +227,10 @@ impl<'a> Report<'a> {
     }
 
     pub fn into_errors(mut self) -> Vec<StackError> {
+        self.located_errors()
+    }
+
+    fn located_errors(&mut self) -> Vec<StackError> {
         self.errors.sort_by_key(|(place, _)| *place);
         let located = |(place, message): &(Option<Position>, String)| StackError {
             location: place.map(|place| self.location(place)),

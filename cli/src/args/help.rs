@@ -45,8 +45,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Images and volumes of this node",
         &[
-            "images", "pull", "push", "load", "save", "import", "tag", "rmi", "history", "search", "login", "logout",
-            "image", "volume",
+            "build", "images", "pull", "push", "load", "save", "import", "tag", "rmi", "history", "search", "login",
+            "logout", "image", "builder", "volume",
         ],
     ),
     (

@@ -10,6 +10,8 @@ use crate::platform::PlatformFlag;
 
 #[derive(Subcommand, Debug)]
 pub enum Image {
+    #[command(after_help = "Example:\n  rswarm image build --tag web:1 .")]
+    Build(Box<super::build::Build>),
     History(History),
     Import(super::image_from::ImportImage),
     Inspect(InspectImages),

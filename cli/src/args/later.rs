@@ -10,7 +10,7 @@ use crate::errors::{Error, Result};
 
 /// Unsupported commands by group.
 pub(super) const COMMANDS: &[(&str, &[&str])] =
-    &[("rswarm", &["plugin"]), ("context", &["export", "import"]), ("volume", &["update"]), ("image", &["build"])];
+    &[("rswarm", &["plugin"]), ("context", &["export", "import"]), ("volume", &["update"])];
 /// Heading of unsupported flags in help texts.
 pub const HEADING: &str = "Not built yet, refused";
 

@@ -7,14 +7,9 @@ use clap::error::{ContextKind, ContextValue};
 use rswarm_types::parse::nearest;
 
 /// Commands that users of Docker expect, by group, with the replacement. `NAME` stands for the word after the command.
-const ELSEWHERE: [(&str, &[&str], &str); 27] = [
+const ELSEWHERE: [(&str, &[&str], &str); 26] = [
     ("", &["compose", "deploy", "up"], "a compose file is deployed with: rswarm stack deploy -c FILE STACK"),
     ("", &["down"], "a stack is removed with: rswarm stack rm STACK"),
-    (
-        "",
-        &["build", "builder", "buildx"],
-        "nothing is built here: build the image elsewhere, then push it to a registry, or: rswarm image load -i FILE",
-    ),
     ("", &["scale"], "services are scaled with: rswarm service scale SERVICE=REPLICAS"),
     (
         "",

@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, Command as Tree, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub mod backup;
+pub mod build;
 pub mod cluster;
 pub mod completion;
 pub mod container;
@@ -144,6 +145,11 @@ pub enum Command {
     /// Manage this node's images
     #[command(subcommand)]
     Image(image::Image),
+    #[command(after_help = "Example:\n  rswarm build --tag web:1 .")]
+    Build(Box<build::Build>),
+    /// Build images, and manage this node's build cache
+    #[command(subcommand, alias = "buildx")]
+    Builder(build::Builder),
     #[command(after_help = "Example:\n  rswarm history --no-trunc nginx:1.27")]
     History(image::History),
     #[command(after_help = "Example:\n  rswarm images --digests nginx")]

@@ -18,7 +18,7 @@ pub enum System {
 #[command(after_help = "Example:\n  rswarm system dial-stdio")]
 pub struct DialStdio {}
 
-/// Show the disk usage of this node's images, containers and volumes
+/// Show the disk usage of this node's images, containers, volumes and build cache
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm system df --verbose")]
 pub struct Df {
@@ -71,7 +71,7 @@ pub struct Volumes {
     pub prune: PruneFlags,
 }
 
-/// Remove stopped containers, unused networks, and unused images without a name
+/// Remove stopped containers, unused networks, unused images without a name, and unused build cache
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm system prune --force --filter until=24h")]
 pub struct Everything {

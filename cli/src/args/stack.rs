@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::TaskList;
+use super::build::ProgressFlag;
 use super::service_flags::WaitFlags;
 use crate::listing::ListArgs;
 
@@ -67,6 +68,11 @@ pub struct Diff {
 pub struct Wanted {
     #[command(flatten)]
     pub files: Files,
+    /// Do not build the images of services with a build section
+    #[arg(long)]
+    pub no_build: bool,
+    #[command(flatten)]
+    pub progress: ProgressFlag,
     /// Prune services that are no longer referenced
     #[arg(long)]
     pub prune: bool,

@@ -80,7 +80,8 @@ fn absolute(path: &str) -> Result<String> {
     Ok(format!("{}/{path}", here.trim_end_matches('/')))
 }
 
-fn failed(error: &CopyError) -> Error {
+/// Returns the error with all its causes.
+pub fn failed(error: &CopyError) -> Error {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(below) = source {

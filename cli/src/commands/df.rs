@@ -2,7 +2,7 @@
 
 use rswarm_api::pb;
 
-use super::volume;
+use super::{build, volume};
 use crate::args::prune::Df;
 use crate::client::Client;
 use crate::errors::Result;
@@ -15,6 +15,7 @@ pub async fn run(client: &Client, args: &Df) -> Result<()> {
         containers: client.node(request, async |mut c, r| c.containers(r).await).await?.containers,
         images: client.node(pb::Empty {}, async |mut c, r| c.list_images(r).await).await?.images,
         volumes: client.node(pb::Empty {}, async |mut c, r| c.measure_volumes(r).await).await?.volumes,
+        build_cache: build::cache(client).await?,
         used: volume::used(client).await?,
     };
     out(&if args.verbose { verbose(&usage)? } else { summary(&usage, args.format.as_deref())? })

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio_util::io::ReaderStream;
 use tonic::Streaming;
 
-use super::{image_from, image_store, prune};
+use super::{build, image_from, image_store, prune};
 use crate::args::image::{Image, Load, Ls, Push, Rm};
 use crate::client::{Client, is_missing};
 use crate::config;
@@ -28,6 +28,7 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 
 pub async fn run(client: &Client, command: Image) -> Result<()> {
     match command {
+        Image::Build(args) => build::build(client, &args).await,
         Image::Pull(args) => {
             args.later.refuse()?;
             args.platform.check(client).await?;
@@ -78,10 +79,15 @@ async fn push(client: &Client, args: Push) -> Result<()> {
     args.platform.check(client).await?;
     let names = if args.all_tags { image_store::tags_of(client, &args.image).await? } else { vec![args.image] };
     for name in names {
-        let progress = client.node(transfer(name)?, async |mut c, r| c.push_image(r).await).await?;
-        line(&follow(client, progress, args.quiet).await?)?;
+        line(&push_one(client, name, args.quiet).await?)?;
     }
     Ok(())
+}
+
+/// Pushes an image and returns its full name.
+pub async fn push_one(client: &Client, name: String, quiet: bool) -> Result<String> {
+    let progress = client.node(transfer(name)?, async |mut c, r| c.push_image(r).await).await?;
+    follow(client, progress, quiet).await
 }
 
 /// Prints a line when the status of a layer changes. Returns the name of the pulled or pushed image.

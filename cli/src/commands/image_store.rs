@@ -3,6 +3,8 @@
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt as _};
 use rswarm_api::pb;
 use tonic::Streaming;
 
@@ -85,15 +87,19 @@ pub async fn save(client: &Client, args: Save) -> Result<()> {
 ///
 /// # Errors
 /// Returns the daemon's error, or says why the archive cannot be written. In both cases, no partial file remains.
-pub async fn write_archive(
-    client: &Client,
-    mut chunks: Streaming<pb::ImageChunk>,
+pub async fn write_archive(client: &Client, chunks: Streaming<pb::ImageChunk>, output: Option<PathBuf>) -> Result<()> {
+    hush();
+    store_archive(chunks.map_ok(|chunk| chunk.data).map_err(|status| client.explain(status)), output).await
+}
+
+/// Like [`write_archive`], for any source. No partial file remains either if the future is dropped.
+pub async fn store_archive(
+    mut chunks: impl Stream<Item = Result<Bytes>> + Unpin,
     output: Option<PathBuf>,
 ) -> Result<()> {
-    hush();
     let Some(path) = output else {
-        while let Some(chunk) = chunks.message().await.map_err(|status| client.explain(status))? {
-            output::write(&chunk.data)?;
+        while let Some(chunk) = chunks.try_next().await? {
+            output::write(&chunk)?;
         }
         return Ok(());
     };
@@ -101,21 +107,22 @@ pub async fn write_archive(
     // Use a temporary name until the archive is complete. Devices and pipes are written directly.
     let is_file = std::fs::metadata(&path).map_or(true, |there| there.is_file());
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let unfinished =
-        if is_file { path.with_file_name(format!(".{name}.{}.tmp", std::process::id())) } else { path.clone() };
-    let written = async {
-        let mut file = std::fs::File::create(&unfinished).map_err(failed)?;
-        while let Some(chunk) = chunks.message().await.map_err(|status| client.explain(status))? {
-            file.write_all(&chunk.data).map_err(failed)?;
-        }
-        if is_file { std::fs::rename(&unfinished, &path).map_err(failed) } else { Ok(()) }
-    };
-    let written = written.await;
-    if written.is_err() && is_file {
-        // Ignore errors: the partial archive is useless, and the user already gets the first error.
-        let _ = std::fs::remove_file(&unfinished);
+    let unfinished = is_file.then(|| Unfinished(path.with_file_name(format!(".{name}.{}.tmp", std::process::id()))));
+    let mut file = std::fs::File::create(unfinished.as_ref().map_or(&path, |file| &file.0)).map_err(failed)?;
+    while let Some(chunk) = chunks.try_next().await? {
+        file.write_all(&chunk).map_err(failed)?;
     }
-    written
+    unfinished.map_or(Ok(()), |file| std::fs::rename(&file.0, &path).map_err(failed))
+}
+
+/// A temporary file that is removed when this value is dropped.
+struct Unfinished(PathBuf);
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        // Ignore errors: the file has been renamed, or the user already gets the reason why it is incomplete.
+        let _ = std::fs::remove_file(&self.0);
+    }
 }
 
 /// Rejects a repository name that contains a tag or digest, because `--all-tags` selects all tags.

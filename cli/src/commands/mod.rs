@@ -23,6 +23,7 @@ use crate::view::{NodeNames, NodeView, ServiceView, node_names};
 
 mod autolock;
 mod backup;
+mod build;
 mod cluster;
 mod container;
 mod context;
@@ -52,6 +53,7 @@ mod service;
 mod service_change;
 mod service_logs;
 mod stack;
+mod stack_build;
 mod stack_diff;
 mod status;
 mod swarm_import;
@@ -110,6 +112,8 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Network(args) => network::run(client, args).await,
         Command::Volume(args) => volume::run(client, args).await,
         Command::Image(args) => image::run(client, args).await,
+        Command::Build(args) => build::build(client, &args).await,
+        Command::Builder(args) => build::run(client, args).await,
         Command::History(args) => image::run(client, Image::History(args)).await,
         Command::Images(args) => image::run(client, Image::Ls(args)).await,
         Command::Load(args) => image::run(client, Image::Load(args)).await,
@@ -219,6 +223,8 @@ async fn on_system(client: &Client, command: System) -> Result<()> {
     }
 }
 
+pub use copy::failed as copy_error;
+pub use image_store::store_archive;
 pub use local_networks::is_in_swarm;
 
 /// Returns all nodes.

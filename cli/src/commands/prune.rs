@@ -6,7 +6,7 @@ use rswarm_api::pb;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
 use rswarm_types::spec::ANONYMOUS_LABEL;
 
-use super::{network, volume};
+use super::{build, network, volume};
 use crate::args::prune::{Containers, Everything, Images, PruneFlags, Volumes};
 use crate::client::Client;
 use crate::confirm::is_confirmed;
@@ -170,7 +170,7 @@ pub async fn everything(client: &Client, args: Everything) -> Result<()> {
         if args.all { "all images without at least one container associated to them" } else { "all dangling images" };
     let volumes = if args.volumes { "\n  - all anonymous volumes not used by at least one container" } else { "" };
     let what = format!(
-        ":\n  - all stopped containers\n  - all networks not used by at least one container{volumes}\n  - {images}\n"
+        ":\n  - all stopped containers\n  - all networks not used by at least one container{volumes}\n  - {images}\n  - unused build cache\n"
     );
     if !may_go_on(&args.prune, &what)? {
         return Ok(());
@@ -183,5 +183,16 @@ pub async fn everything(client: &Client, args: Everything) -> Result<()> {
     tell("Volumes", &volumes)?;
     let images = remove_images(client, &chosen, args.all).await?;
     tell("Images", &images)?;
-    total(containers.bytes + volumes.bytes + images.bytes)
+    let cache = remove_build_cache(client, &chosen, args.all).await?;
+    tell("build cache objects", &cache)?;
+    total(containers.bytes + volumes.bytes + images.bytes + cache.bytes)
+}
+
+async fn remove_build_cache(client: &Client, chosen: &Chosen, is_all: bool) -> Result<Gone> {
+    // The cache has no labels, so a filter that asks for one selects none of it.
+    if chosen.filters.has("label") {
+        return Ok(Gone::default());
+    }
+    let request = pb::PruneBuildCacheRequest { all: is_all, until: chosen.until.unwrap_or(0), ..Default::default() };
+    build::remove_cache(client, request).await.map(|(names, bytes)| Gone { names, bytes })
 }

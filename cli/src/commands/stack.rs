@@ -19,8 +19,10 @@ use rswarm_types::{NetworkId, ServiceId};
 
 use super::image::credentials;
 use super::resolve::{self, Resolution};
+use super::stack_build::{self, Building};
 use super::{check_level, names, names_for, nodes, payload, placement, services, stack_diff};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
+use crate::build::Style;
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result, shortened, with_list_of};
 use crate::filter::Filters;
@@ -43,10 +45,13 @@ const REST_BYTES_MAX: u64 = 1 << 30;
 pub async fn run(client: &Client, command: Stack) -> Result<()> {
     match command {
         Stack::Deploy(args) => deploy(client, args).await,
-        Stack::Diff(args) => match stack_diff::show(client, change_of(client, &args.wanted).await?).await? {
-            true => Err(Error::Differs),
-            false => Ok(()),
-        },
+        Stack::Diff(args) => {
+            let building = Building { style: Style::of(&args.wanted.progress, false)?, is_trial: true };
+            match stack_diff::show(client, change_of(client, &args.wanted, building).await?).await? {
+                true => Err(Error::Differs),
+                false => Ok(()),
+            }
+        }
         // `commands::run` has already handled this command, which needs no daemon.
         Stack::Config(args) => config(&args),
         Stack::Ls(args) => ls(client, args).await,
@@ -116,8 +121,8 @@ pub fn config(args: &Config) -> Result<()> {
     out(&config.text)
 }
 
-/// Returns the change to the cluster that the compose files describe.
-async fn change_of(client: &Client, args: &Wanted) -> Result<pb::StackChange> {
+/// Returns the change to the cluster that the compose files describe. Builds their images first.
+async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result<pb::StackChange> {
     let loaded = with_files(&args.stack, &args.files, rswarm_stack::load)?;
     loaded.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     let mut own = Vec::new();
@@ -155,8 +160,10 @@ async fn change_of(client: &Client, args: &Wanted) -> Result<pb::StackChange> {
         "changed" => same_image(spec, old_of(spec)).is_none(),
         _ => false,
     };
-    let asked = loaded.services.iter().filter(is_asked).map(|spec| spec.task.container.image.clone()).collect();
-    let answers = resolve::resolve_all(client, asked).await?;
+    let mut answers = stack_build::images(client, &loaded, &present, args, building).await?;
+    let asked = loaded.services.iter().filter(is_asked).map(|spec| spec.task.container.image.clone());
+    let asked = asked.filter(|image| !answers.contains_key(image)).collect();
+    answers.extend(resolve::resolve_all(client, asked).await?);
     let mut unknown = BTreeSet::new();
     let mut sent = Vec::new();
     for mut spec in loaded.services {
@@ -181,7 +188,8 @@ async fn change_of(client: &Client, args: &Wanted) -> Result<pb::StackChange> {
 }
 
 async fn deploy(client: &Client, args: Deploy) -> Result<()> {
-    let change = change_of(client, &args.wanted).await?;
+    let building = Building { style: Style::of(&args.wanted.progress, args.wait.quiet)?, is_trial: args.dry_run };
+    let change = change_of(client, &args.wanted, building).await?;
     if args.dry_run {
         return stack_diff::show(client, change).await.map(drop);
     }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use rswarm_api::pb;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
 
-use super::image_name;
+use super::{build_cache, image_name};
 use crate::errors::Result;
-use crate::human::size;
+use crate::human::{now, size};
 use crate::json::Object;
 use crate::listing::{ListArgs, Listing};
 
@@ -17,6 +17,7 @@ pub struct Usage {
     pub containers: Vec<pb::Container>,
     pub images: Vec<pb::Image>,
     pub volumes: Vec<pb::Volume>,
+    pub build_cache: Vec<pb::BuildCacheRecord>,
     /// Names of the volumes that containers use.
     pub used: BTreeSet<String>,
 }
@@ -90,6 +91,9 @@ pub fn summary(usage: &Usage, format: Option<&str>) -> Result<String> {
     let containers = Sum::of(usage.containers.iter().map(|c| (c.size_written, is_alive(c))));
     let is_used = |volume: &pb::Volume| usage.used.contains(&volume.name);
     let volumes = Sum::of(usage.local_volumes().map(|volume| (volume.size.unwrap_or_default(), is_used(volume))));
+    // The layers that images use are already counted there.
+    let own_size = |record: &pb::BuildCacheRecord| if record.is_shared { 0 } else { record.size };
+    let cache = Sum::of(usage.build_cache.iter().map(|record| (own_size(record), record.is_in_use)));
     let listing = Listing {
         headers: &[
             ("Type", "TYPE"),
@@ -100,7 +104,12 @@ pub fn summary(usage: &Usage, format: Option<&str>) -> Result<String> {
         ],
         table: "{{.Type}}\t{{.TotalCount}}\t{{.Active}}\t{{.Size}}\t{{.Reclaimable}}",
         quiet: "Type",
-        records: vec![images.record("Images"), containers.record("Containers"), volumes.record("Local Volumes")],
+        records: vec![
+            images.record("Images"),
+            containers.record("Containers"),
+            volumes.record("Local Volumes"),
+            cache.record("Build Cache"),
+        ],
     };
     listing.show(&ListArgs { format: format.map(str::to_owned), quiet: false })
 }
@@ -158,8 +167,11 @@ pub fn verbose(usage: &Usage) -> Result<String> {
             })
             .collect(),
     };
+    let cache = build_cache::listing(&usage.build_cache, now());
     let mut text = String::new();
-    for (title, listing) in [("Images", images), ("Containers", containers), ("Local Volumes", volumes)] {
+    for (title, listing) in
+        [("Images", images), ("Containers", containers), ("Local Volumes", volumes), ("Build Cache", cache)]
+    {
         text.push_str(&format!("{title} space usage:\n\n{}\n", listing.show(&ListArgs::default())?));
     }
     Ok(text)
@@ -191,10 +203,17 @@ mod tests {
             ],
             images: vec![image("nginx:1.22", 3_000), image("redis:latest", 1_000), image("busybox:1", 4_000)],
             volumes: vec![volume("db"), volume("old")],
+            build_cache: [false, true]
+                .map(|is_shared| pb::BuildCacheRecord { size: 300, is_shared, ..Default::default() })
+                .into(),
             used: ["db".to_owned()].into(),
         };
         let text = summary(&usage, Some("{{.Type}} {{.TotalCount}} {{.Active}} {{.Size}} {{.Reclaimable}}")).unwrap();
-        assert_eq!(text, "Images 3 2 8kB 4kB (50%)\nContainers 2 1 1kB 500B (50%)\nLocal Volumes 2 1 2kB 1kB (50%)\n");
+        assert_eq!(
+            text,
+            "Images 3 2 8kB 4kB (50%)\nContainers 2 1 1kB 500B (50%)\nLocal Volumes 2 1 2kB 1kB (50%)\n\
+             Build Cache 2 0 300B 300B (100%)\n"
+        );
         assert!(verbose(&usage).unwrap().contains("Local Volumes space usage:\n\nVOLUME NAME"));
     }
 }

@@ -114,7 +114,7 @@ fn schedule(flags: &SpecFlags, schedule: &mut Option<Schedule>, problems: &mut P
 }
 
 /// Parses a size. -1 means no limit.
-pub(super) fn swap(text: &str) -> std::result::Result<i64, ParseError> {
+pub fn swap(text: &str) -> std::result::Result<i64, ParseError> {
     if text == "-1" { Ok(-1) } else { parse_bytes(text).map(|size| i64::try_from(size.0).unwrap_or(i64::MAX)) }
 }
 

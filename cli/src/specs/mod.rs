@@ -22,6 +22,7 @@ mod update;
 pub use cluster::{change_cluster, cluster_spec, given_settings};
 pub use create::service_spec;
 pub use exec::exec_order;
+pub use flags::swap;
 pub use limits::container_update;
 pub use network::network_spec;
 pub use node::change_node;
@@ -49,6 +50,11 @@ impl Problems {
     /// Adds a problem with the command line as a whole.
     pub fn say(&mut self, text: impl Into<String>) {
         self.0.push(Error::Usage(text.into()));
+    }
+
+    /// Adds the error of `result`, if it has one.
+    pub fn keep(&mut self, result: Result<()>) {
+        self.0.extend(result.err());
     }
 
     /// Returns the value. If there is an error, adds it as a problem and returns `None`.

@@ -193,6 +193,7 @@ fn copy_resolves_its_paths() {
     assert_eq!(copy("ADD http://h/a.tar /").sources, [url]);
     let repository = GitUrl::parse("http://h/r.git#v1").unwrap();
     let git = CopySource::Git { repository, keeps_git_dir: true, checksum: Some("abc".into()) };
+    assert_eq!(copy("ADD http://h/r.git?ref=v1&keep-git-dir=1&commit=abc /").sources, std::slice::from_ref(&git));
     assert_eq!(copy("ADD --keep-git-dir --checksum=abc http://h/r.git#v$BASE /").sources, [git]);
     let folder = planned("FROM base\nUSER app\nWORKDIR /w");
     assert_eq!(last_action(&folder), &Action::MakeFolder { path: "/w".into(), user: "app".into() });

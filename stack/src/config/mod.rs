@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use rswarm_types::spec::{Mount, MountKind, PortConfig};
 
-use crate::convert::{self, Context, container, environment, ports, volumes};
+use crate::convert::{self, Context, build, container, environment, ports, volumes};
 use crate::project::Project;
 use crate::report::Report;
 use crate::tree::{Entry, Node, Position, Value};
@@ -19,7 +19,8 @@ pub fn text(project: &Project, name: &str, is_interpolated: bool, report: &mut R
     let context = project.context(name);
     let mut tree = project.tree.clone();
     if is_interpolated {
-        convert::stack(&context, &tree, report);
+        let builds = convert::stack(&context, &tree, report).builds;
+        builds.iter().flat_map(|build| &build.errors).for_each(|error| report.warn(error.to_string()));
         lengthen(&context, &mut tree, report);
     }
     let mut out = String::new();
@@ -87,6 +88,17 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
                     other => other.clone(),
                 };
                 list(items, long)
+            }
+            ("build", _) => {
+                context.folder.anchor_build(&mut entry.value);
+                if let Some(args) = entry.value.get_mut("args").filter(|args| args.value != Value::Null) {
+                    // The conversion has already reported the section's errors.
+                    report.apart(|report| {
+                        let all = build::args(context, &path, args, report);
+                        args.value = map(all.into_iter().map(|(name, value)| (name, Value::Text(value))));
+                    });
+                }
+                continue;
             }
             ("sysctls", _) => pairs(&path, &entry.value, report),
             ("healthcheck", _) => {

@@ -148,7 +148,7 @@ fn healthcheck(path: &str, node: &Node, report: &mut Report<'_>) -> Healthcheck 
     check
 }
 
-fn hosts(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<HostEntry> {
+pub fn hosts(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<HostEntry> {
     let texts = match &node.value {
         Value::Map(entries) => {
             let of = |entry: &Entry| {
@@ -164,7 +164,7 @@ fn hosts(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<HostEntry> {
 }
 
 /// Reads `NAME: LIMIT` or `NAME: {soft: …, hard: …}`. Sorts the limits by name, as Docker does.
-fn ulimits(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Ulimit> {
+pub fn ulimits(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Ulimit> {
     let mut ulimits = Vec::new();
     for entry in report.any_map(path, node) {
         let path = format!("{path}.{}", entry.key);

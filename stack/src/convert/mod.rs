@@ -11,6 +11,7 @@ use crate::keys;
 use crate::report::{Report, is_extension};
 use crate::tree::{Node, Value};
 
+pub mod build;
 pub mod container;
 mod depend;
 mod deploy;
@@ -75,18 +76,20 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     let mut networks = networks::declared(context, tree.get("networks"), report);
     let volumes = volumes::declared(context, tree.get("volumes"), report);
     let (payloads, names) = payloads::declared(context, tree, report);
-    let mut services = Vec::new();
+    let (mut services, mut builds) = (Vec::new(), Vec::new());
     if let Some(node) = tree.get("services") {
+        let surroundings = build::Surroundings { services: node, payloads: &payloads, names: &names };
         for entry in report.any_map("services", node) {
             if !is_extension(&entry.key) {
                 services.extend(service::service(context, entry, &mut networks, &volumes, &names, report));
+                builds.extend(build::build(context, entry, &surroundings, report));
             }
         }
         depend::connect(context, node, &mut services, report);
     } else {
         report.error(tree.place, "no services; expected a mapping of services at the top level");
     }
-    Stack { name: context.name.into(), networks: networks.used(), payloads, services, warnings: Vec::new() }
+    Stack { name: context.name.into(), networks: networks.used(), payloads, services, builds, warnings: Vec::new() }
 }
 
 /// Checks the version. The Compose Specification ignores it, but a version that never existed is probably a mistake.

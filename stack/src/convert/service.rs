@@ -10,7 +10,7 @@ use rswarm_types::validate::{self, Violation};
 use super::networks::Networks;
 use super::payloads::{self, Names};
 use super::volumes::{Volumes, mounts};
-use super::{Context, EXTENSION, container, deploy, devices, environment, labels, ports};
+use super::{Context, EXTENSION, build, container, deploy, devices, environment, labels, ports};
 use crate::IMAGE_LABEL;
 use crate::keys;
 use crate::report::{Report, is_extension};
@@ -70,6 +70,9 @@ pub fn service(
             "ports" => spec.endpoint.ports = ports::ports(&path, &entry.value, &mut origins, report),
             _ => container::key(&path, entry, target, &mut origins, report),
         }
+    }
+    if entry.value.get("image").is_none() && entry.value.get("build").is_some() {
+        target.image = build::default_image(context, &entry.key);
     }
     container::settle_capabilities(target);
     for (name, value) in environment::label_files(entry, context, report) {
@@ -215,12 +218,6 @@ fn judge(path: &str, entry: &Entry, spec: &ServiceSpec, origins: &Origins, repor
         match entry.value.get("image").filter(|_| kind == "image") {
             Some(Node { value: Value::Text(text), place }) if text.is_empty() => {
                 report.error(*place, format!("{path}.image is empty"));
-                continue;
-            }
-            None if kind == "image" && entry.value.get("build").is_some() => {
-                let place = entry.value.get("build").map_or(entry.place, |build| build.place);
-                let what = "images are not built here; build the image first, push or load it, and set it as image";
-                report.error(place, format!("{path}.build: {what}"));
                 continue;
             }
             Some(Node { value: Value::Text(_), .. }) | None => {}

@@ -265,7 +265,6 @@ fn what_is_wrong_outside_services_is_said_too() {
             "1.yml:2:44: volumes.a: option \"size\" is \"big\"; allowed are sizes such as 500m",
         ),
         ("services: {a.b: {image: a}}\n", "1.yml:1:12: invalid services.a.b \"app_a.b\": allowed are 1-63"),
-        ("services: {web: {build: .}}\n", "1.yml:1:25: services.web.build: images are not built here"),
         (
             "services: {web: {image: \"${V:?set it}\"}}\n",
             "1.yml:1:25: services.web.image: required variable V is missing a value: set it",
@@ -314,7 +313,7 @@ fn a_bad_stack_name_is_refused() {
 #[test]
 fn keys_without_effect_are_named_with_their_places_or_refused() {
     let text = web(
-        "privileged: true\nbuild: .\nrestart: always\ncontainer_name: x\nexpose: [\"80\"]\nhostname: a$NOPE\nvolumes: [\"/a:/a:z\"]\n\
+        "privileged: true\npid: host\nrestart: always\ncontainer_name: x\nexpose: [\"80\"]\nhostname: a$NOPE\nvolumes: [\"/a:/a:z\"]\n\
          networks: {default: {ipv4_address: 10.0.0.9}}",
     );
     assert_eq!(
@@ -322,8 +321,8 @@ fn keys_without_effect_are_named_with_their_places_or_refused() {
         [
             "The \"NOPE\" variable is not set. Defaulting to a blank string.",
             "Ignoring unsupported volume options: z (/a:/a:z)",
-            "Ignoring unsupported options: build, ipv4_address, privileged\n  1.yml:4:5: services.web.privileged\n  \
-             1.yml:5:5: services.web.build\n  1.yml:11:26: services.web.networks.default.ipv4_address",
+            "Ignoring unsupported options: ipv4_address, pid, privileged\n  1.yml:4:5: services.web.privileged\n  \
+             1.yml:5:5: services.web.pid\n  1.yml:11:26: services.web.networks.default.ipv4_address",
             "Ignoring deprecated options:\n\ncontainer_name: Setting the container name is not supported.\n\nexpose: Exposing ports is \
              unnecessary - services on the same network can access each other's containers on any port.",
         ]

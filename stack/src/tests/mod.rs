@@ -8,6 +8,7 @@ use rswarm_types::units::{Bytes, NanoCpus, Ratio};
 
 use super::*;
 
+mod build;
 mod config;
 mod faults;
 mod field;

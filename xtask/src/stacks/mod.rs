@@ -141,7 +141,9 @@ fn deploy_and_remove(path: &Path, stack: &str, reference: &Json, client: Client)
         .collect();
     let file = path.join("stack.yml").display().to_string();
     let wanted = ["--resolve-image", "never", "--compose-file", &file, stack];
-    let ours = |verb: &str, more: &[&str]| on_host(&variables, &[&["rswarm", "stack", verb], more, &wanted].concat());
+    let ours = |verb: &str, more: &[&str]| {
+        on_host(&variables, &[&["rswarm", "stack", verb, "--no-build"], more, &wanted].concat())
+    };
     let deploy = || match client {
         Client::Rswarm => ours("deploy", &["--detach"]),
         Client::Docker => on_host(&variables, &[&DOCKER[..], &["stack", "deploy"], &wanted].concat()),

@@ -176,7 +176,6 @@ fn aliases_and_dockers_swarm_are_known() {
 fn a_command_of_docker_that_is_not_built_yet_is_refused_by_name() {
     for (line, text) in [
         ("rswarm plugin ls", "error: \"rswarm plugin\" is not built yet\n"),
-        ("rswarm image build .", "error: \"rswarm image build\" is not built yet\n"),
         ("rswarm volume update", "error: \"rswarm volume update\" is not built yet\n"),
     ] {
         let error = parse_line(line).unwrap_err();

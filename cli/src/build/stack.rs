@@ -1,0 +1,149 @@
+//! Builds the images of a stack's services side by side.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use rswarm_api::pb;
+use rswarm_stack::{Build, SERVICE_CONTEXT};
+use rswarm_types::parse::ImageName;
+
+use super::job::{Dockerfile, Job};
+use super::progress::{Progress, Style};
+use crate::client::Client;
+use crate::errors::{Error, Result};
+use crate::output::note;
+
+/// Maximum number of builds at the same time.
+const AT_ONCE: usize = 8;
+
+/// The results of builds, by the name of their image.
+pub type Built = BTreeMap<ImageName, pb::BuildResult>;
+
+/// Builds the images. `is_deployed` says whether a service already runs with the image that its build would create.
+/// Without `names_images`, the images get no names, so that nothing that uses a name notices them.
+///
+/// # Errors
+/// Returns the problems of all `build:` sections, or the error of the first build that fails. That cancels the others.
+pub async fn build_services(
+    client: &Client,
+    builds: &[Build],
+    is_deployed: impl Fn(&Build) -> bool,
+    names_images: bool,
+    style: Style,
+) -> Result<Built> {
+    let mut waiting = jobs(builds, is_deployed)?;
+    if waiting.is_empty() {
+        return Ok(Built::new());
+    }
+    let progress = Progress::new(style);
+    let all = async {
+        let (mut built, mut running) = (Built::new(), FuturesUnordered::new());
+        let mut unfinished: Vec<ImageName> = waiting.iter().map(|(build, _)| ImageName::of(&build.image)).collect();
+        loop {
+            let is_ready =
+                |(build, _): &mut (&Build, Job)| needs(build, builds).all(|(_, it)| !unfinished.contains(&it));
+            for (build, mut job) in waiting.extract_if(.., is_ready).take(AT_ONCE - running.len()) {
+                for (name, image) in needs(build, builds) {
+                    let source = built.get(&image).map_or(&image.name, |result| &result.id);
+                    job.add_context(name, &format!("docker-image://{source}"))?;
+                }
+                if names_images {
+                    job.request.tags = [&build.image].into_iter().chain(&build.tags).cloned().collect();
+                } else {
+                    job.request.cache_from.push(build.image.clone());
+                }
+                let progress = &progress;
+                running.push(async move { (build, super::run(client, job, &build.service, progress).await) });
+            }
+            let Some((build, result)) = running.next().await else { break };
+            let image = ImageName::of(&build.image);
+            unfinished.retain(|other| *other != image);
+            built.insert(image, result?);
+        }
+        if waiting.is_empty() {
+            return Ok(built);
+        }
+        let names: Vec<&str> = waiting.iter().map(|(build, _)| build.service.as_str()).collect();
+        Err(Error::Usage(format!("the additional_contexts of these services form a cycle: {}", names.join(", "))))
+    };
+    let built = Progress::show(&progress, all).await;
+    note(&progress.borrow().warnings());
+    built
+}
+
+/// Returns the jobs for the images that must be built. Earlier releases ignored `build:` next to `image:`, so such a
+/// service uses its image if the sources are not there, or if it already runs and its section cannot be followed.
+fn jobs(builds: &[Build], is_deployed: impl Fn(&Build) -> bool) -> Result<Vec<(&Build, Job)>> {
+    let (mut jobs, mut errors) = (Vec::<(&Build, Job)>::new(), Vec::new());
+    for build in builds {
+        let Build { service, image, .. } = build;
+        let started = start(build);
+        let has_no_sources = matches!(started, Err(Error::NotFound(_)));
+        let same_image = jobs.iter().find(|(other, _)| ImageName::of(&other.image) == ImageName::of(image));
+        let job = match same_image {
+            Some((other, _)) if **other == Build { service: other.service.clone(), ..build.clone() } => continue,
+            Some((other, _)) if !has_no_sources => {
+                Err(Error::Usage(format!("{} builds the same image {image} in another way", other.service)))
+            }
+            _ => started.and_then(|job| complete(job, build)),
+        };
+        match job {
+            Ok(job) => jobs.push((build, job)),
+            Err(error) if build.has_own_image && (has_no_sources || is_deployed(build)) => {
+                note(&format!("warning: service {service} is not built and uses the image {image}: {error}\n"));
+            }
+            Err(error) => {
+                let advice =
+                    if build.has_own_image { "\n       to use its image as it is, add --no-build" } else { "" };
+                errors.push(Error::Usage(format!("cannot build service {service}: {error}{advice}")));
+            }
+        }
+    }
+    Error::gather(errors).map(|()| jobs)
+}
+
+fn start(build: &Build) -> Result<Job> {
+    let context = Path::new(&build.context);
+    let path = if context.is_absolute() { context.join(&build.dockerfile) } else { build.dockerfile.clone().into() };
+    let dockerfile = match &build.dockerfile_inline {
+        Some(text) => Dockerfile::Text(text.as_bytes()),
+        None if build.dockerfile.is_empty() => Dockerfile::Default,
+        None => Dockerfile::Path(&path),
+    };
+    Job::new(&build.context, dockerfile)
+}
+
+fn complete(mut job: Job, build: &Build) -> Result<Job> {
+    Error::gather(build.errors.iter().map(|error| Error::Usage(error.to_string())).collect())?;
+    let ulimits = build.ulimits.iter().map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard)).collect();
+    job.request = pb::BuildRequest {
+        target: build.target.clone(),
+        args: build.args.clone(),
+        labels: build.labels.clone(),
+        platform: build.platform.clone(),
+        no_cache: build.no_cache,
+        pull: build.pull,
+        extra_hosts: build.extra_hosts.iter().map(|host| format!("{}={}", host.name, host.address)).collect(),
+        limits: Some(pb::BuildLimits { shm_size: build.shm_size.0, ulimits, ..Default::default() }),
+        entitlements: build.entitlements.clone(),
+        keeps_image: true,
+        ..job.request
+    };
+    job.set_network(&build.network);
+    job.offer.secrets = build.secrets.iter().map(|(id, content)| (id.clone(), content.bytes.to_vec().into())).collect();
+    build.cache_from.iter().try_for_each(|text| job.add_cache_source(text))?;
+    build.ssh.iter().try_for_each(|(id, socket)| job.add_agent(id, socket.as_deref()))?;
+    for (name, source) in build.contexts.iter().filter(|(_, source)| !source.starts_with(SERVICE_CONTEXT)) {
+        job.add_context(name, source)?;
+    }
+    Ok(job)
+}
+
+/// Returns the contexts of `build` that are the images of other services, with their names.
+fn needs<'a>(build: &'a Build, all: &'a [Build]) -> impl Iterator<Item = (&'a str, ImageName)> {
+    build.contexts.iter().filter_map(|(name, source)| {
+        let service = source.strip_prefix(SERVICE_CONTEXT)?;
+        Some((name.as_str(), ImageName::of(&all.iter().find(|other| other.service == service)?.image)))
+    })
+}
