@@ -53,18 +53,11 @@ pub async fn build(client: &Client, args: &Build) -> Result<()> {
     if let Some(path) = &args.iidfile {
         std::fs::write(path, &result.id).map_err(|e| Error::Failed(format!("cannot write {}: {e}", path.display())))?;
     }
-    if pushes && !result.node.is_empty() {
-        let (node, name) = (&result.node, tags.first().map_or("", String::as_str));
-        return Err(Error::Failed(format!("the image is on node {node}; push it there: rswarm push {name}")));
-    }
     for tag in tags.into_iter().filter(|_| pushes) {
         let pushed = until(&mut signals, image::push_one(client, tag, style == Style::Quiet)).await?;
         if style != Style::Quiet {
             note(&format!("Pushed {pushed}\n"));
         }
-    }
-    if style != Style::Quiet && !result.node.is_empty() {
-        note(&format!("The image is on node {}.\n", result.node));
     }
     if args.quiet && keeps_image { line(&result.id) } else { Ok(()) }
 }
