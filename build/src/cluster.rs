@@ -25,9 +25,9 @@ use rswarm_worker::{Caller, Worker};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 use crate::base_image;
 use crate::build::Build;
@@ -35,7 +35,7 @@ use crate::builder::Shared;
 use crate::cache::CachedStep;
 use crate::client::Pieces;
 use crate::failure::{Failure, Result, blocking};
-use crate::limits::{CACHE_NODES_MAX, CLUSTER_TIMEOUT, PIECE_BYTES, TRANSFER_SILENCE_MAX};
+use crate::limits::{CACHE_NODES_MAX, CLUSTER_TIMEOUT, IMAGE_POLL, PIECE_BYTES, TRANSFER_SILENCE_MAX};
 use crate::progress::StepLog;
 use crate::request::platform;
 
@@ -132,6 +132,23 @@ impl Cluster {
         let fits = |node: &Node| node.is_ready && node.is_active && is_same_platform(&node.platform, &platform);
         let has_cache = |node: &Node| request.tags.iter().any(|tag| node.image(tag).is_some());
         Ok(self.nodes().await.into_iter().filter(fits).max_by_key(|node| (has_cache(node), node.is_trusted, node.cpus)))
+    }
+
+    /// Waits until the managers know that this node has an image. Otherwise, a service that is updated right after the
+    /// build could get the previous image with this name.
+    pub async fn await_image(&self, name: &str, digest: &str) {
+        let waiting = async {
+            loop {
+                match self.0.control().find_image(rswarm_client::reference(name)).await {
+                    Ok(found) if !found.get_ref().reference.ends_with(digest) => {}
+                    Err(status) if status.code() == Code::NotFound => {}
+                    // Without a cluster or the right to read it, no service can be updated from this node either.
+                    _ => return,
+                }
+                sleep(IMAGE_POLL).await;
+            }
+        };
+        let _ = timeout(CLUSTER_TIMEOUT, waiting).await;
     }
 
     /// Sends an order to a node, followed by `input`. The call stays open until its answers are dropped.

@@ -46,6 +46,8 @@ pub const DIGESTS_MAX: usize = 250_000;
 pub const CACHE_NODES_MAX: usize = 3;
 /// Maximum time to wait for the list of nodes, or for a node's first answer. A build then continues without them.
 pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between two checks whether the managers know a new image.
+pub const IMAGE_POLL: Duration = Duration::from_millis(5);
 /// Maximum pause while another node sends a layer.
 pub const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(30);
 

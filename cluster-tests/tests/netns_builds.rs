@@ -8,6 +8,8 @@ use rswarm_cluster_tests::lab::cluster::{Cluster, must, refused, rswarm};
 
 /// Folder for contexts. Each host has its own.
 const WORK: &str = "/run/work";
+/// Name with the address of a registry that does not run.
+const NAME: &str = "10.99.0.100:5000/app:1";
 /// Its first stage writes a random number, so an image with the same id can only come from the cache.
 const APP: &str = "\
 FROM busybox:1.35 AS make
@@ -46,17 +48,11 @@ fn build(host: &Host, options: &str) -> (String, String) {
 /// Returns the temporary files, containers and namespaces of builds on a host without containers.
 fn leftovers(host: &Host) -> String {
     let folders = "/var/lib/rswarm/containers /run/rswarm/build /run/rswarm/shim";
-    let files = sh(host, &format!("find {folders} -mindepth 1 -maxdepth 1; grep -E ' /(run|var/lib)/rswarm/.*/' /proc/mounts || true"));
+    let files = sh(
+        host,
+        &format!("find {folders} -mindepth 1 -maxdepth 1; grep -E ' /(run|var/lib)/rswarm/.*/' /proc/mounts || true"),
+    );
     format!("{files}{}", "sleep".repeat(host.container_processes("sleep").len()))
-}
-
-fn await_image(cluster: &Cluster, node: &str, name: &str) {
-    cluster.until("the managers know the image", || {
-        let line = format!("service create --detach --replicas 0 --resolve-image never --name known {name}");
-        let said = rswarm(cluster.manager(), &line).stderr;
-        cluster.run("service rm known");
-        said.contains(node)
-    });
 }
 
 #[test]
@@ -98,49 +94,55 @@ fn interrupted_builds_leave_nothing(cluster: &Cluster, host: &Host) {
 fn caches_and_images_move_between_nodes(cluster: &Cluster) {
     let (m1, w1, w2) = (cluster.manager(), cluster.host("w1"), cluster.host("w2"));
     let app = context(m1, "app", APP, "1");
-    let (first, _) = build(m1, &format!("-t app {app}"));
-    await_image(cluster, "m1", "app");
-    cluster.create("--name app --mode global --resolve-image never app");
+    let (first, _) = build(m1, &format!("-t {NAME} {app}"));
+    cluster.run(&format!("service create --detach --name app --mode global {NAME}"));
+    assert!(cluster.run("service inspect app").contains(&format!("{NAME}@sha256:")), "the managers know the image");
     cluster.await_running("app", 3);
     let files = "sh -c 'cat /id /version; test ! -e /bin/yes -a /id -ef /id2'";
-    let [here, there] = [m1, w2].map(|host| must(host, &format!("exec {} {files}", cluster.container(host.name(), "app").unwrap())));
+    let [here, there] =
+        [m1, w2].map(|host| must(host, &format!("exec {} {files}", cluster.container(host.name(), "app").unwrap())));
     assert_eq!(here, there);
     cluster.run("service rm app");
 
     // A worker may neither use the cache of others nor build on them, until it may change the cluster.
     context(w1, "app", APP, "1");
     refused(w1, &format!("build --on m1 {app}")).says(2, &["rswarm node update --control"]);
-    assert_ne!(build(w1, &format!("-t app {app}")).0, first);
-    must(w1, "image rm app");
+    assert_ne!(build(w1, &format!("-t {NAME} {app}")).0, first);
+    must(w1, &format!("image rm {NAME}"));
     must(w1, "builder prune --all --force");
     cluster.run("node update --control full w1");
     cluster.until("w1 may read the cluster", || rswarm(w1, "node ls").is_success());
-    let (second, progress) = build(w1, &format!("-t app {app}"));
+    let (second, progress) = build(w1, &format!("-t {NAME} {app}"));
     assert_eq!(second, first, "{progress}");
     assert!(progress.contains("copying from node m1"), "{progress}");
 
     // A base image that only another node has.
     let child = context(m1, "child", "FROM base\nRUN cat /version > /seen\n", "");
     build(w1, &format!("-t base {}", context(w1, "app", APP, "2")));
-    await_image(cluster, "w1", "base");
     build(m1, &format!("-t child {child}"));
     assert_eq!(must(m1, "run --rm child cat /seen"), "2");
 
     // The other node builds with the client's files and secrets, and both have the image afterwards.
-    let dockerfile = "FROM busybox:1.35\nCOPY version /\nRUN --mount=type=secret,id=key cmp /run/secrets/key /version\n";
+    let dockerfile =
+        "FROM busybox:1.35\nCOPY version /\nRUN --mount=type=secret,id=key cmp /run/secrets/key /version\n";
     let far = context(m1, "far", dockerfile, "3");
     let (id, _) = build(m1, &format!("--on w2 -t far --secret id=key,src={far}/version {far}"));
     for host in [m1, w2] {
         assert_eq!(must(host, "image inspect --format {{.Id}} far").trim(), id);
     }
-    assert!(must(w2, "builder du --verbose").contains("cmp") && !must(m1, "builder du --verbose").contains("cmp"));
+    assert!(must(w2, "builder du").contains("cmp") && !must(m1, "builder du").contains("cmp"));
     refused(m1, &format!("build --on w2 --no-cache {far}")).says(1, &[">>> RUN --mount", "exit code: 2"]);
     refused(m1, &format!("build --on nobody {far}")).says(2, &["nobody"]);
 }
 
 fn limits_hold(cluster: &Cluster) {
     let host = cluster.manager();
-    let loud = context(host, "loud", "FROM busybox:1.35\nRUN yes $(seq 200) | head -c 10000000; echo; echo last words; false\n", "");
+    let loud = context(
+        host,
+        "loud",
+        "FROM busybox:1.35\nRUN yes $(seq 200) | head -c 10000000; echo; echo last words; false\n",
+        "",
+    );
     let failure = refused(host, &format!("build --progress plain {loud}"));
     failure.says(1, &["output clipped, log limit 8MiB reached", "last words\n"]);
 
@@ -150,5 +152,7 @@ fn limits_hold(cluster: &Cluster) {
     // The first stage is in no image, and larger than the cache may be.
     let large = "FROM busybox:1.35 AS large\nRUN head -c 50000000 /dev/zero > /large\nFROM scratch\nCOPY --from=large /bin/sh /\n";
     build(host, &context(host, "large", large, ""));
-    cluster.until("the cache is within its limit", || sh(host, "find /var/lib/rswarm/images/layers -name large").is_empty());
+    cluster.until("the cache is within its limit", || {
+        sh(host, "find /var/lib/rswarm/images/layers -name large").is_empty()
+    });
 }
