@@ -98,7 +98,7 @@ fn type_stack(one: &Host, two: &Host) {
     }
     assert_eq!(said, "welcome\n", "after the rollback");
     let nodes = typed("rswarm service ps --filter desired-state=running --format {{.Node}} shop_web").stdout;
-    assert!(nodes.contains(one.name()) && nodes.contains(two.name()), "{nodes}");
+    assert!(nodes.contains(two.name()), "the second machine runs the new image: {nodes}");
     for line in lines(drain) {
         let output = typed(line);
         assert!(output.is_success(), "{line}: {}{}", output.stdout, output.stderr);

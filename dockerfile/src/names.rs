@@ -23,8 +23,11 @@ pub(crate) fn absolute(dir: &str, path: &str) -> String {
     if path.starts_with('/') { clean(path) } else { clean(&format!("/{dir}/{path}")) }
 }
 
-/// Returns an image's name with its registry and tag, e.g. `docker.io/library/nginx:latest`.
+/// Returns an image's name with its registry and tag, e.g. `docker.io/library/nginx:latest`. An id stays as it is.
 pub(crate) fn full_image_name(name: &str) -> String {
+    if name.starts_with("sha256:") {
+        return name.to_owned();
+    }
     let has_registry = |(host, _): &(&str, &str)| host.contains(['.', ':']) || *host == "localhost";
     let (host, path) = name.split_once('/').filter(has_registry).unwrap_or(("docker.io", name));
     let host = if host == "index.docker.io" { "docker.io" } else { host };

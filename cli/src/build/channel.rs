@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
@@ -18,6 +19,7 @@ use tokio_util::io::{ReaderStream, StreamReader};
 use super::folder;
 use super::job::{Offer, STDIN};
 use crate::config;
+use crate::errors::Error;
 
 /// Size at which a message is sent. One more chunk or entry still fits into the node's limit of 1 MiB.
 pub const CHUNK_BYTES: usize = 256 << 10;
@@ -81,7 +83,10 @@ impl Channel {
             Some(Wants::HasAgent(id)) if offer.agents.contains_key(&id) => {}
             Some(Wants::Agent(id)) if let Some(socket) = offer.agents.get(&id) => self.connect(socket).await?,
             Some(Wants::Export(at)) if let Some(export) = offer.exports.get(at as usize) => {
-                export.store(data(self.from_node)).await?;
+                let stored = export.store(data(self.from_node)).await;
+                let cause = stored.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref());
+                offer.is_output_closed.fetch_or(matches!(cause, Some(Error::OutputClosed)), Ordering::Relaxed);
+                stored?;
             }
             _ => return Ok(Some(Message::Missing(Nothing {}))),
         }

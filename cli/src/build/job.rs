@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
@@ -36,6 +37,8 @@ pub(super) struct Offer {
     pub(super) agents: BTreeMap<String, PathBuf>,
     /// In the order of the request's `exports`.
     pub(super) exports: Vec<Export>,
+    /// The reader of standard output has ended before it had the whole export.
+    pub(super) is_output_closed: AtomicBool,
 }
 
 /// Where a build's Dockerfile comes from.

@@ -14,6 +14,7 @@ mod stack;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rswarm_api::pb;
 use rswarm_api::pb::build_input::Input;
@@ -66,6 +67,9 @@ pub async fn run(client: &Client, job: Job, label: &str, progress: &RefCell<Prog
             Some(Output::Log(log)) => progress.borrow_mut().log(label, &log),
             Some(Output::Warning(warning)) => progress.borrow_mut().warn(label, warning),
             Some(Output::Result(result)) => return Ok(result),
+            Some(Output::Failure(_)) if offer.is_output_closed.load(Ordering::Relaxed) => {
+                return Err(Error::OutputClosed);
+            }
             Some(Output::Failure(failure)) => {
                 progress.borrow_mut().fail(label, failure.position.as_ref());
                 let message = if label.is_empty() { failure.message } else { format!("{label}: {}", failure.message) };

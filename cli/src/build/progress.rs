@@ -22,6 +22,8 @@ const REFRESH_PERIOD: Duration = Duration::from_millis(100);
 const KEPT_LINES: usize = 10;
 /// Length in bytes after which a line of output is broken.
 const LINE_BYTES_MAX: usize = 16 << 10;
+/// The error of a step that was stopped because another one failed.
+const CANCELLED: &str = "context canceled";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
@@ -89,6 +91,7 @@ pub(super) enum State {
     Done,
     Cached,
     Failed,
+    Cancelled,
 }
 
 pub(super) struct Transfer {
@@ -171,6 +174,7 @@ impl Progress {
         let (state, text) = match (update.error.as_str(), update.is_cached) {
             ("", true) => (State::Cached, "CACHED\n".to_owned()),
             ("", false) => (State::Done, format!("DONE {seconds:.1}s\n")),
+            (CANCELLED, _) => (State::Cancelled, "CANCELED\n".to_owned()),
             (error, _) => (State::Failed, format!("ERROR: {}\n", one_line(error))),
         };
         (step.state, step.seconds) = (state, Some(seconds));

@@ -65,6 +65,7 @@ impl Screen {
 fn rows(step: &Step, is_last: bool) -> Vec<Row> {
     let (word, colour) = match step.state {
         State::Running if is_last => ("CANCELED ", ""),
+        State::Cancelled => ("CANCELED ", ""),
         State::Running => ("", ""),
         State::Done => ("", BLUE),
         State::Cached => ("CACHED ", BLUE),

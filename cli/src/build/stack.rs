@@ -20,7 +20,7 @@ const AT_ONCE: usize = 8;
 /// The results of builds, by the name of their image.
 pub type Built = BTreeMap<ImageName, pb::BuildResult>;
 
-/// Builds the images. `is_deployed` says whether a service already runs with the image that its build would create.
+/// Builds the images. `runs_unbuilt` says whether a service is already deployed with its `image:`, which was never built here.
 /// Without `names_images`, the images get no names, so that nothing that uses a name notices them.
 ///
 /// # Errors
@@ -28,11 +28,11 @@ pub type Built = BTreeMap<ImageName, pb::BuildResult>;
 pub async fn build_services(
     client: &Client,
     builds: &[Build],
-    is_deployed: impl Fn(&Build) -> bool,
+    runs_unbuilt: impl Fn(&Build) -> bool,
     names_images: bool,
     style: Style,
 ) -> Result<Built> {
-    let mut waiting = jobs(builds, is_deployed)?;
+    let mut waiting = jobs(builds, runs_unbuilt)?;
     if waiting.is_empty() {
         return Ok(Built::new());
     }
@@ -73,8 +73,8 @@ pub async fn build_services(
 }
 
 /// Returns the jobs for the images that must be built. Earlier releases ignored `build:` next to `image:`, so such a
-/// service uses its image if the sources are not there, or if it already runs and its section cannot be followed.
-fn jobs(builds: &[Build], is_deployed: impl Fn(&Build) -> bool) -> Result<Vec<(&Build, Job)>> {
+/// service uses its image if the sources are not there, or if it already runs that way and its section cannot be followed.
+fn jobs(builds: &[Build], runs_unbuilt: impl Fn(&Build) -> bool) -> Result<Vec<(&Build, Job)>> {
     let (mut jobs, mut errors) = (Vec::<(&Build, Job)>::new(), Vec::new());
     for build in builds {
         let Build { service, image, .. } = build;
@@ -90,7 +90,7 @@ fn jobs(builds: &[Build], is_deployed: impl Fn(&Build) -> bool) -> Result<Vec<(&
         };
         match job {
             Ok(job) => jobs.push((build, job)),
-            Err(error) if build.has_own_image && (has_no_sources || is_deployed(build)) => {
+            Err(error) if build.has_own_image && (has_no_sources || runs_unbuilt(build)) => {
                 note(&format!("warning: service {service} is not built and uses the image {image}: {error}\n"));
             }
             Err(error) => {

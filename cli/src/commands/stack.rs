@@ -123,7 +123,7 @@ pub fn config(args: &Config) -> Result<()> {
 
 /// Returns the change to the cluster that the compose files describe. Builds their images first.
 async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result<pb::StackChange> {
-    let loaded = with_files(&args.stack, &args.files, rswarm_stack::load)?;
+    let mut loaded = with_files(&args.stack, &args.files, rswarm_stack::load)?;
     loaded.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     let mut own = Vec::new();
     let mut missing = Vec::new();
@@ -160,7 +160,7 @@ async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result
         "changed" => same_image(spec, old_of(spec)).is_none(),
         _ => false,
     };
-    let mut answers = stack_build::images(client, &loaded, &present, args, building).await?;
+    let mut answers = stack_build::images(client, &mut loaded, &present, args, building).await?;
     let asked = loaded.services.iter().filter(is_asked).map(|spec| spec.task.container.image.clone());
     let asked = asked.filter(|image| !answers.contains_key(image)).collect();
     answers.extend(resolve::resolve_all(client, asked).await?);

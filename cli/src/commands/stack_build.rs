@@ -1,7 +1,6 @@
 //! Gives the services of a stack that have a `build:` section their images, without asking a registry.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
 use rswarm_stack::{Build, IMAGE_LABEL, Stack};
@@ -15,9 +14,8 @@ use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::view::ServiceView;
 
-/// Maximum time to wait until the managers know a new image. After that, its tasks wait for it instead.
-const REPORT_PATIENCE: Duration = Duration::from_secs(10);
-const LOOK_PERIOD: Duration = Duration::from_millis(50);
+/// Label of a service whose image `stack deploy` has built.
+const BUILT_LABEL: &str = "rswarm.stack.built";
 
 /// How a stack's images are built.
 #[derive(Clone, Copy)]
@@ -27,35 +25,42 @@ pub struct Building {
     pub is_trial: bool,
 }
 
-/// Builds the stack's images. Returns the exact version of each image that no registry may be asked for, by its name
+/// Builds the stack's images, and labels their services. Returns the exact version of each image that no registry may be asked for, by its name
 /// in the files.
 ///
 /// # Errors
 /// Returns an error if a build fails, or if a service has no image without its build.
 pub async fn images(
     client: &Client,
-    stack: &Stack,
+    stack: &mut Stack,
     present: &[ServiceView],
     args: &Wanted,
     building: Building,
 ) -> Result<BTreeMap<String, Resolution>> {
-    let is_deployed = |build: &Build| {
+    let deployed = |build: &Build| {
         let mut specs = present.iter().map(|view| &view.service.spec);
-        specs.any(|spec| spec.name == build.service && spec.labels.get(IMAGE_LABEL) == Some(&build.image))
+        specs.find(|spec| spec.name == build.service && spec.labels.get(IMAGE_LABEL) == Some(&build.image))
     };
+    let is_deployed = |build: &Build| deployed(build).is_some();
+    let was_built = |build: &Build| deployed(build).is_some_and(|spec| spec.labels.contains_key(BUILT_LABEL));
+    let runs_unbuilt = |build: &Build| is_deployed(build) && !was_built(build);
     let built = match args.no_build {
         true => Built::new(),
-        false => build_services(client, &stack.builds, is_deployed, !building.is_trial, building.style).await?,
+        false => build_services(client, &stack.builds, runs_unbuilt, !building.is_trial, building.style).await?,
     };
+    for build in
+        stack.builds.iter().filter(|build| built.contains_key(&ImageName::of(&build.image)) || was_built(build))
+    {
+        if let Some(spec) = stack.services.iter_mut().find(|spec| spec.name == build.service) {
+            spec.labels.insert(BUILT_LABEL.into(), "true".into());
+        }
+    }
     let mut images = BTreeMap::new();
     // A service without `build:` may use the image that another service builds.
     for image in stack.services.iter().map(|spec| &spec.task.container.image) {
         let wanted = ImageName::of(image);
         let Some(result) = built.get(&wanted).filter(|_| !images.contains_key(image)) else { continue };
         let pinned = format!("{}@{}", wanted.name, result.digest);
-        if !building.is_trial {
-            await_report(client, &pinned).await?;
-        }
         let mut parts = result.platform.split('/').map(str::to_owned);
         let platform =
             Platform { os: parts.next().unwrap_or_default(), architecture: parts.next().unwrap_or_default() };
@@ -88,13 +93,4 @@ async fn find(client: &Client, image: &str) -> Result<Option<pb::FoundImage>> {
         Err(Error::NotFound(_)) => Ok(None),
         found => found.map(Some),
     }
-}
-
-/// Waits until the managers know which node has a new image. A node that needs it earlier would ask a registry.
-async fn await_report(client: &Client, image: &str) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + REPORT_PATIENCE;
-    while find(client, image).await?.is_none() && tokio::time::Instant::now() < deadline {
-        tokio::time::sleep(LOOK_PERIOD).await;
-    }
-    Ok(())
 }

@@ -17,7 +17,7 @@ pub fn listing(records: &[pb::BuildCacheRecord], now: TimestampMs) -> Listing {
     let since = |time_ns: u64| ago(TimestampMs(time_ns / 1_000_000), now);
     let row = |record: &pb::BuildCacheRecord| {
         Object::new()
-            .with("ID", &record.id)
+            .with("ID", record.id.get(..12).unwrap_or(&record.id))
             .with("CacheType", &record.kind)
             .with("Size", size(record.size))
             .with("CreatedSince", since(record.created))

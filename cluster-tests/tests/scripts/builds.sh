@@ -41,6 +41,9 @@ grep -c ' CACHED$' progress
 echo $(ls out) / $(tar tf out.tar | sort)
 #> index page said / index page said
 
+rswarm build -q -o - app | head -c 1 > /dev/null
+echo "code ${PIPESTATUS[0]}"
+#> code 0
 tar czC app . | rswarm build -q --output type=docker,dest=image.tar,name=b-app:2 -
 rswarm load --input image.tar
 #> Loaded image: b-app:2
@@ -114,6 +117,10 @@ tasks | grep -c -f before
 #> 1
 rswarm exec b_more.1 cat /index
 #> changed
+# A mistake must not lead to a deploy of the old image.
+sed -i 's/^      context: docs$/&\n      cache_to: [x]/; s/^  more:$/&\n    image: b_more/' compose.yml
+deploy || grep -o 'services.more.*' progress
+#> services.more.build.cache_to is not built yet
 rswarm stack rm --detach=false b > /dev/null
 
 rswarm system df --format '{{.Type}} {{.TotalCount}}' | grep -c '^Build Cache [1-9]'
