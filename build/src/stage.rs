@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 use rswarm_api::pb;
 use rswarm_api::pb::build_output::Output;
 use rswarm_client::now_ns;
@@ -15,6 +15,7 @@ use tokio::sync::{OnceCell, watch};
 
 use crate::build::{Build, Images};
 use crate::cache::CachedStep;
+use crate::context;
 use crate::copy::{self, Copying};
 use crate::failure::{Failure, Result, blocking};
 use crate::key::Key;
@@ -99,7 +100,12 @@ impl<'a> Stages<'a> {
             }
             .boxed()
         });
-        try_join_all(all.collect::<Vec<_>>()).await
+        // Contexts are transferred while the steps before their first use run.
+        let steps = self.plan.stages.iter().flat_map(|stage| &stage.steps);
+        let sources = steps.flat_map(|step| context::sources(&step.action)).map(|(source, _)| source);
+        let contexts: Vec<_> =
+            sources.filter(|source| matches!(source, Source::Context(_))).map(|source| stages.files(source)).collect();
+        Ok(try_join(try_join_all(all.collect::<Vec<_>>()), try_join_all(contexts)).await?.0)
     }
 
     async fn snapshot(&self, source: &Source) -> Result<Snapshot> {
@@ -146,7 +152,7 @@ impl<'a> Stages<'a> {
         let mut finished = self.base(stage, &network).await.map_err(|failure| failure.at(stage.lines))?;
         for (at, step) in stage.steps.iter().enumerate() {
             let failed = |failure: Failure| failure.at(step.lines);
-            let sources = crate::context::sources(&step.action).map(|(source, _)| self.files(source));
+            let sources = context::sources(&step.action).map(|(source, _)| self.files(source));
             try_join_all(sources.collect::<Vec<_>>()).await.map_err(failed)?;
             let id = client.new_id();
             announce(Some(at), id);

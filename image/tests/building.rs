@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use rswarm_image::{Digest, ImageDraft, ImageStore, Kind, Layer, LayerWriter, Member, Merged, remove_mount_points};
 use serde_json::json;
-use support::{Registry, refused, store, tar_of};
+use support::{Fake, Registry, from_parts, refused, store, tar_of};
 
 /// Creates a folder. Names that end with a slash are folders, and `NAME>TARGET` is a symbolic link.
 fn folder(parent: &Path, name: &str, files: &[&str]) -> PathBuf {
@@ -86,6 +86,24 @@ async fn a_layer_that_was_changed_on_the_disk_is_not_saved() {
     built(&store, folder(root.path(), "step", &["file"]), "app").await;
     fs::write(store.get("app").unwrap().layers[0].join("file"), "FILE").unwrap();
     assert!(refused(store.save(&["app".to_owned()], Vec::new())).contains("is not in this store"));
+}
+
+#[tokio::test]
+async fn a_base_image_for_another_processor_does_not_take_the_name() {
+    let image = |arch: &str| support::build(vec![tar_of(&[("arch", arch.as_bytes())])], support::gzip, arch);
+    let [own, other] = [support::host_arch(), "s390x"].map(image);
+    let entry = |image: &support::Built, arch| {
+        json!({ "mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": image.digest(), "size": image.manifest.len(),
+            "platform": { "os": "linux", "architecture": arch } })
+    };
+    let index = json!({ "schemaVersion": 2, "manifests": [entry(&own, support::host_arch()), entry(&other, "s390x")] });
+    let parts = Fake::parts(&[&own, &other], &[("1", index.to_string().as_bytes())]);
+    let (registry, root) = (Fake::start(move |request| from_parts(&parts, request)), tempfile::tempdir().unwrap());
+    let (store, name) = (store(root.path()), registry.reference(":1"));
+    store.pull(&name, None, |_| {}).await.unwrap();
+    assert_eq!(store.pull_for("linux/s390x", &name, None, |_| {}).await.unwrap().id.to_string(), other.id());
+    assert_eq!(store.get(&name).unwrap().id.to_string(), own.id());
+    assert!(refused(store.pull_for("linux/riscv64", &name, None, |_| {}).await).contains("linux/riscv64"));
 }
 
 #[test]

@@ -104,7 +104,7 @@ mod tests {
         }
         packer.whiteout(Path::new("folder/gone")).expect("packed");
         packer.finish().expect("finished");
-        assert_eq!(Digest::of(&bytes).short(), "000000000000");
+        assert_eq!(Digest::of(&bytes).short(), "28251a1f5b83");
     }
 
     #[test]
