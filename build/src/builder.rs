@@ -29,7 +29,7 @@ use crate::limits::{CACHE_DISK_SHARE, RUNS_AT_ONCE, TRIM_PAUSE, TRIM_PERIOD};
 use crate::scratch::{Scratch, ScratchSpace};
 use crate::{forward, run};
 
-/// What a node provides for builds.
+/// The parts and settings of a node that builds need.
 pub struct BuilderConfig {
     /// Folder for the cache and for temporary files.
     pub data_dir: PathBuf,

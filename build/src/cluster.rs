@@ -1,4 +1,4 @@
-//! What a build asks other nodes for: cache records and base images.
+//! Gets cache records and base images from other nodes.
 //!
 //! Requests go through a manager, which allows them only for nodes that may change the cluster. A node without that right,
 //! or without a cluster, builds on its own.

@@ -37,7 +37,7 @@ pub struct Finished {
     pub snapshot: Snapshot,
     /// When the layer of each step was created, in nanoseconds since 1970.
     pub created: Vec<u64>,
-    /// The same time for the layer of a context that replaces the stage's base image.
+    /// Creation time of the first layer, if a context replaces the stage's base image.
     pub context_created: Option<u64>,
 }
 

@@ -32,7 +32,7 @@ pub struct CachedStep {
     pub created: u64,
 }
 
-/// What `builder du` shows about a record. Times are nanoseconds since 1970.
+/// The facts about a record that `builder du` shows. Times are nanoseconds since 1970.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Usage {
     description: String,

@@ -34,7 +34,7 @@ pub struct Copying<'a> {
     pub key: Digest,
 }
 
-/// Where the files of a source are.
+/// The location of a source's files.
 #[derive(Clone)]
 struct Tree {
     files: Files,
