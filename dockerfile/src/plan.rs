@@ -196,7 +196,7 @@ pub struct Access {
     pub mode: u32,
 }
 
-/// What happens if two steps use a cache mount at the same time.
+/// The rule for two steps that use a cache mount at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
     Shared,
@@ -246,7 +246,7 @@ pub struct Lines {
 pub struct Warning {
     /// BuildKit's name of the check, e.g. `SecretsUsedInArgOrEnv`.
     pub rule: &'static str,
-    /// What the check is about, in general.
+    /// General explanation of the check.
     pub description: &'static str,
     pub message: String,
     pub lines: Lines,

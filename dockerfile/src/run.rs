@@ -45,7 +45,7 @@ pub(crate) fn file_name(heredoc: &Heredoc) -> Result<&str, String> {
 #[derive(Clone, Debug)]
 pub(crate) struct MountFields(BTreeMap<&'static str, String>);
 
-/// What a mount needs to know about its instruction.
+/// The facts about a `RUN` instruction that its mounts depend on.
 pub(crate) struct MountPlace<'a> {
     pub(crate) dir: &'a str,
     /// The files that `from=` names.

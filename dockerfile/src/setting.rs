@@ -55,7 +55,7 @@ pub(crate) struct Pairs {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
     test: Vec<String>,
-    /// In the order of [`HEALTH_TIMES`]. Zero means the default.
+    /// Durations in the order of [`HEALTH_TIMES`]. Zero means the default.
     times: [Duration; 4],
     retries: u32,
 }

@@ -30,7 +30,7 @@ pub(crate) struct Stages<'a> {
 }
 
 pub(crate) struct WrittenStage {
-    /// In lower case. Empty if the stage has no name.
+    /// The stage's name in lower case, or empty.
     pub(crate) name: String,
     pub(crate) from: Line,
     pub(crate) base: Source,

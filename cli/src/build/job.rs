@@ -35,13 +35,13 @@ pub(super) struct Offer {
     pub(super) secrets: BTreeMap<String, Bytes>,
     /// The sockets of ssh agents, by id.
     pub(super) agents: BTreeMap<String, PathBuf>,
-    /// In the order of the request's `exports`.
+    /// Destinations for the request's `exports`, in the same order.
     pub(super) exports: Vec<Export>,
     /// The reader of standard output has ended before it had the whole export.
     pub(super) is_output_closed: AtomicBool,
 }
 
-/// Where a build's Dockerfile comes from.
+/// The source of a build's Dockerfile.
 #[derive(Clone, Copy)]
 pub enum Dockerfile<'a> {
     /// `Dockerfile` or `dockerfile` in the context.

@@ -113,7 +113,7 @@ struct Walk<'a> {
     found: &'a mut dyn FnMut(ContextEntry) -> io::Result<()>,
     /// Excluded folders above the current one. They are listed as soon as something in them is included again.
     excluded_parents: Vec<ContextEntry>,
-    /// The first path of each file with several names, by device and inode.
+    /// Files with several names, by device and inode, each with the path that was listed first.
     hard_links: BTreeMap<(u64, u64), Bytes>,
     buffer: Vec<u8>,
 }

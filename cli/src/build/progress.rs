@@ -66,7 +66,7 @@ pub struct Progress {
     /// Lines of the plain style that have not been printed yet.
     plain: String,
     warnings: Vec<(String, pb::BuildWarning)>,
-    /// The last output and the lines of the instruction that failed.
+    /// Text about a failed step: its latest output and its lines in the Dockerfile.
     failure: String,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct Step {
     pub(super) title: String,
     pub(super) state: State,
     pub(super) transfers: Vec<Transfer>,
-    /// The last lines of output, each with the seconds since the step started.
+    /// Recent lines of output, each with the seconds since the step started.
     pub(super) lines: VecDeque<(f64, String)>,
     /// The unfinished lines of stdout and stderr.
     unfinished: [Vec<u8>; 2],

@@ -54,9 +54,9 @@ pub async fn build(client: &Client, args: &Build) -> Result<()> {
         std::fs::write(path, &result.id).map_err(|e| Error::Failed(format!("cannot write {}: {e}", path.display())))?;
     }
     for tag in tags.into_iter().filter(|_| pushes) {
-        let pushed = until(&mut signals, image::push_one(client, tag, style == Style::Quiet)).await?;
+        let pushed = until(&mut signals, image::push_one(client, tag.clone(), style == Style::Quiet)).await?;
         if style != Style::Quiet {
-            note(&format!("Pushed {pushed}\n"));
+            note(&format!("{tag}: digest: {pushed}\n"));
         }
     }
     if args.quiet && keeps_image { line(&result.id) } else { Ok(()) }

@@ -84,7 +84,7 @@ async fn push(client: &Client, args: Push) -> Result<()> {
     Ok(())
 }
 
-/// Pushes an image and returns its full name.
+/// Pushes an image and returns its digest.
 pub async fn push_one(client: &Client, name: String, quiet: bool) -> Result<String> {
     let progress = client.node(transfer(name)?, async |mut c, r| c.push_image(r).await).await?;
     follow(client, progress, quiet).await
