@@ -67,22 +67,21 @@ fn the_readme_s_lines_make_a_cluster_of_two_machines_that_answers() {
     type_stack(one, two);
 }
 
-/// Builds and deploys a stack with a secret and a config, then tests a change, a failed update and a drained node.
+/// Builds and deploys a stack with a secret and a config, then tests a failed update, a drained node and a change.
 fn type_stack(one: &Host, two: &Host) {
     let all = blocks(STACK);
-    let [dockerfile, file, deploy, change, update, drain] = &all[..] else {
+    let [dockerfile, file, deploy, update, drain, change] = &all[..] else {
         panic!("six blocks are expected: {all:?}")
     };
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("Dockerfile"), dockerfile.strip_prefix("dockerfile\n").unwrap()).unwrap();
-    let page = || std::fs::read_to_string(folder.path().join("index.html")).unwrap();
     std::fs::write(folder.path().join("compose.yml"), file.strip_prefix("yaml\n").unwrap()).unwrap();
     let typed = |line: &str| {
         let line = line.replace("SECOND", two.name());
         one.exec(&["sh", "-c", &format!("cd {} && {line}", folder.path().display())]).unwrap()
     };
     let mut said = String::new();
-    for line in [deploy, change, update].into_iter().flat_map(|block| lines(block)) {
+    for line in lines(deploy).into_iter().chain(lines(update)) {
         let output = typed(line);
         let fails = line.contains("# error: rolled back");
         assert_eq!(output.is_success(), !fails, "{line}: {}{}", output.stdout, output.stderr);
@@ -91,21 +90,28 @@ fn type_stack(one: &Host, two: &Host) {
             "{}",
             output.stderr
         );
-        assert!(!line.starts_with("curl") || output.stdout == page(), "{line}: {}", output.stdout);
+        assert!(!line.starts_with("curl") || output.stdout == "hello\n", "{line}: {}", output.stdout);
         assert!(!line.contains("stack deploy") || !output.stderr.contains("registry"), "{}", output.stderr);
         said = output.stdout;
         assert!(!line.contains("/run/secrets/password") || said == "hunter2\n", "{said}");
     }
-    assert_eq!(said, "welcome\n", "after the rollback");
-    let nodes = typed("rswarm service ps --filter desired-state=running --format {{.Node}} shop_web").stdout;
-    assert!(nodes.contains(two.name()), "the second machine runs the new image: {nodes}");
+    assert_eq!(said, "hello\n", "after the rollback");
     for line in lines(drain) {
         let output = typed(line);
         assert!(output.is_success(), "{line}: {}{}", output.stdout, output.stderr);
         if line.contains("drain") {
             let is_empty = || two.container_processes("nginx").is_empty();
             until("its containers have moved", Duration::from_secs(60), is_empty).unwrap();
-            assert_eq!(typed("curl -s http://localhost:8081").stdout, page());
+            assert_eq!(typed("curl -s http://localhost:8081").stdout, "hello\n");
+        }
+    }
+    for line in lines(change) {
+        let output = typed(line);
+        assert!(output.is_success(), "{line}: {}{}", output.stdout, output.stderr);
+        if line.starts_with("curl") {
+            assert_eq!(output.stdout, "welcome\n");
+            let nodes = typed("rswarm service ps --filter desired-state=running --format {{.Node}} shop_web").stdout;
+            assert!(nodes.contains(two.name()), "the second machine runs the new image: {nodes}");
         }
     }
 }
