@@ -9,7 +9,7 @@ use http::HeaderMap;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio_util::io::{ReaderStream, StreamReader};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::call::{PART_BYTES, unwrapped};
 use super::frontend::HOST_GATEWAY;
@@ -114,7 +114,10 @@ async fn call(solver: &Solver, path: &str, metadata: HeaderMap, mut input: Messa
             workers: vec![worker()],
         }),
         "frontend.LLBBridge/Solve" => {
-            one(&FrontendSolved { result: Some(solver.run_frontend(build, next(&mut input).await?).await?) })
+            let result = solver.run_frontend(build, next(&mut input).await?).await;
+            // buildx puts the name of any other code in front of the message.
+            let plain = |status: Status| if status.code() == Code::Unknown { status } else { Status::unknown(status.message()) };
+            one(&FrontendSolved { result: Some(result.map_err(plain)?) })
         }
         // Every result is complete before the client gets its reference.
         "frontend.LLBBridge/Evaluate" => one(&Empty {}),

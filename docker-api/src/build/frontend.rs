@@ -6,7 +6,6 @@ use std::str::FromStr;
 use rswarm_api::pb;
 use rswarm_api::pb::build_context::{Folder, Source};
 use rswarm_api::pb::build_output::Output;
-use rswarm_client::now_ns;
 use serde_json::Value;
 use tonic::Status;
 
@@ -14,7 +13,6 @@ use super::call::{Client, Events, UPLOAD_URL};
 use super::export::Export;
 use super::llb::{self, needs_buildkit};
 use super::messages::{Attributes, Definition, Typed};
-use super::progress::FIRST_STEP;
 use super::{Builds, folder};
 use crate::folded::field;
 
@@ -189,13 +187,7 @@ impl Plan {
             if request.dockerfile_name.is_empty() {
                 "Dockerfile".clone_into(&mut request.dockerfile_name);
             }
-            let title = format!("[internal] load build definition from {}", request.dockerfile_name);
-            let mut step = pb::BuildStep { id: FIRST_STEP, title, started: now_ns(), ..Default::default() };
-            let read = read_dockerfile(client, folder, &mut request).await;
-            step.completed = now_ns();
-            step.error = read.as_ref().err().map(|status| status.message().to_owned()).unwrap_or_default();
-            let _ = events.send(Output::Step(step)).await;
-            read?;
+            read_dockerfile(client, folder, &mut request).await?;
         }
         for message in self.warnings {
             let _ = events.send(Output::Warning(pb::BuildWarning { message, ..Default::default() })).await;

@@ -14,9 +14,6 @@ use super::messages::{
     VertexWarning,
 };
 
-/// Id of the step that reads the Dockerfile from the client. The daemon's steps count from 1.
-pub const FIRST_STEP: u32 = 0;
-
 /// Converts the events of one build.
 pub struct Trace {
     /// Start of the digests of all steps. Bake shows the steps of several builds together, by their digests.
@@ -67,9 +64,10 @@ impl Trace {
             }),
             Output::Warning(warning) => {
                 if self.step.is_none() {
+                    // The daemon's steps count from 1.
                     let (title, now) = ("[internal] check the build".to_owned(), now_ns());
                     let step =
-                        pb::BuildStep { id: u32::MAX, title, started: now, completed: now, ..Default::default() };
+                        pb::BuildStep { id: 0, title, started: now, completed: now, ..Default::default() };
                     progress = self.convert(Output::Step(step))?;
                 }
                 progress.warnings.push(VertexWarning {
