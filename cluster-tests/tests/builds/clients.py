@@ -19,6 +19,7 @@ import docker
 import served
 
 SOCKET, OLD, NEW, PLUGINS = sys.argv[1:5]
+WITHIN_S = 90
 REGISTRY = "127.0.0.1:5000"
 BASE = "FROM busybox:1.35\n"
 APP = BASE + 'ARG WORD=default\nCOPY a.txt /\nRUN echo "step says $WORD" | tee /word\nCMD ["cat", "/a.txt", "/word"]\n'
@@ -46,7 +47,8 @@ class Project:
 
     def run(self, line, *expected, fails=False):
         """Runs shell commands, whose output must contain the expected texts."""
-        done = subprocess.run(["sh", "-ec", line], cwd=self.folder, env=self.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        done = subprocess.run(["sh", "-ec", line], cwd=self.folder, env=self.env, timeout=WITHIN_S, **output)
         assert (done.returncode != 0) == fails and all(text in done.stdout for text in expected), f"{line}\n{expected}\n{done.stdout}"
         return done.stdout
 
@@ -55,7 +57,7 @@ class Project:
 
 
 def until(what, condition):
-    for _ in range(900):
+    for _ in range(WITHIN_S * 10):
         if condition():
             return
         time.sleep(0.1)
@@ -129,7 +131,7 @@ def test_buildx_extras(project):
     project.run(f"{NEW} build .", "SecretsUsedInArgOrEnv")
     if "--check" in project.run(f"{NEW} build --help"):
         project.run(f"{NEW} build --check .", "1 warning has been found", "2 | >>> ENV API_TOKEN=1", fails=True)
-    project.run(f"{NEW} build --build-arg BUILDKIT_SYNTAX=other/frontend .", "frontend other/frontend", fails=True)
+    project.run(f"{NEW} build --build-arg BUILDKIT_SYNTAX=other/frontend .", "other/frontend", "--driver docker-container", fails=True)
 
 
 def test_bake(project):
@@ -180,8 +182,8 @@ def test_cancel(project):
         project.write("Dockerfile", f"{BASE}RUN {command}\n")
         client = subprocess.Popen(["sh", "-c", f"{cli} build -q ."], cwd=project.folder, env=project.env, stderr=subprocess.DEVNULL)
         until(f"{cli}: the step runs", is_running)
-        client.send_signal(signal.SIGINT)
-        assert client.wait() != 0
+        client.send_signal(signal.SIGTERM)
+        assert client.wait(WITHIN_S) != 0
         until(f"{cli}: the step ends", lambda: not is_running())
 
 

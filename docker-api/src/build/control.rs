@@ -116,7 +116,9 @@ async fn call(solver: &Solver, path: &str, metadata: HeaderMap, mut input: Messa
         "frontend.LLBBridge/Solve" => {
             let result = solver.run_frontend(build, next(&mut input).await?).await;
             // buildx puts the name of any other code in front of the message.
-            let plain = |status: Status| if status.code() == Code::Unknown { status } else { Status::unknown(status.message()) };
+            let plain = |status: Status| {
+                if status.code() == Code::Unknown { status } else { Status::unknown(status.message()) }
+            };
             one(&FrontendSolved { result: Some(result.map_err(plain)?) })
         }
         // Every result is complete before the client gets its reference.

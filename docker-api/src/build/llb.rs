@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::Status;
 
 use super::grpc;
-use super::messages::{Definition, Input, Operation, SourceOperation};
+use super::messages::{Definition, Empty, Input, Operation, SourceOperation};
 
 /// Start of the identifier that stands for an image of this node. Clients pass it on without reading it.
 const IMAGE: &str = "rswarm-image://";
@@ -22,9 +22,14 @@ pub fn needs_buildkit(what: &str) -> Status {
 pub fn of_image(id: &str) -> Definition {
     let source = SourceOperation { identifier: format!("{IMAGE}{id}"), ..Default::default() };
     let source = grpc::encode(&Operation { source: Some(source), ..Default::default() });
-    let digest: String = Sha256::digest(&source).iter().map(|byte| format!("{byte:02x}")).collect();
-    let last = Operation { inputs: vec![Input { digest: format!("sha256:{digest}") }], ..Default::default() };
-    Definition { operations: vec![source, grpc::encode(&last)] }
+    let last = Operation { inputs: vec![Input { digest: digest(&source) }], ..Default::default() };
+    let operations = vec![source, grpc::encode(&last)];
+    Definition { metadata: operations.iter().map(|operation| (digest(operation), Empty {})).collect(), operations }
+}
+
+fn digest(operation: &[u8]) -> String {
+    let digits: String = Sha256::digest(operation).iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("sha256:{digits}")
 }
 
 /// Returns the context for which a graph stands: the result of another build, a git repository or a download.
@@ -60,7 +65,7 @@ mod tests {
     fn graph(identifier: &str, url: Option<&str>) -> Definition {
         let attributes = url.map(|url| ("git.fullurl".to_owned(), url.to_owned())).into_iter().collect();
         let source = Some(SourceOperation { identifier: identifier.to_owned(), attributes });
-        Definition { operations: vec![grpc::encode(&Operation { source, ..Default::default() })] }
+        Definition { operations: vec![grpc::encode(&Operation { source, ..Default::default() })], ..Default::default() }
     }
 
     #[test]

@@ -354,6 +354,9 @@ pub struct StatFile {
 pub struct Definition {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub operations: Vec<Bytes>,
+    /// By the digest of an operation. Clients require an entry for each one.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub metadata: BTreeMap<String, Empty>,
 }
 
 #[derive(Clone, PartialEq, Message)]

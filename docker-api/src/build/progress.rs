@@ -66,8 +66,7 @@ impl Trace {
                 if self.step.is_none() {
                     // The daemon's steps count from 1.
                     let (title, now) = ("[internal] check the build".to_owned(), now_ns());
-                    let step =
-                        pb::BuildStep { id: 0, title, started: now, completed: now, ..Default::default() };
+                    let step = pb::BuildStep { id: 0, title, started: now, completed: now, ..Default::default() };
                     progress = self.convert(Output::Step(step))?;
                 }
                 progress.warnings.push(VertexWarning {
