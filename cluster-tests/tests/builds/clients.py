@@ -20,6 +20,7 @@ import served
 
 SOCKET, OLD, NEW, PLUGINS = sys.argv[1:5]
 WITHIN_S = 90
+SILENT = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 REGISTRY = "127.0.0.1:5000"
 BASE = "FROM busybox:1.35\n"
 APP = BASE + 'ARG WORD=default\nCOPY a.txt /\nRUN echo "step says $WORD" | tee /word\nCMD ["cat", "/a.txt", "/word"]\n'
@@ -77,7 +78,8 @@ def usual_commands(project, cli, progress, cached):
     project.login()
     project.run(f"{cli} tag {name}:1 {name}:2; {cli} push {name}:2; {cli} rmi {name}:1 {name}:2")
     project.write("other/Second", f"FROM {name}:2\nRUN cat /word\n")
-    project.run(f"DOCKER_CONFIG=../none; mkdir ../none; cp ../config/config.json ../none; {cli} logout {REGISTRY}; {cli} build -f other/Second .", fails=True)
+    project.run(f"{OLD} logout {REGISTRY}; {cli} build -f other/Second .", "login", fails=True)
+    project.login()
     project.run(f"{cli} build -f other/Second .", f"step says {project.name}")
     project.run(f"tar -cz . | {cli} build --build-arg WORD=tar-{project.name} -", f"step says tar-{project.name}")
     project.run(f"printf '{BASE}RUN echo stdin-$((1+1)) {project.name}' | {cli} build -", "stdin-2")
@@ -137,11 +139,11 @@ def test_buildx_extras(project):
 def test_bake(project):
     project.write("Dockerfile", BASE + "COPY a.txt /\nRUN echo baked > /base\n")
     project.write("Child", 'FROM parent\nCOPY b.txt /\nCMD ["cat", "/base", "/b.txt"]\n')
-    targets = {"base": {"labels": {"linked": "base"}}}
+    targets = {"base": {"labels": {"linked": "base"}, "output": ["type=cacheonly"]}}
     for name in ["one", "two"]:
         targets[name] = {"dockerfile": "Child", "contexts": {"parent": "target:base"}, "tags": [f"baked:{name}"]}
     project.write("docker-bake.json", json.dumps({"target": targets}))
-    project.run(f"{NEW} buildx bake one two; {NEW} run --rm baked:one; {NEW} run --rm baked:two", "baked\nb\nbaked\nb\n")
+    project.run(f"{NEW} buildx bake base one two; {NEW} run --rm baked:one; {NEW} run --rm baked:two", "baked\nb\nbaked\nb\n")
     until("the linked target leaves no image", lambda: not project.run(f"{NEW} images -q -f dangling=true -f label=linked"))
 
 
@@ -180,7 +182,7 @@ def test_cancel(project):
         command = f"sleep {os.getpid()}{number}"
         is_running = lambda: subprocess.run(["pgrep", "-fx", command], stdout=subprocess.DEVNULL).returncode == 0
         project.write("Dockerfile", f"{BASE}RUN {command}\n")
-        client = subprocess.Popen(["sh", "-c", f"{cli} build -q ."], cwd=project.folder, env=project.env, stderr=subprocess.DEVNULL)
+        client = subprocess.Popen(["sh", "-c", f"{cli} build -q ."], cwd=project.folder, env=project.env, **SILENT)
         until(f"{cli}: the step runs", is_running)
         client.send_signal(signal.SIGTERM)
         assert client.wait(WITHIN_S) != 0
@@ -217,7 +219,7 @@ def start_registry():
     config["auth"] = {"htpasswd": {"realm": "test", "path": f"{FOLDER}/passwords"}}
     with open(f"{FOLDER}/registry.yml", "w") as file:
         json.dump(config, file)
-    return subprocess.Popen(["docker-registry", "serve", f"{FOLDER}/registry.yml"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    return subprocess.Popen(["docker-registry", "serve", f"{FOLDER}/registry.yml"], **SILENT)
 
 
 with tempfile.TemporaryDirectory() as FOLDER:

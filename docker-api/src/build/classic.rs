@@ -85,9 +85,10 @@ pub async fn build(engine: &Engine, asked: Asked) -> Result<Answer, Refused> {
             () = cancelled.cancelled() => {}
         }
     });
-    // Some clients do not read while they send. Until the first line, an error still gets a status code.
+    // Some clients do not read while they send. Until the first line, an error still gets a status code. Do not wait
+    // longer for a quiet client: it can cancel only after it has the headers.
     let mut lines = Vec::new();
-    while lines.is_empty() || !is_read.is_cancelled() {
+    while (lines.is_empty() && printer.held.is_empty()) || !is_read.is_cancelled() {
         match received.recv().await {
             Some(Output::Failure(failure)) if lines.is_empty() && printer.held.is_empty() => {
                 let refuse = if failure.is_invalid { Refused::invalid } else { Refused::internal };

@@ -154,7 +154,8 @@ impl Plan {
                     // With this exporter, the client pushes the image after the build.
                     ("push", _) if kind == "moby" => {}
                     ("dest" | "load" | "buildinfo-attrs", _) | ("push" | "platform-split", "false") => {}
-                    ("mode", "copy") | ("store" | "unpack", "true") => {}
+                    // Layers are unpacked from the start.
+                    ("mode", "copy") | ("store", "true") | ("unpack", _) => {}
                     _ if key.starts_with("annotation") => {
                         self.warnings.push(format!("{key} is not supported, and is ignored"))
                     }

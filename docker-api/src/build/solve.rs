@@ -137,6 +137,11 @@ impl Solver {
 
     async fn build(&self, job: &Job, mut plan: Plan) -> Result<FrontendResult, Status> {
         let solve = &job.solve;
+        // For contexts other than folders, buildx offers to check a policy even if there is none.
+        let context = plan.request.context.as_ref().and_then(|context| context.source.as_ref());
+        if !solve.policy_session.is_empty() && matches!(context, Some(Source::Folder(_))) {
+            return Err(needs_buildkit("a build policy"));
+        }
         plan.request.entitlements.clone_from(&solve.entitlements);
         let session = Some(self.builds.session(&solve.session).await?);
         let mut client = Client { session, ..Client::default() };
@@ -225,7 +230,7 @@ fn refuse_unsupported(solve: &Solve) -> Result<(), Status> {
     let unsupported = match cache {
         Some(export) => format!("--cache-to type={}", export.kind),
         None if solve.definition.is_some() => "LLB".to_owned(),
-        None if !solve.source_policy.is_empty() || !solve.policy_session.is_empty() => "a build policy".to_owned(),
+        None if !solve.source_policy.is_empty() => "a build policy".to_owned(),
         None if solve.has_proxy_network => "the proxy network".to_owned(),
         None => return Ok(()),
     };
