@@ -128,8 +128,9 @@ impl Solver {
                 dockerfile: Some(format!("FROM scratch\nCOPY {}\n", serde_json::json!([path, "/"])).into()),
                 ..Default::default()
             };
-            let built =
-                call::run(&self.socket, request, Client { session, ..Client::default() }, &mpsc::channel(1).0).await;
+            // Nobody watches the progress.
+            let (events, _) = mpsc::channel(1);
+            let built = call::run(&self.socket, request, Client { session, ..Client::default() }, &events).await;
             built.map_err(|failure| Status::unknown(failure.message))
         };
         found.await.err().unwrap_or_else(|| needs_buildkit(&format!("the build policy in {path}")))
