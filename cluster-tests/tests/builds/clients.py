@@ -19,6 +19,8 @@ import docker
 import served
 
 SOCKET, OLD, NEW, PLUGINS = sys.argv[1:5]
+WITHIN_S = 90
+SILENT = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 REGISTRY = "127.0.0.1:5000"
 BASE = "FROM busybox:1.35\n"
 APP = BASE + 'ARG WORD=default\nCOPY a.txt /\nRUN echo "step says $WORD" | tee /word\nCMD ["cat", "/a.txt", "/word"]\n'
@@ -46,7 +48,8 @@ class Project:
 
     def run(self, line, *expected, fails=False):
         """Runs shell commands, whose output must contain the expected texts."""
-        done = subprocess.run(["sh", "-ec", line], cwd=self.folder, env=self.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        done = subprocess.run(["sh", "-ec", line], cwd=self.folder, env=self.env, timeout=WITHIN_S, **output)
         assert (done.returncode != 0) == fails and all(text in done.stdout for text in expected), f"{line}\n{expected}\n{done.stdout}"
         return done.stdout
 
@@ -55,7 +58,7 @@ class Project:
 
 
 def until(what, condition):
-    for _ in range(900):
+    for _ in range(WITHIN_S * 10):
         if condition():
             return
         time.sleep(0.1)
@@ -75,7 +78,8 @@ def usual_commands(project, cli, progress, cached):
     project.login()
     project.run(f"{cli} tag {name}:1 {name}:2; {cli} push {name}:2; {cli} rmi {name}:1 {name}:2")
     project.write("other/Second", f"FROM {name}:2\nRUN cat /word\n")
-    project.run(f"DOCKER_CONFIG=../none; mkdir ../none; cp ../config/config.json ../none; {cli} logout {REGISTRY}; {cli} build -f other/Second .", fails=True)
+    project.run(f"{OLD} logout {REGISTRY}; {cli} build -f other/Second .", "login", fails=True)
+    project.login()
     project.run(f"{cli} build -f other/Second .", f"step says {project.name}")
     project.run(f"tar -cz . | {cli} build --build-arg WORD=tar-{project.name} -", f"step says tar-{project.name}")
     project.run(f"printf '{BASE}RUN echo stdin-$((1+1)) {project.name}' | {cli} build -", "stdin-2")
@@ -129,17 +133,17 @@ def test_buildx_extras(project):
     project.run(f"{NEW} build .", "SecretsUsedInArgOrEnv")
     if "--check" in project.run(f"{NEW} build --help"):
         project.run(f"{NEW} build --check .", "1 warning has been found", "2 | >>> ENV API_TOKEN=1", fails=True)
-    project.run(f"{NEW} build --build-arg BUILDKIT_SYNTAX=other/frontend .", "frontend other/frontend", fails=True)
+    project.run(f"{NEW} build --build-arg BUILDKIT_SYNTAX=other/frontend .", "other/frontend", "--driver docker-container", fails=True)
 
 
 def test_bake(project):
     project.write("Dockerfile", BASE + "COPY a.txt /\nRUN echo baked > /base\n")
     project.write("Child", 'FROM parent\nCOPY b.txt /\nCMD ["cat", "/base", "/b.txt"]\n')
-    targets = {"base": {"labels": {"linked": "base"}}}
+    targets = {"base": {"labels": {"linked": "base"}, "output": ["type=cacheonly"]}}
     for name in ["one", "two"]:
         targets[name] = {"dockerfile": "Child", "contexts": {"parent": "target:base"}, "tags": [f"baked:{name}"]}
     project.write("docker-bake.json", json.dumps({"target": targets}))
-    project.run(f"{NEW} buildx bake one two; {NEW} run --rm baked:one; {NEW} run --rm baked:two", "baked\nb\nbaked\nb\n")
+    project.run(f"{NEW} buildx bake base one two; {NEW} run --rm baked:one; {NEW} run --rm baked:two", "baked\nb\nbaked\nb\n")
     until("the linked target leaves no image", lambda: not project.run(f"{NEW} images -q -f dangling=true -f label=linked"))
 
 
@@ -178,10 +182,10 @@ def test_cancel(project):
         command = f"sleep {os.getpid()}{number}"
         is_running = lambda: subprocess.run(["pgrep", "-fx", command], stdout=subprocess.DEVNULL).returncode == 0
         project.write("Dockerfile", f"{BASE}RUN {command}\n")
-        client = subprocess.Popen(["sh", "-c", f"{cli} build -q ."], cwd=project.folder, env=project.env, stderr=subprocess.DEVNULL)
+        client = subprocess.Popen(["sh", "-c", f"{cli} build -q ."], cwd=project.folder, env=project.env, **SILENT)
         until(f"{cli}: the step runs", is_running)
-        client.send_signal(signal.SIGINT)
-        assert client.wait() != 0
+        client.send_signal(signal.SIGTERM)
+        assert client.wait(WITHIN_S) != 0
         until(f"{cli}: the step ends", lambda: not is_running())
 
 
@@ -215,7 +219,7 @@ def start_registry():
     config["auth"] = {"htpasswd": {"realm": "test", "path": f"{FOLDER}/passwords"}}
     with open(f"{FOLDER}/registry.yml", "w") as file:
         json.dump(config, file)
-    return subprocess.Popen(["docker-registry", "serve", f"{FOLDER}/registry.yml"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    return subprocess.Popen(["docker-registry", "serve", f"{FOLDER}/registry.yml"], **SILENT)
 
 
 with tempfile.TemporaryDirectory() as FOLDER:
