@@ -129,6 +129,9 @@ pub struct Privileges {
     pub selinux_disabled: bool,
     #[prost(string, tag = "770")]
     pub apparmor: ::prost::alloc::string::String,
+    /// Since 0.3.0.
+    #[prost(bool, tag = "1200")]
+    pub shares_users: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HostEntry {
@@ -6736,6 +6739,9 @@ pub struct NodeInfo {
     /// Since 0.3.0. Id of the node's daemon, which stays when the node joins or leaves a cluster.
     #[prost(string, tag = "850")]
     pub engine: ::prost::alloc::string::String,
+    /// Since 0.3.0. Whether containers run in user namespaces (userns-remap).
+    #[prost(bool, tag = "1200")]
+    pub remaps_users: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {

@@ -54,6 +54,7 @@ fn full_spec() -> ServiceSpec {
                     no_new_privileges: true,
                     seccomp_unconfined: true,
                     selinux_disabled: true,
+                    shares_users: true,
                     apparmor: text("unconfined"),
                 },
                 tty: true,

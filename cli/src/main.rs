@@ -71,6 +71,7 @@ fn main() -> ExitCode {
             labels: daemon.label,
             compat_caps: daemon.compat_caps,
             no_new_privileges: daemon.no_new_privileges,
+            userns_remap: daemon.userns_remap,
             tunnel_key_life: daemon.tunnel_key_life,
             user_space_tunnels: daemon.user_space_tunnels,
             feature_level: daemon.feature_level,

@@ -22,6 +22,7 @@ pub struct ConfigFile {
     pub labels: Vec<String>,
     pub compat_caps: Option<String>,
     pub no_new_privileges: Option<bool>,
+    pub userns_remap: Option<String>,
     pub tunnel_key_life: Option<String>,
     pub user_space_tunnels: Option<bool>,
     pub feature_level: Option<u32>,

@@ -26,6 +26,7 @@ use crate::files::{DataDir, make_dir};
 use crate::gateway::{Gateway, Target};
 use crate::life::Event;
 use crate::local::LocalApi;
+use crate::remap::Remap;
 use crate::options::{DaemonOptions, Settings};
 use crate::owner::Owner;
 use crate::recovery::finding::look_up_managers;
@@ -151,6 +152,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
             open_files: Some(open_files::raise()),
         },
         log_driver: settings.log_driver.clone(),
+        user_map: settings.userns_remap.as_ref().map(Remap::map).transpose()?,
         exe: exe.clone(),
     })?;
     let policy = RegistryPolicy {

@@ -23,6 +23,7 @@ mod resume;
 
 mod autolock;
 mod manager_role;
+mod remap;
 mod renewal;
 mod worker_role;
 

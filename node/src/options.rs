@@ -16,6 +16,7 @@ use rswarm_types::spec::LogDriver;
 use crate::address::{self, AddressError};
 use crate::config_file::{ConfigFile, FileError};
 use crate::docker_doors::{DockerDoors, DockerOptions, DoorsError};
+use crate::remap::{Remap, RemapError};
 
 /// Folder for persistent data.
 pub const DATA_DIR: &str = "/var/lib/rswarm";
@@ -55,6 +56,8 @@ pub struct DaemonOptions {
     pub compat_caps: Option<String>,
     /// Whether programs in containers are prevented from gaining privileges.
     pub no_new_privileges: Option<bool>,
+    /// Owner of the ids for containers' users: `default`, `USER` or `USER:GROUP`; empty means no user namespaces.
+    pub userns_remap: Option<String>,
     /// Lifetime of keys for encrypted networks, e.g. `168h`.
     pub tunnel_key_life: Option<String>,
     /// Whether encrypted networks use the implementation in user space instead of the kernel's WireGuard.
@@ -112,6 +115,8 @@ pub enum OptionsError {
     #[error(transparent)]
     DockerDoors(#[from] DoorsError),
     #[error(transparent)]
+    Remap(#[from] RemapError),
+    #[error(transparent)]
     Address(AddressError),
     #[error("invalid --metrics-addr \"{0}\": allowed is IP:PORT, e.g. 10.1.0.5:9323, or :PORT for all addresses")]
     MetricsAddr(String),
@@ -142,6 +147,7 @@ pub struct Settings {
     pub labels: BTreeMap<String, String>,
     pub default_capabilities: DefaultCapabilities,
     pub no_new_privileges: bool,
+    pub userns_remap: Option<Remap>,
     pub tunnel_key_life: Duration,
     pub user_space_tunnels: bool,
     /// Feature level that the node reports. A lower level than that of this version keeps a downgrade possible.
@@ -247,7 +253,10 @@ fn merge(options: DaemonOptions, file: ConfigFile) -> Result<Settings, OptionsEr
     docker_sockets.append(&mut docker.sockets);
     docker.sockets = docker_sockets;
     let tunnel_key_life = key_life(options.tunnel_key_life.or(file.tunnel_key_life).as_deref())?;
+    let userns_remap = Remap::parse(&options.userns_remap.or(file.userns_remap).unwrap_or_default())?;
+    userns_remap.iter().try_for_each(Remap::check)?;
     Ok(Settings {
+        userns_remap,
         tunnel_key_life,
         user_space_tunnels: options.user_space_tunnels.or(file.user_space_tunnels).unwrap_or(false),
         data_dir: options.data_dir.or(file.data_dir).unwrap_or_else(|| DATA_DIR.into()),

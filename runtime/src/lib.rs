@@ -27,6 +27,8 @@ mod seccomp;
 mod state;
 mod sys;
 mod user;
+mod user_map;
+mod user_namespace;
 
 pub use callers::Callers;
 pub use capability::DefaultCapabilities;
@@ -46,3 +48,5 @@ pub use runtime::{
 pub use shim::shim_main;
 pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, container_plan, stop_signal};
 pub use state::Backend;
+pub use user_map::{IdRange, Unmapped, UserMap};
+pub use user_namespace::RemapError;

@@ -11,6 +11,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::enter::WindowSize;
 use crate::spec::PlanError;
+use crate::user_map::UserMap;
 
 /// A complete description of a container, which needs no further data from the cluster.
 ///
@@ -122,6 +123,10 @@ pub struct PlannedHost {
     /// Whether the container has no `/dev/shm`.
     #[serde(default)]
     pub lacks_shared_memory: bool,
+    /// Ids of the host for the container's users, from [`Runtime::user_map`](crate::Runtime::user_map); `None` = the
+    /// container has the host's users. Only the embedded runtime supports this.
+    #[serde(default)]
+    pub users: Option<UserMap>,
 }
 
 impl PlannedHost {

@@ -7,6 +7,8 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use nix::sched::CloneFlags;
+use nix::unistd::Pid;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -104,26 +106,75 @@ pub(crate) fn untaken_bytes(socket: BorrowedFd<'_>) -> io::Result<u64> {
     if result == 0 { Ok(u64::try_from(bytes).unwrap_or_default()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// The kernel's `struct mount_attr`.
+#[repr(C)]
+struct Attributes {
+    set: u64,
+    clear: u64,
+    propagation: u64,
+    user_namespace: u64,
+}
+
 /// Makes a mount and the mounts below it private, and read-only if requested.
 pub(crate) fn keep_apart(mount: &OwnedFd, is_read_only: bool) -> io::Result<()> {
-    /// The kernel's `struct mount_attr`.
-    #[repr(C)]
-    struct Attributes {
-        set: u64,
-        clear: u64,
-        propagation: u64,
-        user_namespace: u64,
-    }
     let set = if is_read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
-    let attributes = Attributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace: 0 };
+    set_attributes(mount, &Attributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace: 0 })
+}
+
+/// Makes a detached mount and the mounts below it shift the owners of files by the map of a user namespace.
+pub(crate) fn map_owners(mount: &OwnedFd, namespace: BorrowedFd<'_>) -> io::Result<()> {
+    let user_namespace = u64::try_from(namespace.as_raw_fd()).map_err(io::Error::other)?;
+    let set = libc::MOUNT_ATTR_IDMAP;
+    set_attributes(mount, &Attributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace })
+}
+
+fn set_attributes(mount: &OwnedFd, attributes: &Attributes) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
     // SAFETY: the descriptor is open, the path is empty and ends with a NUL, and the kernel reads as many bytes of the
     // attributes as the last argument says.
     let result = unsafe {
         let (path, size) = (c"".as_ptr(), size_of::<Attributes>());
-        libc::syscall(libc::SYS_mount_setattr, mount.as_raw_fd(), path, flags, std::ptr::from_ref(&attributes), size)
+        libc::syscall(libc::SYS_mount_setattr, mount.as_raw_fd(), path, flags, std::ptr::from_ref(attributes), size)
     };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Opens the user namespace that another namespace belongs to.
+pub(crate) fn owner_of(namespace: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    // SAFETY: the descriptor is open, and NS_GET_USERNS takes no argument.
+    let owner = unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_USERNS as _) };
+    if owner < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
+    Ok(unsafe { OwnedFd::from_raw_fd(owner) })
+}
+
+/// Size of the stack of a child process that only makes a few system calls.
+const CHILD_STACK_BYTES: usize = 256 * 1_024;
+
+/// Starts a child process in new namespaces. It does nothing until it is killed, or until the calling thread ends.
+pub(crate) fn spawn_idle(namespaces: CloneFlags) -> io::Result<Pid> {
+    let parent = nix::unistd::getpid();
+    let idle = move || {
+        let _ = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL);
+        while nix::unistd::getppid() == parent {
+            nix::unistd::pause();
+        }
+        0
+    };
+    // With one table of descriptors for both processes, the child keeps no file open that the parent closes.
+    let (flags, mut stack) = (namespaces | CloneFlags::CLONE_FILES, vec![0; CHILD_STACK_BYTES]);
+    // SAFETY: the child has a copy of the memory, makes system calls only, allocates nothing and needs little stack.
+    Ok(unsafe { nix::sched::clone(Box::new(idle), &mut stack, flags, Some(libc::SIGCHLD)) }?)
+}
+
+/// Starts a child process that enters a user namespace and exits.
+pub(crate) fn spawn_visitor(namespace: BorrowedFd<'_>) -> io::Result<Pid> {
+    let visit = || isize::from(nix::sched::setns(namespace, CloneFlags::CLONE_NEWUSER).is_err());
+    let mut stack = vec![0; CHILD_STACK_BYTES];
+    // SAFETY: the child has a copy of the memory, makes one system call, allocates nothing and needs little stack.
+    Ok(unsafe { nix::sched::clone(Box::new(visit), &mut stack, CloneFlags::empty(), Some(libc::SIGCHLD)) }?)
 }
 
 /// Enables the loopback device of the current network namespace.

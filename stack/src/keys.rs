@@ -7,7 +7,7 @@ pub const TOP: [&str; 9] =
     ["version", "name", "include", "services", "networks", "volumes", "secrets", "configs", "models"];
 
 /// Supported keys of services.
-pub const SERVICE: [&str; 49] = [
+pub const SERVICE: [&str; 50] = [
     "cap_add",
     "cap_drop",
     "command",
@@ -51,6 +51,7 @@ pub const SERVICE: [&str; 49] = [
     "tty",
     "ulimits",
     "user",
+    "userns_mode",
     "volumes",
     "working_dir",
     "configs",
@@ -85,7 +86,7 @@ pub const LATER: [&str; 20] = [
 
 /// Keys of services that are ignored with a warning. Docker does the same, or they only have a meaning for `docker
 /// compose`.
-pub const UNSUPPORTED: [&str; 19] = [
+pub const UNSUPPORTED: [&str; 18] = [
     "annotations",
     "attach",
     "build",
@@ -104,7 +105,6 @@ pub const UNSUPPORTED: [&str; 19] = [
     "pull_refresh_after",
     "security_opt",
     "shm_size",
-    "userns_mode",
 ];
 
 /// Keys of services that Docker ignores as deprecated, with Docker's explanation.

@@ -346,7 +346,7 @@ records! {
     Network { id, meta, spec, vni, blocks, removing }
 
     DnsConfig { nameservers, search, options }
-    Privileges { no_new_privileges, seccomp_unconfined, selinux_disabled, apparmor }
+    Privileges { no_new_privileges, seccomp_unconfined, selinux_disabled, apparmor, shares_users }
     HostEntry { name, address }
     Healthcheck { test, interval, timeout, start_period, start_interval, retries }
     Ulimit { name, soft, hard }

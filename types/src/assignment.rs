@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::host_access::HostAccess;
 use crate::id::{ClusterId, MemberId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::network::{Addresses, SubnetBlock};
+use crate::parse::network::names_host;
 use crate::payload::Content;
 use crate::service::RegistryAuth;
 use crate::spec::{
@@ -197,6 +198,16 @@ impl AssignedTask {
     /// Returns whether this is a standalone container, which only its node manages.
     pub fn is_standalone(&self) -> bool {
         self.service == ServiceId::NONE
+    }
+
+    /// Returns whether the container has the host's users even on a node with `userns-remap`.
+    ///
+    /// Such a node refuses to create containers that conflict with the setting. Those that were created before it was
+    /// turned on keep working as they did.
+    pub fn shares_users(&self) -> bool {
+        let task = &self.spec.task;
+        task.container.privileges.shares_users
+            || self.is_standalone() && self.host.remap_conflict(task, names_host(&task.networks)).is_some()
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::disk::DiskLimit;
 use crate::parse::network::CONTAINER_PREFIX;
 use crate::parse::parse_bytes;
-use crate::spec::Privileges;
+use crate::spec::{Privileges, TaskSpec};
 use crate::units::Bytes;
 
 /// Options that only standalone containers have, mainly for access to their host. Tasks of services use the defaults.
@@ -77,6 +77,19 @@ pub fn joined_container(mode: &str) -> Option<&str> {
 pub const SIZE_OPTION: &str = "size";
 
 impl HostAccess {
+    /// Returns why a container cannot run in a user namespace, in Docker's words. Returns `None` if it can, or if it
+    /// asks for the host's users.
+    #[must_use]
+    pub fn remap_conflict(&self, task: &TaskSpec, is_on_host_network: bool) -> Option<&'static str> {
+        match self {
+            _ if task.container.privileges.shares_users => None,
+            Self { privileged: true, .. } => Some("privileged mode is incompatible with user namespaces"),
+            Self { shares_pid: true, .. } => Some("cannot share the host PID namespace when user namespaces are enabled"),
+            _ if is_on_host_network => Some("cannot share the host's network namespace when user namespaces are enabled"),
+            _ => None,
+        }
+    }
+
     /// Reads one `--storage-opt`.
     ///
     /// # Errors

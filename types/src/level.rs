@@ -185,7 +185,7 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
-            _ if container.mounts.iter().any(is_unnamed) => 3,
+            _ if container.mounts.iter().any(is_unnamed) || container.privileges.shares_users => 3,
             _ if !self.as_given.is_empty() || self.endpoint.ports.iter().any(|port| port.range.is_some()) => 3,
             _ if self.task.networks.iter().any(|network| network.target == DEFAULT_BRIDGE) => 3,
             true => 2,
@@ -240,7 +240,7 @@ mod tests {
     fn new_fields_of_a_service_wait_for_nodes_that_know_them() {
         type Edit = fn(&mut ServiceSpec);
         let secret = |s: &mut ServiceSpec| s.task.container.files.push(FileRef::new(PayloadKind::Secret, "key"));
-        let cases: [(Edit, u32); 19] = [
+        let cases: [(Edit, u32); 20] = [
             (|_| {}, 1),
             (|s| s.task.container.command = vec!["sh".into()], 1),
             (|s| s.task.container.command = no_entrypoint(), 2),
@@ -259,6 +259,7 @@ mod tests {
             (|s| s.task.container.mounts = vec![parse_tmpfs("/run:exec").unwrap()], 2),
             (|s| s.task.container.mounts = vec![parse_mount("dst=/a,volume-opt=size=1g").unwrap()], 3),
             (|s| s.as_given = "[]".into(), 3),
+            (|s| s.task.container.privileges.shares_users = true, 3),
             (|s| s.task.networks = vec![NetworkAttachment { target: "bridge".into(), ..Default::default() }], 3),
         ];
         for (place, (edit, level)) in cases.into_iter().enumerate() {

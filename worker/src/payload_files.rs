@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, fchown};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+use rswarm_runtime::UserMap;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::payload::PayloadKind;
@@ -32,36 +33,38 @@ impl PayloadFiles {
         self.0.join(task.to_string())
     }
 
-    /// Writes the files of a container, and replaces existing ones.
+    /// Writes the files of a container, and replaces existing ones. `users` is the map of its user namespace.
     ///
     /// # Errors
     ///
     /// Describes what is missing or cannot be written. No files remain in this case.
-    pub fn write(&self, subject: &Subject<'_>, orders: &Assignments) -> Result<(), String> {
+    pub fn write(&self, subject: &Subject<'_>, orders: &Assignments, users: Option<&UserMap>) -> Result<(), String> {
         let files = &subject.spec.task.container.files;
         if files.is_empty() {
             return Ok(());
         }
-        let last = self.of(subject.task).join((files.len() - 1).to_string());
-        let contents = match contents(subject, orders) {
-            // Without a manager, the orders do not contain the secrets. If a user restarts the container then, keep its
-            // existing files.
-            Err(_) if last.exists() => return Ok(()),
-            contents => contents?,
-        };
-        let written = self.mounted().and_then(|()| {
-            let dir = self.of(subject.task);
+        let dir = self.of(subject.task);
+        let path = |place: usize| dir.join(place.to_string());
+        let replace = |contents: Vec<Vec<u8>>| {
+            self.mounted()?;
             removed(&dir)?;
             fs::create_dir(&dir)?;
-            files.iter().zip(&contents).enumerate().try_for_each(|(place, (file, content))| {
-                let mut new = File::options().write(true).create_new(true).open(dir.join(place.to_string()))?;
-                new.write_all(content)?;
-                fchown(&new, Some(file.uid), Some(file.gid))?;
-                // Set the mode last, because changing the owner clears the set-id bits.
-                new.set_permissions(Permissions::from_mode(file.mode))
-            })
-        });
-        written.map_err(|error| {
+            contents.iter().enumerate().try_for_each(|(place, content)| fs::write(path(place), content))
+        };
+        let hand_over = |(place, file): (usize, &FileRef)| {
+            let owner = users.map_or(Ok((file.uid, file.gid)), |users| users.owner(file.uid, file.gid));
+            let (user, group) = owner.map_err(io::Error::other)?;
+            chown(path(place), Some(user), Some(group))?;
+            // Set the mode last, because changing the owner clears the set-id bits.
+            fs::set_permissions(path(place), Permissions::from_mode(file.mode))
+        };
+        let written = match contents(subject, orders) {
+            // Without a manager, the orders do not contain the secrets. If a user restarts the container then, keep its
+            // existing files.
+            Err(_) if path(files.len() - 1).exists() => Ok(()),
+            contents => replace(contents?),
+        };
+        written.and_then(|()| files.iter().enumerate().try_for_each(hand_over)).map_err(|error| {
             self.remove(subject.task);
             format!("cannot write secrets and configs to {}: {error}", self.0.display())
         })
@@ -251,7 +254,7 @@ mod tests {
         let task = task(vec![file(1, "key", OnUpdate::Restart), file(2, "conf", OnUpdate::Restart)]);
         let orders =
             orders(&[(1, "hunter2", false), (2, "{{secret \"key\"}} on {{.Node.Hostname}}.{{.Task.Slot}}", true)]);
-        files.write(&subject(&task, &node()), &orders).unwrap();
+        files.write(&subject(&task, &node()), &orders, None).unwrap();
         let dir = files.of(task.id);
         assert_eq!(fs::read_to_string(dir.join("0")).unwrap(), "hunter2");
         assert_eq!(fs::read_to_string(dir.join("1")).unwrap(), "hunter2 on n1.2");
@@ -259,7 +262,7 @@ mod tests {
         assert_eq!((stat.uid(), stat.gid(), stat.mode() & 0o7777), (33, 0, 0o440));
         assert!(is_mounted(&place.0.path().join("secrets")).unwrap(), "it is no disk");
         // Simulate a restart of the daemon.
-        files.write(&subject(&task, &node()), &orders).unwrap();
+        files.write(&subject(&task, &node()), &orders, None).unwrap();
         files.keep_only(&[task.id].into());
         assert!(dir.exists());
         files.keep_only(&BTreeSet::new());
@@ -270,7 +273,7 @@ mod tests {
     fn what_no_manager_told_is_an_error_that_leaves_nothing() {
         let place = Fixture::new();
         let task = task(vec![file(1, "key", OnUpdate::Restart)]);
-        let error = place.1.write(&subject(&task, &node()), &orders(&[])).unwrap_err();
+        let error = place.1.write(&subject(&task, &node()), &orders(&[]), None).unwrap_err();
         assert_eq!(error, "secret \"key\" is missing on this node; only managers have it");
         assert!(!place.1.of(task.id).exists());
     }
@@ -281,7 +284,7 @@ mod tests {
         let files = &place.1;
         let exchanged = OnUpdate::Exchange { signal: Some(1) };
         let task = task(vec![file(1, "a", exchanged), file(2, "b", OnUpdate::Restart)]);
-        files.write(&subject(&task, &node()), &orders(&[(1, "long content", false), (2, "b", false)])).unwrap();
+        files.write(&subject(&task, &node()), &orders(&[(1, "long content", false), (2, "b", false)]), None).unwrap();
         let path = files.of(task.id).join("0");
         let inode = fs::metadata(&path).unwrap().ino();
         let new = orders(&[(1, "short", false), (2, "other", false)]);

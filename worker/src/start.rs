@@ -10,7 +10,7 @@ use rswarm_api::events::EventLog;
 use rswarm_api::tls::Credentials;
 use rswarm_image::ImageStore;
 use rswarm_netd::tunnel::KeyRing;
-use rswarm_overlay::{Overlay, OverlayConfig, OverlayError};
+use rswarm_overlay::{NamespaceSource, Overlay, OverlayConfig, OverlayError};
 use rswarm_runtime::Runtime;
 use rswarm_runtime::volume::Volumes;
 use rswarm_types::limits::GOSSIP_PORT;
@@ -201,6 +201,7 @@ impl Worker {
             gateway_hint: remembered.gateway,
             tunnel_keys: ring.files(),
             seals_in_user_space: config.user_space_tunnels,
+            remapped: config.runtime.user_map().cloned().map(|map| NamespaceSource::new(move || map.new_network_namespace())),
         })
         .await?;
         let keeper = KeyKeeper { ring, overlay: overlay.clone(), life: config.tunnel_key_life };

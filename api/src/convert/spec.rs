@@ -33,7 +33,7 @@ wire_struct!(NetworkSpec => pb::NetworkSpec {
     is_clusterwide; ipam
 });
 wire_struct!(DnsConfig => pb::DnsConfig { nameservers, search, options });
-wire_struct!(Privileges => pb::Privileges { no_new_privileges, seccomp_unconfined, selinux_disabled, apparmor });
+wire_struct!(Privileges => pb::Privileges { no_new_privileges, seccomp_unconfined, selinux_disabled, apparmor, shares_users });
 wire_struct!(HostEntry => pb::HostEntry { name, address });
 wire_struct!(Healthcheck => pb::Healthcheck { test, interval, timeout, start_period, start_interval, retries });
 wire_struct!(Ulimit => pb::Ulimit { name, soft, hard });

@@ -41,6 +41,9 @@ pub struct Daemon {
     /// Prevent all containers from gaining privileges, regardless of their services
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub no_new_privileges: Option<bool>,
+    /// Map the users of containers to unprivileged ids of the host: default, USER or USER:GROUP
+    #[arg(long, value_name = "USER[:GROUP]")]
+    pub userns_remap: Option<String>,
     /// Lifetime of keys for encrypted networks [default: 168h0m0s]
     #[arg(long, value_name = "DURATION")]
     pub tunnel_key_life: Option<String>,

@@ -92,7 +92,7 @@ pub struct HostFlags {
     /// Limit the size of the files that the container writes, e.g. size=10g; needs project quotas
     #[arg(long, value_name = "KEY=VALUE")]
     pub storage_opt: Vec<String>,
-    /// User namespace; only host is supported yet, which is the default
+    /// User namespace; host keeps the host's users on a node with userns-remap
     #[arg(long, value_name = "WHOSE")]
     pub userns: Option<String>,
     /// UTS namespace: host = use the host name of this node

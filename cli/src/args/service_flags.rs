@@ -125,6 +125,9 @@ pub struct SpecFlags {
     /// User that runs the containers' process
     #[arg(long, short, value_name = "NAME|UID[:GROUP|GID]")]
     pub user: Option<String>,
+    /// User namespace; host keeps the host's users on nodes with userns-remap, and "" undoes that
+    #[arg(long, value_name = "host")]
+    pub userns: Option<String>,
     /// How long a slot waits for the node with its volumes before it starts elsewhere, e.g. 10m or forever [default:
     /// 15s for a node that is down, 0s for one that is drained or full]
     #[arg(long, value_name = "DURATION|forever")]

@@ -15,7 +15,7 @@ use crate::host::Host;
 use crate::output::{line, out};
 
 /// Docker's settings that are never copied, each with the reason or the alternative in rswarm.
-const NOT_COPIED: [(&str, &str); 14] = [
+const NOT_COPIED: [(&str, &str); 13] = [
     ("bip", "rswarm chooses a free subnet for the network bridge"),
     ("cgroup-parent", "each daemon needs its own"),
     ("data-root", "each daemon needs its own folder, which is data-dir in rswarm"),
@@ -29,7 +29,6 @@ const NOT_COPIED: [(&str, &str); 14] = [
     ("tlscert", "it belongs to the addresses of Docker's daemon"),
     ("tlskey", "it belongs to the addresses of Docker's daemon"),
     ("tlsverify", "it belongs to the addresses of Docker's daemon"),
-    ("userns-remap", "user namespaces are not supported yet"),
 ];
 
 /// The settings of Docker's daemon, converted for rswarm.
@@ -164,10 +163,11 @@ mod tests {
             "labels = [\"zone=a\"]",
             "log-driver = \"json-file\"",
             "no-new-privileges = true",
+            "userns-remap = \"default\"",
         ];
         assert_eq!(lines, expected);
         let named: Vec<&str> = left_out.iter().filter_map(|text| text.trim().split(':').next()).collect();
-        assert_eq!(named, ["bip", "data-root", "experimental", "log-opts", "userns-remap"], "{left_out:?}");
+        assert_eq!(named, ["bip", "data-root", "experimental", "log-opts"], "{left_out:?}");
         let Converted { lines, .. } = converted(r#"{"log-driver": "json-file", "log-opts": {"max-file": 3}}"#, "");
         assert_eq!(lines, ["log-driver = \"json-file\"", "log-opts = { \"max-file\" = \"3\" }"]);
     }

@@ -127,6 +127,14 @@ fn swappiness(text: &str) -> std::result::Result<Option<u32>, ParseError> {
     }
 }
 
+/// Parses `--userns`. An empty value means the node's setting.
+fn shares_users(text: &str) -> std::result::Result<bool, ParseError> {
+    match text {
+        "" | "host" => Ok(text == "host"),
+        _ => Err(ParseError::new(text, "no such mode", "host, or an empty value for the node's setting")),
+    }
+}
+
 /// Parses a duration. An empty value means the default.
 fn volume_wait(text: &str) -> std::result::Result<Option<Duration>, ParseError> {
     if text.is_empty() { Ok(None) } else { parse_wait(text).map(Some) }
@@ -154,6 +162,7 @@ fn container(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Problems)
         container.init = flags.init;
     }
     set!(container.privileges.no_new_privileges, flags.no_new_privileges);
+    set!(container.privileges.shares_users, problems.read("--userns", flags.userns.as_ref(), shares_users));
     set!(container.read_only, flags.read_only);
     set!(container.tty, flags.tty);
     set!(container.oom_score_adj, flags.oom_score_adj);

@@ -27,8 +27,7 @@ pub fn host_access(flags: &HostFlags, privileges: &mut Privileges, problems: &mu
     };
     let shares_uts = is_host("--uts", &flags.uts, &[""]);
     let shares_cgroups = is_host("--cgroupns", &flags.cgroupns, &["", "private"]);
-    // Only check the value: `host` is the default, and the only supported value.
-    is_host("--userns", &flags.userns, &[""]);
+    privileges.shares_users = is_host("--userns", &flags.userns, &[""]);
     if let Some(name) = flags.runtime.as_ref().filter(|name| !is_usual_runtime(name)) {
         problems
             .add("--runtime", format!("\"{name}\": the runtime is set for the whole node: rswarm daemon --runtime"));

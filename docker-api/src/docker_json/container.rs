@@ -92,6 +92,7 @@ fn shown_privileges(privileges: &Privileges) -> Object {
         .with_some("SELinuxContext", label)
         .with_some("Seccomp", seccomp)
         .with_some("AppArmor", armor)
+        .with_some("UsernsMode", privileges.shares_users.then_some("host"))
 }
 
 pub fn health(check: &Healthcheck) -> Object {

@@ -78,7 +78,7 @@ fn general(record: &Standalone, mode: &str) -> Object {
         .with("ReadonlyRootfs", container.read_only)
         .with("SecurityOpt", security(container))
         .with("UTSMode", shared(host.shares_uts, ""))
-        .with("UsernsMode", "")
+        .with("UsernsMode", shared(container.privileges.shares_users, ""))
         .with("ShmSize", size)
         .with("Runtime", "runc")
         .with("Isolation", "default")

@@ -32,7 +32,8 @@ pub fn go_arch(arch: &str) -> &str {
 /// Returns the security options in Docker's format.
 pub fn security_options(info: &pb::NodeInfo) -> Vec<String> {
     let no_new_privileges = info.no_new_privileges.then_some("name=no-new-privileges");
-    ["name=seccomp,profile=builtin"].into_iter().chain(no_new_privileges).map(str::to_owned).collect()
+    let userns = info.remaps_users.then_some("name=userns");
+    ["name=seccomp,profile=builtin"].into_iter().chain(userns).chain(no_new_privileges).map(str::to_owned).collect()
 }
 
 /// Returns a node with Docker's field names where they exist. The cluster and the managers' ids by address are included

@@ -72,6 +72,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     spec.is_stateful = now.is_stateful;
     let (container, old) = (&mut spec.task.container, &now.task.container);
     container.devices.clone_from(&old.devices);
+    container.privileges.shares_users = old.privileges.shares_users;
     if now.is_stateful {
         container.mounts.iter_mut().filter(|mount| !old.mounts.contains(mount)).for_each(Mount::divide);
     }
@@ -291,6 +292,7 @@ fn privileges(given: TaskSpecContainerSpecPrivileges) -> Read<Privileges> {
         seccomp_unconfined: seccomp == "unconfined",
         selinux_disabled: context.disable.unwrap_or_default(),
         apparmor: if armor == "disabled" { UNCONFINED.to_owned() } else { String::new() },
+        shares_users: false,
     })
 }
 
@@ -456,6 +458,7 @@ mod tests {
                 no_new_privileges: true,
                 seccomp_unconfined: true,
                 selinux_disabled: true,
+                shares_users: false,
                 apparmor: UNCONFINED.into(),
             },
             tty: true,

@@ -198,7 +198,7 @@ fn host_access(given: &ContainerCreateBody, host: &mut HostConfig, privileges: &
         }
         text => Err(Refused::invalid(format!("invalid {field} mode: {text}"))),
     };
-    is_host("userns", host.userns_mode.take(), &[])?;
+    privileges.shares_users = is_host("userns", host.userns_mode.take(), &[])?;
     let volume_driver = host.volume_driver.take().unwrap_or_default();
     let size = |number: usize| u32::try_from(number).unwrap_or_default();
     let mut access = HostAccess {

@@ -11,6 +11,7 @@ use rswarm_types::host_access::HostAccess;
 use rswarm_types::limits::CONTAINER_NAME_LENGTH_MAX;
 use rswarm_types::network::{Addresses, SubnetBlock};
 use rswarm_types::parse::mount::driver_name;
+use rswarm_types::parse::network::names_host;
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{ANONYMOUS_LABEL, Mount, MountKind, NetworkAttachment, ServiceSpec};
 use rswarm_types::standalone::{INTERFACE_OPTION, MAC_OPTION, RunEnd, Standalone, StopOrder};
@@ -156,6 +157,11 @@ impl LocalApi {
         violations.extend(validate::host_access(&host));
         if !violations.is_empty() {
             return Err(status::from_refusal(&rswarm_types::Refusal::Invalid(violations)));
+        }
+        if self.daemon.runtime.user_map().is_some()
+            && let Some(conflict) = host.remap_conflict(&spec.task, names_host(&spec.task.networks))
+        {
+            return Err(Status::invalid_argument(format!("{conflict}; add --userns=host")));
         }
         let own = &mut spec.task.container.mounts;
         for mount in own.iter_mut().filter(|mount| mount.kind == MountKind::Volume && mount.volume.driver.is_empty()) {

@@ -70,6 +70,7 @@ impl LocalApi {
             insecure_registries: settings.insecure_registries.clone(),
             default_capabilities: settings.default_capabilities.names().into_iter().map(str::to_owned).collect(),
             no_new_privileges: settings.no_new_privileges,
+            remaps_users: settings.userns_remap.is_some(),
             log_driver: settings.log_driver.name.clone(),
             joining: daemon.membership.joining.waits_for(),
             engine: daemon.data.engine_id(daemon.environment.random()),

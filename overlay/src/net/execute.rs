@@ -285,7 +285,11 @@ impl Kernel {
 
     fn add_namespace(&mut self, key: NamespaceKey) -> Result<(), KernelError> {
         let pin = self.pin(key);
-        let made = namespaces::create(&pin, || {
+        let is_remapped =
+            matches!(key, NamespaceKey::Sandbox(id) if self.tasks.get(id).is_some_and(|task| !task.shares_users()));
+        let given = self.remapped.as_ref().filter(|_| is_remapped).map(|source| source.0()).transpose();
+        let given = given.map_err(|e| KernelError::Io("cannot create a user namespace".into(), e))?;
+        let made = namespaces::create(&pin, given, || {
             match key {
                 NamespaceKey::Tunnels => namespaces::set_up_tunnels()?,
                 NamespaceKey::Network(_) => namespaces::set_up_network()?,

@@ -8,7 +8,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rswarm_types::TunnelKey;
+use rswarm_types::assignment::AssignedTask;
+use rswarm_types::{Table, TunnelKey};
 
 use super::execute::first;
 use super::wireguard::WireGuardSocket;
@@ -42,6 +43,9 @@ pub struct Kernel {
     pub(super) open: BTreeMap<NamespaceKey, Open>,
     /// The last encoded transaction, because the next namespace often needs the same one.
     pub(super) encoded: Option<(Arc<Vec<RulesetChange>>, Transaction)>,
+    pub(super) remapped: Option<namespaces::NamespaceSource>,
+    /// The tasks of the last orders, which say whether a new sandbox comes from `remapped`.
+    pub tasks: Table<AssignedTask>,
 }
 
 /// Properties of this host.
@@ -76,9 +80,10 @@ impl Kernel {
     /// # Errors
     ///
     /// If the folder cannot be created, or the namespace cannot be opened.
-    pub fn open(pins: &Path) -> io::Result<Self> {
+    pub fn open(pins: &Path, remapped: Option<namespaces::NamespaceSource>) -> io::Result<Self> {
         namespaces::make_folder(pins)?;
-        Ok(Self { host: namespaces::current()?, pins: pins.to_owned(), open: BTreeMap::new(), encoded: None })
+        let (host, pins) = (namespaces::current()?, pins.to_owned());
+        Ok(Self { host, pins, open: BTreeMap::new(), encoded: None, remapped, tasks: Table::default() })
     }
 
     /// Reads the properties of the host.

@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -17,6 +18,22 @@ use crate::model::names;
 
 /// File system type of a mounted namespace.
 const NSFS_MAGIC: i64 = 0x6e73_6673;
+
+/// A function that creates a network namespace which belongs to another user namespace than the host's.
+#[derive(Clone)]
+pub struct NamespaceSource(pub(super) Arc<dyn Fn() -> io::Result<OwnedFd> + Send + Sync>);
+
+impl NamespaceSource {
+    pub fn new(create: impl Fn() -> io::Result<OwnedFd> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(create))
+    }
+}
+
+impl std::fmt::Debug for NamespaceSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("NamespaceSource")
+    }
+}
 
 /// Returns the namespace of the calling thread.
 ///
@@ -44,16 +61,19 @@ pub fn enter<T: Send>(namespace: impl AsFd + Sync, inside: impl FnOnce() -> io::
     })
 }
 
-/// Creates a namespace, mounts it on `pin`, and runs a function in it.
+/// Mounts the namespace `given`, or else a new one, on `pin`, and runs a function in it.
 ///
 /// # Errors
 ///
 /// If the required rights are missing, or `pin` exists.
-pub fn create<T: Send>(pin: &Path, inside: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+pub fn create<T: Send>(pin: &Path, given: Option<OwnedFd>, inside: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     on_own_thread(|| {
         File::options().write(true).create_new(true).open(pin)?;
         let made = || {
-            unshare(CloneFlags::CLONE_NEWNET)?;
+            match given {
+                Some(namespace) => setns(namespace, CloneFlags::CLONE_NEWNET)?,
+                None => unshare(CloneFlags::CLONE_NEWNET)?,
+            }
             let bind = MsFlags::MS_BIND;
             mount(Some("/proc/thread-self/ns/net"), pin, None::<&str>, bind, None::<&str>)?;
             inside()

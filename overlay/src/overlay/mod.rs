@@ -30,7 +30,7 @@ use crate::name_table::NameTable;
 use crate::net::around::has_address;
 use crate::net::execute::Chain;
 use crate::net::kernel::{Kernel, KernelError};
-use crate::net::namespaces;
+use crate::net::namespaces::{self, NamespaceSource};
 use crate::net::ruleset_news::RulesetNews;
 use crate::ports::{PortPlan, PortProblem};
 use crate::shell::{Haste, Shell, numbers};
@@ -61,6 +61,8 @@ pub struct OverlayConfig {
     pub tunnel_keys: Vec<KeyFile>,
     /// Whether netd encrypts networks even if the kernel supports WireGuard.
     pub seals_in_user_space: bool,
+    /// Creates the sandboxes of containers that run in user namespaces; `None` if the node has no `userns-remap`.
+    pub remapped: Option<NamespaceSource>,
 }
 
 /// A fatal error of the overlay.
@@ -189,7 +191,7 @@ impl Overlay {
             return Err(OverlayError::NotHere(data_path));
         }
         let pins = config.run_dir.join(PINS);
-        let kernel = Kernel::open(&pins).map_err(OverlayError::Pins)?;
+        let kernel = Kernel::open(&pins, config.remapped.clone()).map_err(OverlayError::Pins)?;
         let changes = Arc::new(RulesetNews::listen().map_err(OverlayError::Listen)?);
         let routing = RoutingNews::listen().map_err(OverlayError::Listen)?;
         let shell = Shell::new(kernel, &config, Arc::clone(&changes));

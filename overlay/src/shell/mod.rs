@@ -182,6 +182,7 @@ impl Shell {
         sandboxes: BTreeSet<TaskId>,
     ) -> Result<(), OverlayError> {
         self.planner.here.follow(&assignments, &sandboxes);
+        self.kernel.tasks = assignments.tasks.clone();
         self.assignments = assignments;
         self.sandboxes = sandboxes;
         if !self.was_read {

@@ -116,6 +116,7 @@ impl Host {
             gateway_hint: None,
             tunnel_keys: self.key_ring().files(),
             seals_in_user_space: self.seals_in_user_space,
+            remapped: None,
         };
         self.job(move |runtime, overlay| {
             *overlay = Some(runtime.block_on(Overlay::open(config)).unwrap());

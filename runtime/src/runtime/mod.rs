@@ -36,6 +36,8 @@ use crate::plan::{ContainerPlan, MountSource, PlannedResources};
 use crate::spec::Defaults;
 use crate::state::{Backend, FORMER_VOLUMES, Order, ProcessId, StateDir};
 use crate::sys;
+use crate::user_map::UserMap;
+use crate::user_namespace::RemapError;
 use keep_logs::Forwarding;
 use program::Program;
 use table::{Entry, Table};
@@ -48,6 +50,8 @@ pub use table::States;
 
 /// Number of exit events that a slow listener may fall behind before it must call [`Runtime::observe`] again.
 const EXIT_EVENTS: usize = 4_096;
+/// Name of the temporary folder next to the containers' folder, in which the runtime tries `userns-remap`.
+const REMAP_CHECK: &str = "remap-check";
 
 /// Paths and defaults for the containers of a node.
 #[derive(Clone, Debug)]
@@ -64,6 +68,9 @@ pub struct RuntimeConfig {
     /// Log driver for services that do not specify one. Plans contain their log settings, so the runtime itself does
     /// not use it.
     pub log_driver: LogDriver,
+    /// Ids of the host for the users of containers (`userns-remap`). The runtime checks that the host supports this,
+    /// but only remaps containers whose plan says so.
+    pub user_map: Option<UserMap>,
     /// The program whose `shim` subcommand calls [`crate::shim_main`]; usually `/proc/self/exe`.
     pub exe: PathBuf,
 }
@@ -118,6 +125,8 @@ pub enum OpenError {
     NoExecutor,
     #[error("invalid cgroup parent \"{0}\": use an absolute path below \"/\" without \"..\"")]
     CgroupParent(String),
+    #[error("cannot use userns-remap on this host")]
+    Remap(#[from] RemapError),
 }
 
 /// An operation on a container failed.
@@ -167,6 +176,13 @@ impl Runtime {
         self.inner.config.defaults
     }
 
+    /// Returns the ids for the users of containers, if this node has `userns-remap`. To isolate a container, copy them
+    /// to [`PlannedHost::users`](crate::PlannedHost::users).
+    #[must_use]
+    pub fn user_map(&self) -> Option<&UserMap> {
+        self.inner.config.user_map.as_ref()
+    }
+
     /// Returns the log driver for services that do not specify one.
     #[must_use]
     pub fn log_driver(&self) -> &LogDriver {
@@ -190,6 +206,11 @@ impl Runtime {
             std::fs::create_dir_all(path).map_err(io)?;
             // Plans contain environment variables, which often contain secrets.
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700)).map_err(io)?;
+        }
+        match (&config.user_map, &config.backend) {
+            (None, _) => {}
+            (Some(map), Backend::Embedded) => map.check(&config.containers_dir.with_file_name(REMAP_CHECK))?,
+            (Some(_), Backend::Oci(_)) => return Err(RemapError::Runtime.into()),
         }
         let program =
             Program::open(&config.exe).map_err(|source| OpenError::Io { path: config.exe.clone(), source })?;

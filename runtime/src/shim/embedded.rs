@@ -13,6 +13,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
 use super::executor::Confined;
 use super::prepare::Prepared;
+use super::remap::user_on_host;
 use super::{Failure, ParentStdio, Started, attributes, console, now_ns, save_init};
 use crate::cgroup::Hierarchies;
 use crate::plan::NetNs;
@@ -34,11 +35,14 @@ pub(super) fn start(
     }
     let (executor, failures) = Confined::new(plan, prepared.own_dev, sets_attributes, true)?;
     let pipes = Stdio::new(plan.open_stdin && !plan.tty)?;
-    pipes.give_to(prepared.user.uid)?;
+    let owner = user_on_host(plan, prepared.user.uid)?;
+    pipes.give_to(owner)?;
+    // The runtime creates mount points and `/dev`.
+    let as_root = prepared.entry.as_ref().map(|entry| entry.remap.create_as_root()).transpose()?;
     let mut builder = ContainerBuilder::new(plan.id.clone(), SyscallType::default())
         .with_root_path(&order.run_dir)
         .map_err(|e| Failure::of("cannot use the runtime's folder", &e))?
-        .with_executor(executor);
+        .with_executor(executor.entering(prepared.entry));
     let console = if plan.tty { Some(console::Listener::bind(order.run_dir.join("console"))?) } else { None };
     let ours = match &console {
         Some(console) => {
@@ -52,6 +56,7 @@ pub(super) fn start(
         }
     };
     let made = builder.as_init(dir.join("bundle")).with_systemd(false).with_detach(true).build();
+    drop(as_root);
     let mut container = made.map_err(|e| {
         let mut failure = Failure::of("cannot create the container", &e);
         // The runtime does not report which step failed with EPERM. The resource limits are a possible reason, so
@@ -68,7 +73,7 @@ pub(super) fn start(
     let stdio = match (console, ours) {
         (Some(console), _) => {
             let master = console.accept_sized(plan.host.window)?;
-            give_to(sys::terminal_of(&master)?, prepared.user.uid)?;
+            give_to(sys::terminal_of(&master)?, owner)?;
             ParentStdio { output: master, errors: None, input: None }
         }
         (None, Some((output, errors, input))) => ParentStdio {

@@ -20,13 +20,13 @@ use super::embedded::{give_to, own_keyring};
 use super::executor::{Confined, classify};
 use super::line::Line;
 use super::pump::{Streams, Until, pump, reap};
+use super::remap::{Entry, Remap, user_on_host};
 use super::{Failure, FailureKind, attach, binary, console, files, port, prepare};
 use crate::capability;
 use crate::cgroup::Hierarchies;
 use crate::enter::{Answer, EnterOrder, ExecOrder, Outward, WindowSize};
 use crate::plan::ContainerPlan;
 use crate::state::{Backend, Order, ProcessId, StateDir};
-use crate::user::User;
 use crate::{apparmor, oci, sys};
 use rswarm_image::rootfs::Root;
 
@@ -105,16 +105,20 @@ fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Re
     if let Some(window) = wanted.terminal {
         process["consoleSize"] = json!({"height": window.rows, "width": window.columns});
     }
+    let remap = Remap::of_running(&plan, init.pid)?;
+    let entry = remap.map(|remap| remap.defer(&mut process, &plan, &user, false)).transpose()?;
+    let owner = user_on_host(&plan, user.uid)?;
     let scratch = |name: &str| Scratch(order.run_dir.join(format!("{name}-{}", std::process::id())));
     let file = scratch("process");
     fs::write(&file.0, process.to_string())?;
     let socket = order.run_dir.join(format!("tty-{}", std::process::id()));
     let console = wanted.terminal.map(|_| console::Listener::bind(socket)).transpose()?;
-    let ends = Ends::new(wanted, &user)?;
+    let ends = Ends::new(wanted, owner)?;
     let (ours, theirs) = (ends.ours, ends.theirs);
     let pid = match &order.backend {
         Backend::Embedded => {
-            embedded(order, &plan, &file.0, theirs, console.as_ref().zip(wanted.terminal), !wanted.is_detached)?
+            let console = console.as_ref().zip(wanted.terminal);
+            embedded(order, &plan, &file.0, theirs, console, entry, !wanted.is_detached)?
         }
         Backend::Oci(program) => through_binary(
             order,
@@ -130,7 +134,7 @@ fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Re
         None => ours,
         Some(console) => {
             let master = console.accept()?;
-            give_to(sys::terminal_of(&master)?, user.uid)?;
+            give_to(sys::terminal_of(&master)?, owner)?;
             let input = wanted.has_input.then(|| master.try_clone()).transpose()?;
             Streams { input, output: Some(master.try_clone()?), terminal: Some(master), ..Streams::default() }
         }
@@ -189,13 +193,13 @@ struct Ends {
 }
 
 impl Ends {
-    fn new(wanted: &ExecOrder, user: &User) -> io::Result<Self> {
+    fn new(wanted: &ExecOrder, owner: u32) -> io::Result<Self> {
         let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
         let mut ours = Streams::default();
         if wanted.is_detached || wanted.terminal.is_some() {
             return Ok(Self { ours, theirs: [null()?, null()?, null()?] });
         }
-        let given = |theirs: OwnedFd| give_to(&theirs, user.uid).map(|()| theirs);
+        let given = |theirs: OwnedFd| give_to(&theirs, owner).map(|()| theirs);
         let input = if wanted.has_input {
             let (reader, writer) = io::pipe()?;
             ours.input = Some(File::from(OwnedFd::from(writer)));
@@ -217,6 +221,7 @@ fn embedded(
     process: &Path,
     [input, output, errors]: [OwnedFd; 3],
     console: Option<(&console::Listener, WindowSize)>,
+    entry: Option<Entry>,
     dies_with_parent: bool,
 ) -> Result<Pid, Failure> {
     own_keyring(&plan.id)?;
@@ -228,7 +233,7 @@ fn embedded(
     let mut builder = ContainerBuilder::new(plan.id.clone(), SyscallType::default())
         .with_root_path(&order.run_dir)
         .map_err(|e| Failure::of("cannot use the runtime's folder", &e))?
-        .with_executor(executor.in_window(console.map(|(_, window)| window)));
+        .with_executor(executor.entering(entry).in_window(console.map(|(_, window)| window)));
     builder = match console {
         Some((console, _)) => builder.with_console_socket(Some(console.path())),
         None => builder.with_stdin(input).with_stdout(output).with_stderr(errors),

@@ -15,6 +15,7 @@ use rustix::fs::Access;
 use rustix::process::Signal;
 
 use super::detached::Detached;
+use super::remap::Entry;
 use super::{Failure, FailureKind, attributes};
 use crate::enter::WindowSize;
 use crate::plan::ContainerPlan;
@@ -35,6 +36,7 @@ pub(super) struct Confined {
     dies_with_parent: bool,
     /// Size of the terminal, which is the process's standard input.
     window: Option<WindowSize>,
+    entry: Option<Rc<Entry>>,
     failures: Rc<OwnedFd>,
 }
 
@@ -55,8 +57,9 @@ impl Confined {
         let filter = plan.seccomp.then(|| Rc::new(seccomp::compile(&plan.capabilities)));
         let (reader, writer) = io::pipe()?;
         let failures = Rc::new(writer.into());
+        let own_dev = Rc::new(own_dev);
         Ok((
-            Self { filter, own_dev: Rc::new(own_dev), sets_attributes, dies_with_parent, window: None, failures },
+            Self { filter, own_dev, sets_attributes, dies_with_parent, window: None, entry: None, failures },
             FailurePipe { reader },
         ))
     }
@@ -64,6 +67,12 @@ impl Confined {
     /// Sets the terminal's size before the program can query it.
     pub fn in_window(mut self, window: Option<WindowSize>) -> Self {
         self.window = window;
+        self
+    }
+
+    /// Makes the process enter the container's user namespace, if there is one.
+    pub fn entering(mut self, entry: Option<Entry>) -> Self {
+        self.entry = entry.map(Rc::new);
         self
     }
 
@@ -76,6 +85,9 @@ impl Confined {
         }
         for (target, mount) in self.own_dev.iter() {
             mount.put(Path::new(target)).map_err(|e| Failure::of(&format!("mount {target}"), &e))?;
+        }
+        if let Some(entry) = &self.entry {
+            entry.run()?;
         }
         let path = look_up(&args, &env)?;
         let text = |s: &String| CString::new(s.as_bytes()).map_err(|_| Failure::other("an argument has a NUL byte"));

@@ -15,6 +15,7 @@ use super::detached::Detached;
 use super::exec::init_of;
 use super::line::Line;
 use super::prepare;
+use super::remap::Remap;
 use crate::enter::{FRAME_BYTES_MAX, Inward, Outward, WriteOrder};
 use crate::plan::MountSource;
 use crate::state::{LAID_OUT, Order, StateDir};
@@ -70,6 +71,10 @@ impl Drop for Files {
 impl Files {
     fn of(dir: &StateDir, order: &Order) -> Result<Self, Failure> {
         if let Some((init, alive)) = init_of(dir)? {
+            // Inside the container's user namespace, files have the owners that the archive needs.
+            if let Some(remap) = Remap::of_running(&order.plan, init.pid)? {
+                remap.enter().map_err(|e| Failure::of("cannot enter the user namespace", &e))?;
+            }
             return Ok(Self { root: format!("/proc/{}/root", init.pid).into(), is_mounted: false, _held: alive });
         }
         // The lock prevents a shim from starting in the meantime, because two overlay mounts must not write to the same

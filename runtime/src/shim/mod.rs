@@ -21,6 +21,7 @@ mod port;
 mod prepare;
 mod pump;
 mod reap;
+mod remap;
 
 use std::ffi::OsString;
 use std::fs::{self, File};

@@ -15,6 +15,8 @@ pub(super) struct Others {
     ipc: Option<PathBuf>,
     pid: Option<PathBuf>,
     shared_memory: Option<Detached>,
+    /// First process of the container whose PID namespace is joined, or else of the one whose IPC namespace is.
+    pub process: Option<u32>,
 }
 
 impl Others {
@@ -22,11 +24,13 @@ impl Others {
     pub fn find(dir: &StateDir, host: &PlannedHost) -> Result<Self, Failure> {
         let mut others = Self::default();
         if !host.pid_of.is_empty() {
-            others.pid = Some(namespace(first_process(dir, &host.pid_of)?, "pid"));
+            let pid = first_process(dir, &host.pid_of)?;
+            (others.pid, others.process) = (Some(namespace(pid, "pid")), Some(pid));
         }
         if !host.ipc_of.is_empty() {
             let pid = first_process(dir, &host.ipc_of)?;
             others.ipc = Some(namespace(pid, "ipc"));
+            others.process.get_or_insert(pid);
             let memory = Detached::of_process(pid, Path::new(SHARED_MEMORY));
             let failed =
                 |e: io::Error| Failure::of(&format!("cannot share {SHARED_MEMORY} of container {}", host.ipc_of), &e);
@@ -37,7 +41,7 @@ impl Others {
 
     /// Mounts the shared memory at the folder that `place` creates.
     pub fn join(self, place: impl FnOnce() -> io::Result<PathBuf>) -> Result<Joined, Failure> {
-        let Self { ipc, pid, shared_memory } = self;
+        let Self { ipc, pid, shared_memory, .. } = self;
         let attach = |memory: Detached| {
             let place = place()?;
             memory.put(&place)?;

@@ -12,6 +12,7 @@ use rustix::mount::{MountPropagationFlags, UnmountFlags};
 
 use super::detached::{self, Detached};
 use super::others::Others;
+use super::remap::{Entry, Remap, give_to_root};
 use super::{Failure, attributes};
 use crate::cgroup::Hierarchies;
 use crate::oci::{self, Resolved, Source};
@@ -33,12 +34,19 @@ pub(super) struct Prepared {
     pub user: User,
     /// Mounts to attach after the container has been created, see [`detached::own_dev`].
     pub own_dev: Vec<(String, Detached)>,
+    /// `None` if the container has the host's users.
+    pub entry: Option<Entry>,
 }
 
 /// Creates `config.json` and everything that it refers to.
 pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure> {
     let plan = &order.plan;
     let others = Others::find(dir, &plan.host)?;
+    let is_embedded = order.backend == Backend::Embedded;
+    let remap = Remap::of_new(plan, others.process)?;
+    if remap.is_some() && !is_embedded {
+        return Err(Failure::other("userns-remap needs the embedded runtime"));
+    }
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).map_err(io::Error::from)?;
     let shared = shared_sources(plan)?;
     // Unmounts on the host must also take effect here, but new mounts here must not appear on the host.
@@ -51,16 +59,20 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
         let path = dir.join(folder);
         fs::create_dir_all(&path).map_err(|e| Failure::of(&path.display().to_string(), &e))?;
     }
-    let is_embedded = order.backend == Backend::Embedded;
     let rootfs = dir.rootfs();
-    mount_rootfs(&plan.layers, &dir.join("upper"), &dir.join("work"), &rootfs, false)
-        .map_err(|e| Failure::of("cannot mount the root file system", &e))?;
+    let as_root = remap.as_ref().map(Remap::create_as_root).transpose()?;
+    match &remap {
+        Some(remap) => remap.mount_rootfs(dir, &plan.layers)?,
+        None => mount_rootfs(&plan.layers, &dir.join("upper"), &dir.join("work"), &rootfs, false)
+            .map_err(|e| Failure::of("cannot mount the root file system", &e))?,
+    }
     let root = Root::open(&rootfs)?;
     let user = find_user(&root, plan)?;
     root.make_dirs(&plan.cwd)
         .map_err(|e| Failure::of(&format!("cannot create the working directory \"{}\"", plan.cwd), &e))?;
-    let sources = sources(dir, &root, plan, &shared)?;
+    let sources = sources(dir, &root, plan, &shared, remap.as_ref())?;
     let own_dev = if is_embedded { detached::own_dev(plan, &sources)? } else { Vec::new() };
+    drop(as_root);
     write_files(dir, plan)?;
     let joined = others.join(|| mount_point(dir, "shm", 0, Path::new("/")))?;
 
@@ -80,12 +92,14 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
         is_embedded,
         sets_attributes: is_embedded && attributes::must_wait(),
     };
-    let config = match plan.host.is_privileged {
+    let mut config = match plan.host.is_privileged {
         true => oci::config(&ContainerPlan { capabilities: capability::all_own()?, ..plan.clone() }, &resolved),
         false => oci::config(plan, &resolved),
     };
+    remap.iter().try_for_each(|remap| remap.shift_owners(&mut config))?;
+    let entry = remap.map(|remap| remap.defer(&mut config["process"], plan, &user, true)).transpose()?;
     fs::write(dir.join("bundle/config.json"), config.to_string())?;
-    Ok(Prepared { user, own_dev })
+    Ok(Prepared { user, own_dev, entry })
 }
 
 /// Removes the network namespaces of other containers from this mount namespace, if they are mounted in the same
@@ -114,7 +128,7 @@ pub(super) fn lay_out(dir: &StateDir, rootfs: &Path, plan: &ContainerPlan) -> Re
     for file in OF_NETWORK {
         root.make_file(file).map_err(|e| Failure::of(file, &e))?;
     }
-    sources(dir, &root, plan, &BTreeMap::new()).map(drop)
+    sources(dir, &root, plan, &BTreeMap::new(), None).map(drop)
 }
 
 /// Looks up the plan's user in this root file system.
@@ -134,7 +148,7 @@ fn shared_sources(plan: &ContainerPlan) -> Result<BTreeMap<usize, Detached>, Fai
     let mut all = BTreeMap::new();
     for (number, mount) in plan.mounts.iter().enumerate() {
         if let MountSource::Bind { path, recursive, create, is_shared: true, .. } = &mount.source {
-            made(path, *create)
+            made(plan, path, *create)
                 .and_then(|()| Detached::of_host(path, *recursive))
                 .map(|detached| all.insert(number, detached))
                 .map_err(|e| Failure::of(&format!("mount {}: {}", mount.target, path.display()), &e))?;
@@ -144,8 +158,8 @@ fn shared_sources(plan: &ContainerPlan) -> Result<BTreeMap<usize, Detached>, Fai
 }
 
 /// Creates the folder of a bind mount if it is missing and `create` is set.
-fn made(path: &Path, create: bool) -> io::Result<()> {
-    if create && !path.exists() { fs::create_dir_all(path) } else { Ok(()) }
+fn made(plan: &ContainerPlan, path: &Path, create: bool) -> io::Result<()> {
+    if create && !path.exists() { fs::create_dir_all(path).and_then(|()| give_to_root(plan, path)) } else { Ok(()) }
 }
 
 /// Returns the source of each mount. Creates and fills the sources if the plan requires it.
@@ -154,6 +168,7 @@ fn sources(
     root: &Root,
     plan: &ContainerPlan,
     shared: &BTreeMap<usize, Detached>,
+    remap: Option<&Remap>,
 ) -> Result<Vec<Source>, Failure> {
     let mut all: Vec<Source> = Vec::new();
     for (number, mount) in plan.mounts.iter().enumerate() {
@@ -164,7 +179,7 @@ fn sources(
                 Source::Memory { mode: mode_below(root, plan.mounts.iter().zip(&all), &mount.target) }
             }
             MountSource::Bind { path, create, .. } => {
-                made(path, *create).map_err(|e| context(&e))?;
+                made(plan, path, *create).map_err(|e| context(&e))?;
                 if !path.exists() {
                     return Err(Failure::other(format!(
                         "mount {}: bind source path does not exist on this node: {}",
@@ -181,6 +196,8 @@ fn sources(
                 if !path.is_dir() {
                     return Err(Failure::other(format!("mount {}: no such volume: {name}", mount.target)));
                 }
+                let mapped = remap.map(|remap| remap.volume(dir, path, number)).transpose().map_err(|e| context(&e))?;
+                let path = mapped.as_ref().unwrap_or(path);
                 if *copy {
                     fill_volume(root, &mount.target, path).map_err(|e| context(&e))?;
                 }
@@ -233,7 +250,7 @@ fn put_shared(dir: &StateDir, detached: &Detached, path: &Path, number: usize) -
 }
 
 /// Creates a mount point in the state folder: a folder or a file, depending on the type of `like`.
-fn mount_point(dir: &StateDir, kind: &str, number: usize, like: &Path) -> io::Result<PathBuf> {
+pub(super) fn mount_point(dir: &StateDir, kind: &str, number: usize, like: &Path) -> io::Result<PathBuf> {
     let place = dir.join("files").join(format!("{kind}-{number}"));
     if fs::metadata(like)?.is_dir() {
         fs::create_dir_all(&place)?;
@@ -273,6 +290,7 @@ fn write_files(dir: &StateDir, plan: &ContainerPlan) -> Result<(), Failure> {
             fs::remove_file(&link)?;
         }
         fs::hard_link(files.join(name), link)?;
+        give_to_root(plan, &files.join(name))?;
     }
     if plan.init {
         let path = files.join("init");

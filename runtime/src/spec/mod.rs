@@ -180,6 +180,7 @@ fn planned_host(host: &HostAccess) -> PlannedHost {
         ipc_of: joined(&host.ipc),
         pid_of: joined(&host.pid),
         lacks_shared_memory: host.ipc == NO_SHARED_MEMORY,
+        users: None,
     }
 }
 

@@ -49,6 +49,7 @@ impl Lab {
             backend,
             defaults: Defaults::default(),
             log_driver: LogDriver::default(),
+            user_map: None,
             exe: PathBuf::from(env!("CARGO_BIN_EXE_rswarm-test-shim")),
         };
         let runtime = Some(Runtime::open(config.clone()).unwrap());

@@ -35,6 +35,11 @@ pub fn key(path: &str, entry: &Entry, spec: &mut ContainerSpec, origins: &mut Or
         "tty" => spec.tty = report.boolean(path, node).unwrap_or_default(),
         "stdin_open" => spec.open_stdin = report.boolean(path, node).unwrap_or_default(),
         "read_only" => spec.read_only = report.boolean(path, node).unwrap_or_default(),
+        "userns_mode" => match report.text(path, node).as_deref() {
+            Some("host") => spec.privileges.shares_users = true,
+            Some("") | None => {}
+            Some(_) => report.ignore(path, entry.place),
+        },
         "stop_signal" => spec.stop_signal = report.text(path, node).unwrap_or_default(),
         "stop_grace_period" => spec.stop_grace = report.duration(path, node),
         "healthcheck" => spec.healthcheck = Some(healthcheck(path, node, report)),

@@ -17,6 +17,11 @@ pub fn is_exclusive(target: &str) -> bool {
     matches!(target, "host" | "none") || target.starts_with(CONTAINER_PREFIX)
 }
 
+/// Returns whether a standalone container with these networks uses the network of its host.
+pub fn names_host(networks: &[NetworkAttachment]) -> bool {
+    networks.iter().any(|network| network.target == "host")
+}
+
 /// Parses `NETWORK` or `name=NETWORK,alias=…,driver-opt=K=V`.
 ///
 /// # Errors

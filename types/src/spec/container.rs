@@ -93,6 +93,8 @@ pub struct Privileges {
     pub selinux_disabled: bool,
     /// `AppArmor` profile of the container, or [`UNCONFINED`]; empty = the default profile.
     pub apparmor: String,
+    /// `--userns=host`: the container has the host's users, even on a node with `userns-remap`.
+    pub shares_users: bool,
 }
 
 impl Privileges {

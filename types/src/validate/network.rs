@@ -122,9 +122,6 @@ fn configured(found: &mut Found, spec: &NetworkSpec) {
         "subnets, options, labels and ipv6 come from this configuration; remove them here".into()
     });
     found.check(!spec.ingress, "ingress", || "the ingress network must be an overlay network".into());
-    found.check(!(spec.is_clusterwide && spec.attachable), "attachable", || {
-        "standalone containers cannot join this network yet; on each node, create one without --scope swarm".into()
-    });
 }
 
 /// A macvlan network needs a parent interface and a subnet. There are no defaults, because both depend on the user's

@@ -132,7 +132,14 @@ impl RealHost {
         let payloads = self.payloads.of(task.id);
         let node = NodePaths { volumes: self.volumes.path(), payloads: &payloads };
         let (id, defaults) = (task.id.to_string(), self.runtime.defaults());
-        let plan = container_plan(&id, &task.spec, &image.config, &image.layers, sandbox, node, defaults)?;
+        let mut plan = container_plan(&id, &task.spec, &image.config, &image.layers, sandbox, node, defaults)?;
+        plan.host.users = self.runtime.user_map().filter(|_| !task.shares_users()).cloned();
+        if plan.host.users.is_some()
+            && let Some(conflict) = task.host.remap_conflict(&task.spec.task, sandbox.netns == NetNs::Host)
+        {
+            let fix = if task.is_standalone() { "add --userns=host" } else { "rswarm service update --userns=host" };
+            return Err(PlanError { violations: vec![format!("{conflict}; {fix}")] });
+        }
         plan.check_arguments().map(|()| plan)
     }
 
@@ -267,7 +274,7 @@ impl Host for RealHost {
             lock(&self.standalone).insert(task.id);
         }
         let is_again = self.containers().contains_key(&task.id);
-        self.payloads.write(&subject(task, &self.facts), assignments).map_err(failed)?;
+        self.payloads.write(&subject(task, &self.facts), assignments, plan.host.users.as_ref()).map_err(failed)?;
         let started = if is_again { self.runtime.start_again(plan).await } else { self.runtime.start(plan).await };
         started.map(drop).map_err(|error| {
             self.payloads.remove(task.id);

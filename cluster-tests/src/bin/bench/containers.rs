@@ -38,6 +38,7 @@ async fn cycles(folder: &Path, root: &Path, parent: &str) -> Result<Vec<Duration
         backend: Backend::Embedded,
         defaults: Defaults::default(),
         log_driver: LogDriver::default(),
+        user_map: None,
         exe: lab::binary()?,
     })?;
     let mut service = ServiceSpec::default();
