@@ -1,7 +1,8 @@
-//! Reads files that the command line names. A device such as `/dev/zero` has no end, so each file has a maximum size.
+//! Reads and writes files for commands. A device such as `/dev/zero` has no end, so each file has a maximum size.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Maximum size of a text file, in bytes. The kernel accepts at most 6 MiB of environment variables for a program.
@@ -43,6 +44,25 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 pub fn read_password(from: impl Read) -> io::Result<String> {
     let bytes = read_all(from, TEXT_BYTES_MAX)?;
     String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.utf8_error()))
+}
+
+/// Creates or replaces a file, completely or not at all. The new file has the permissions `mode`.
+///
+/// # Errors
+/// Returns an error if the file or its folder cannot be written.
+pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let temporary = folder.join(format!(".{}.{}.tmp", name.to_string_lossy(), std::process::id()));
+    let write = || {
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&temporary, path)?;
+        File::open(folder)?.sync_all()
+    };
+    // Ignore errors: the temporary file may not exist, and nothing reads it.
+    write().inspect_err(|_| drop(std::fs::remove_file(&temporary)))
 }
 
 #[cfg(test)]

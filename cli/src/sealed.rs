@@ -9,6 +9,8 @@
 //! Numbers are little-endian. The SHA-256 digest shows whether the file is damaged, without the passphrase. If the
 //! digest is correct but decryption fails, the passphrase is wrong.
 
+use std::io::{self, Read};
+
 use argon2::{Algorithm, Argon2, Params, Version};
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
@@ -16,6 +18,7 @@ use ring::digest::{SHA256, digest};
 use zeroize::Zeroizing;
 
 use crate::errors::{Error, Result};
+use crate::files::read_all;
 
 const MAGIC: &[u8; 8] = b"rswarmbk";
 const FORMAT: u32 = 1;
@@ -69,6 +72,16 @@ fn seal_at(cost: Cost, content: &[u8], passphrase: &str) -> Result<Vec<u8>> {
     file.extend(sealed.map_err(|_| Error::Failed("the backup is too large to encrypt".into()))?);
     file.extend_from_slice(digest(&SHA256, &file).as_ref());
     Ok(file)
+}
+
+/// Reads a backup of up to `max` bytes. Any other file is only read far enough for [`open`] to refuse it.
+///
+/// # Errors
+/// Returns an error if the file cannot be read or is larger.
+pub fn read(mut from: impl Read, max: u64) -> io::Result<Vec<u8>> {
+    let mut start = Vec::new();
+    from.by_ref().take(MAGIC.len() as u64).read_to_end(&mut start)?;
+    if start == MAGIC { read_all(start.as_slice().chain(from), max) } else { Ok(start) }
 }
 
 /// Decrypts a backup that [`seal`] has encrypted.
@@ -150,5 +163,13 @@ mod tests {
         file[8] = 2;
         let text = opened(&file, "p").unwrap_err();
         assert!(text.contains("format 2") && text.contains("reads up to 1"), "{text}");
+    }
+
+    #[test]
+    fn a_file_without_an_end_is_not_read_to_its_end() {
+        assert_eq!(read(io::repeat(0), u64::MAX - 1).unwrap().len(), MAGIC.len());
+        let error = read(MAGIC.chain(io::repeat(0)), 1_000).unwrap_err();
+        assert_eq!(error.to_string(), "it has more than 1000 bytes");
+        assert_eq!(read(&b"rswarmbk and more"[..], 1_000).unwrap(), b"rswarmbk and more");
     }
 }

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use rswarm_api::pb;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::{Status, Streaming};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::{Code, Status, Streaming};
 
 use crate::daemon::Daemon;
 
@@ -32,6 +32,8 @@ struct Source {
     /// Start time for a reconnect if no event was received yet.
     began: u64,
     has_begun: bool,
+    /// Earliest time of the next attempt to connect for the first time.
+    retry_at: Instant,
     /// Time since which the source is unreachable.
     lost: Option<Instant>,
     /// Next event of the source.
@@ -61,6 +63,7 @@ impl EventStream {
             stream: None,
             began: now_ns(),
             has_begun: false,
+            retry_at: Instant::now(),
             lost: None,
             head: None,
             is_open: true,
@@ -118,13 +121,18 @@ impl Source {
     async fn fill(&mut self) -> Result<(), Status> {
         loop {
             let Some(stream) = &mut self.stream else {
+                sleep_until(self.retry_at).await;
                 match self.open().await {
                     Ok(stream) => (self.stream, self.has_begun, self.lost) = (Some(stream), true, None),
-                    // Some workers have no permission to read the cluster's events, and a node outside a cluster has
-                    // none. In both cases, only show the events of this node.
-                    Err(_) if self.scope == Scope::Cluster && !self.has_begun => {
-                        self.is_open = false;
-                        return Ok(());
+                    // Until the cluster answers, only show the events of this node. The cluster may lack a leader, or
+                    // the node may not be in a cluster yet. A worker without permission does not ask again.
+                    Err(error) if self.scope == Scope::Cluster && !self.has_begun => {
+                        if self.is_over() || matches!(error.code(), Code::PermissionDenied | Code::Unimplemented) {
+                            self.is_open = false;
+                            return Ok(());
+                        }
+                        self.continue_from_start();
+                        self.retry_at = Instant::now() + PAUSE;
                     }
                     Err(_) if self.has_begun && self.lost.get_or_insert_with(Instant::now).elapsed() < AWAY_MAX => {
                         sleep(PAUSE).await;
@@ -139,19 +147,29 @@ impl Source {
                     self.head = Some(event);
                     return Ok(());
                 }
-                Ok(None) if self.request.until > 0 && now_ns() >= self.request.until => {
+                Ok(None) if self.is_over() => {
                     self.is_open = false;
                     return Ok(());
                 }
                 // The daemon or the manager was restarted, or the node uses another manager now.
                 Ok(None) | Err(_) => {
                     self.stream = None;
-                    if self.request.since == 0 {
-                        self.request.since = self.began;
-                    }
+                    self.continue_from_start();
                     sleep(PAUSE).await;
                 }
             }
+        }
+    }
+
+    /// Returns whether the requested period has ended.
+    fn is_over(&self) -> bool {
+        self.request.until > 0 && now_ns() >= self.request.until
+    }
+
+    /// Makes the next connection return the events that happen until it is open.
+    fn continue_from_start(&mut self) {
+        if self.request.since == 0 {
+            self.request.since = self.began;
         }
     }
 

@@ -47,6 +47,8 @@ fn services_use_networks_of_their_nodes(cluster: &Cluster) {
     let shown = address(worker, "bridge");
     assert!(shown.starts_with("172.17.0."), "{shown}");
     cluster.until("the host reaches its container", || fetch(worker, &shown));
+    let found = must(worker, &format!("run --rm {BUSYBOX} ping -c 1 bridge"));
+    assert!(found.contains(&format!("({shown})")), "{found}");
     cluster.run("service rm bridge");
 
     let create = |host: &Host, range: &str| {
@@ -55,15 +57,35 @@ fn services_use_networks_of_their_nodes(cluster: &Cluster) {
     };
     create(manager, "192.0.2.16/28");
     create(worker, "192.0.2.32/28");
-    cluster.run("network create --driver macvlan --scope swarm --config-from conf lan");
+    cluster.run("network create --driver macvlan --scope swarm --attachable --config-from conf lan");
     service("lan");
     let [one, other] = [manager, worker].map(|host| address(host, "lan"));
     assert_eq!((one.as_str(), other.as_str()), ("192.0.2.16", "192.0.2.32"));
     let ping = format!("exec {} ping -c 1 -W 1 {other}", container(manager, "lan"));
     cluster.until("the containers are in the same LAN", || rswarm(manager, &ping).is_success());
     refused(worker, "network rm conf").says(4, &["configuration \"conf\" is in use by network \"lan\""]);
+    let found = must(worker, &format!("run --rm --network lan {BUSYBOX} ping -c 1 lan"));
+    assert!(found.contains(&format!("({other})")), "{found}");
+
+    // The worker's task ends while its daemon is down.
+    let pid = must(worker, &format!("inspect --format {{{{.State.Pid}}}} {}", container(worker, "lan")));
+    worker.sigkill_daemon().unwrap();
+    worker.exec(&["kill", "-KILL", pid.trim()]).unwrap().text().unwrap();
+    cluster.run("service update --detach --constraint-add node.role==manager lan");
+    worker.start_daemon(&[]).unwrap();
+    let run = format!("run --detach --name box --network lan --ip {other} {BUSYBOX} {HTTPD}");
+    cluster.until("the task's address is free", || {
+        rswarm(worker, "rm --force box");
+        rswarm(worker, &run).is_success()
+    });
     cluster.run("service rm lan");
-    cluster.run("network rm lan");
+    must(worker, "restart --time 0 box");
+    must(manager, &format!("run --rm --network lan {BUSYBOX} ping -c 1 -W 5 {other}"));
+    refused(manager, &format!("run --rm --network lan --publish 80 {BUSYBOX} true"))
+        .says(125, &["cannot publish ports"]);
+    refused(manager, "network rm lan").says(4, &["in use"]);
+    must(worker, "rm --force box");
+    cluster.until("the network is unused", || rswarm(manager, "network rm lan").is_success());
     for host in [manager, worker] {
         cluster.until("the configuration is unused", || rswarm(host, "network rm conf").is_success());
     }

@@ -74,16 +74,17 @@ impl ContainerCall {
 
     /// Forwards data between the client and the container until the command ends or the client disconnects. If the
     /// client disconnects, the command continues. `told` is called with the result before the client's connection is
-    /// closed.
+    /// closed. Returns whether the client has typed the detach keys.
     pub async fn carry(
         mut self,
         client: impl AsyncRead + AsyncWrite,
         streams: Streams,
         told: impl FnOnce(Option<&End>),
-    ) {
+    ) -> bool {
         let (mut reader, mut writer) = tokio::io::split(client);
         let sender = self.sender();
         let Streams { stdin, stdout, stderr, is_framed, mut keys } = streams;
+        let mut has_detached = false;
         let speak = async {
             let mut buffer = BytesMut::new();
             loop {
@@ -106,6 +107,7 @@ impl ContainerCall {
                             break;
                         }
                         if leaves {
+                            has_detached = true;
                             return;
                         }
                     }
@@ -140,6 +142,7 @@ impl ContainerCall {
             None => drop(sender.send(message(Message::Leave(Nothing {}))).await),
             Some(_) => drop(writer.shutdown().await),
         }
+        has_detached
     }
 }
 

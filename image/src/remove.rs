@@ -21,8 +21,8 @@ pub enum Removed {
 impl ImageStore {
     /// Removes a name, and the image if this was its last name.
     ///
-    /// An id removes all names if they belong to one repository, or with `force`. If a container uses the image, the
-    /// last name always stays, because the container needs the layers. This call blocks.
+    /// An id removes all names if they belong to one repository, or with `force`. An image that a container uses
+    /// always stays, because the container needs the layers. Only `force` removes its last name. This call blocks.
     ///
     /// # Errors
     ///
@@ -40,11 +40,12 @@ impl ImageStore {
             let record = inner.find(reference)?;
             let gone = names_to_remove(&record, reference, force)?;
             let is_last = record.tags.iter().chain(&record.repo_digests).all(|name| gone.contains(name));
-            if is_last && in_use(&record.id) {
+            let is_needed = is_last && in_use(&record.id);
+            if is_needed && !(force && own_name(&record, reference).is_some()) {
                 return Err(ImageError::InUse { reference: reference.to_owned(), id: record.id });
             }
             removed.extend(gone.iter().map(|name| Removed::Untagged(familiar_name(name).to_owned())));
-            if is_last {
+            if is_last && !is_needed {
                 inner.index.delete(&record)?;
                 removed.push(Removed::Deleted(record.id.to_string()));
             } else {
@@ -83,19 +84,22 @@ impl Inner {
     }
 }
 
+/// Returns the complete name and the repository if the text is a name of the image, and `None` if it is its id.
+fn own_name(record: &Record, text: &str) -> Option<(String, String)> {
+    let reference = Reference::parse(text).ok()?;
+    let name = match reference.digest() {
+        Some(digest) => reference.digested_name(digest),
+        None => reference.tagged_name()?,
+    };
+    let is_name = record.tags.contains(&name) || record.repo_digests.contains(&name);
+    is_name.then(|| (name, reference.name()))
+}
+
 /// Returns the names to remove: the given one, and its digests if it is the last tag of the repository. An id returns
 /// all names.
 fn names_to_remove(record: &Record, text: &str, force: bool) -> Result<BTreeSet<String>, ImageError> {
-    let named = Reference::parse(text).ok().and_then(|reference| {
-        let name = match reference.digest() {
-            Some(digest) => reference.digested_name(digest),
-            None => reference.tagged_name()?,
-        };
-        let is_name = record.tags.contains(&name) || record.repo_digests.contains(&name);
-        is_name.then_some((name, reference.name()))
-    });
     let all = || record.tags.iter().chain(&record.repo_digests).cloned().collect::<BTreeSet<_>>();
-    if let Some((name, repository)) = named {
+    if let Some((name, repository)) = own_name(record, text) {
         let is_tag = record.tags.contains(&name);
         let others = record.tags.iter().any(|tag| *tag != name && repository_of(tag) == repository);
         let mut gone = BTreeSet::from([name]);

@@ -245,8 +245,12 @@ async fn removal_takes_names_first_and_shared_layers_last() {
         [Removed::Untagged("first:latest".into())],
         "not its last name"
     );
-    let error = refused(store.remove("other:1", true, &|_| true));
-    assert!(error.contains("is used by a container"), "{error}");
+    for (reference, force) in [("other:1", false), (&first.id(), true)] {
+        let error = refused(store.remove(reference, force, &|_| true));
+        assert!(error.contains("is used by a container"), "{error}");
+    }
+    assert_eq!(store.remove("other:1", true, &|_| true).unwrap(), [Removed::Untagged("other:1".into())]);
+    store.tag(&first.id(), "other:1").expect("the image stays for its container");
     let removed = store.remove("other:1", false, &|_| false).unwrap();
     assert_eq!(removed[..2], [Removed::Untagged("other:1".into()), Removed::Deleted(first.id())]);
     assert_eq!(removed.len(), 3, "one layer goes with it: {removed:?}");

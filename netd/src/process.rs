@@ -124,7 +124,9 @@ fn start_log() {
     let level = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(LOG_FILTER));
     // This fails if the binary has already set up logging, which is fine.
-    let _ = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).with_env_filter(level).try_init();
+    // Reporting that a line cannot be written, for example on a full disk, would panic.
+    let log = tracing_subscriber::fmt().with_writer(io::stderr).log_internal_errors(false);
+    let _ = log.with_ansi(false).with_env_filter(level).try_init();
 }
 
 /// Moves netd out of the daemon's session and cgroup, and makes it one of the last processes that the OOM killer

@@ -26,10 +26,10 @@ use crate::files::{DataDir, make_dir};
 use crate::gateway::{Gateway, Target};
 use crate::life::Event;
 use crate::local::LocalApi;
-use crate::remap::Remap;
 use crate::options::{DaemonOptions, Settings};
 use crate::owner::Owner;
 use crate::recovery::finding::look_up_managers;
+use crate::remap::Remap;
 use crate::requests::{Membership, Message};
 use crate::{open_files, resume, serve, shutdown};
 
@@ -117,6 +117,8 @@ fn init_logging(level: &str) -> Result<(), AnyError> {
         .with_writer(std::io::stderr)
         .with_target(false)
         .with_ansi(false)
+        // Reporting that a line cannot be written, for example on a full disk, would panic.
+        .log_internal_errors(false)
         .try_init()
 }
 

@@ -12,7 +12,7 @@ const USERS_FILE: &str = "/etc/subuid";
 const GROUPS_FILE: &str = "/etc/subgid";
 /// The name that `default` stands for. Docker uses the same one, so bind mounts keep working after a move from Docker.
 const DEFAULT_NAME: &str = "dockremap";
-/// The first id and the size of a new range, as with `useradd`.
+/// New ranges start at this id or later and have this size, as with `useradd`.
 const FIRST_ID: u32 = 100_000;
 const NEW_IDS: u32 = 65_536;
 /// Maximum number of ranges, which keeps a map within the one page that the kernel reads.

@@ -312,7 +312,12 @@ fn mounts(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Vec<Value> {
         .into_iter()
         .filter(|(target, ..)| is_late(target) || !is_covered(plan, target))
         .filter(|(target, ..)| *target != SHARED_MEMORY || !plan.host.lacks_shared_memory)
-        .map(|(target, kind, options)| system_mount(plan, resolved.joined, target, kind, options))
+        .flat_map(|(target, kind, options)| match target {
+            CGROUPS if resolved.is_embedded && resolved.joined.pid.is_some() && !resolved.cgroup_names.is_empty() => {
+                cgroup_binds(resolved)
+            }
+            _ => vec![system_mount(plan, resolved.joined, target, kind, options)],
+        })
         .collect();
     let mut later: Vec<(String, Value)> = Vec::new();
     for name in ["hosts", "hostname", "resolv.conf"] {
@@ -338,6 +343,19 @@ fn mounts(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Vec<Value> {
     later.sort_by_key(|(target, _)| target.matches('/').count());
     all.extend(later.into_iter().map(|(_, mount)| mount));
     all
+}
+
+/// Mounts the container's cgroups of version 1 one by one, for a container in the PID namespace of another one.
+///
+/// The embedded runtime would look up its own process in the host's `/proc`, by the number in that other namespace.
+fn cgroup_binds(resolved: &Resolved<'_>) -> Vec<Value> {
+    let options = ["nosuid", "noexec", "nodev", "mode=755"];
+    let folder = json!({"destination": CGROUPS, "type": "tmpfs", "source": "tmpfs", "options": options});
+    let bind = |name: &String| {
+        let (target, source) = (format!("{CGROUPS}/{name}"), format!("{CGROUPS}/{name}{}", resolved.cgroup));
+        json!({"destination": target, "type": "bind", "source": source, "options": ["bind", "nosuid", "noexec", "nodev"]})
+    };
+    [folder].into_iter().chain(resolved.cgroup_names.iter().map(bind)).collect()
 }
 
 fn system_mount(plan: &ContainerPlan, joined: &Joined, target: &str, kind: &str, options: &[&str]) -> Value {

@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
 use nix::unistd::Pid;
-use rswarm_image::mount_rootfs;
+use rswarm_image::{is_disk_full, mount_rootfs};
 use rustix::fs::CWD;
 use rustix::mount::{MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree};
 
@@ -22,16 +22,14 @@ use crate::user_map::UserMap;
 /// An open user namespace.
 pub(crate) struct UserNamespace(pub OwnedFd);
 
-/// This host cannot run containers in user namespaces.
+/// The reason why a host cannot run containers in user namespaces.
 #[derive(Debug, thiserror::Error)]
 pub enum RemapError {
     #[error("it needs the embedded runtime; remove the setting \"runtime\"")]
     Runtime,
     #[error("the kernel refuses to create a user namespace; check the sysctl user.max_user_namespaces")]
     Namespace(#[source] io::Error),
-    #[error(
-        "it needs Linux 5.19 or newer, and a data folder on a file system with idmapped mounts (ext4, XFS, Btrfs)"
-    )]
+    #[error("it needs Linux 5.19 or newer, and a data folder on a file system with idmapped mounts (ext4, XFS, Btrfs)")]
     Mounts(#[source] io::Error),
 }
 
@@ -78,7 +76,11 @@ impl UserMap {
         // The mounts disappear with the thread's own mount namespace.
         let mounted = std::thread::scope(|scope| scope.spawn(mount).join());
         let _ = fs::remove_dir_all(scratch);
-        mounted.unwrap_or_else(|_| Err(io::Error::other("the check panicked"))).map_err(RemapError::Mounts)
+        match mounted.unwrap_or_else(|_| Err(io::Error::other("the check panicked"))) {
+            // The daemon must also start on a full disk, so that users can remove something.
+            Err(error) if !is_disk_full(&error) => Err(RemapError::Mounts(error)),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 mod container_support;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use container_support::Lab;
 use rswarm_runtime::volume::{VolumeStore, VolumeWish};
@@ -77,16 +77,20 @@ async fn binds_volumes_and_tmpfs_are_where_they_were_asked_for(lab: Lab) {
     // The volume's content outlives the container.
     lab.runtime().delete("t", true).await.unwrap();
     assert_eq!(lab.runtime().volume_users("filled"), [""; 0]);
+    fs::create_dir(volumes.path().join("filled/_data/empty")).unwrap();
     let ended = lab
         .shell("u", "cat /sub/file; cat /v", |service| {
+            let mut empty = mount(MountKind::Volume, "filled", "/bin");
+            empty.volume.subpath = "empty".to_owned();
             let mut part = mount(MountKind::Volume, "filled", "/sub");
             part.volume.subpath = "sub".to_owned();
             let mut file = mount(MountKind::Volume, "filled", "/v");
             file.volume.subpath = "written".to_owned();
-            service.task.container.mounts = vec![part, file];
+            service.task.container.mounts = vec![part, file, empty];
         })
         .await;
     assert_eq!(ended.stdout, ["from the image", "w"], "{:?}", ended.stderr);
+    assert!(volumes.path().join("filled/_data/empty/busybox").exists(), "an empty part gets the image's files");
 }
 
 /// Returns the value that the kernel reports for a soft memory limit. Newer kernels accept this limit for cgroup v1,
@@ -191,7 +195,13 @@ async fn a_given_network_namespace_is_joined_and_the_host_s_is_shared() {
 }
 
 async fn the_ipc_and_pid_namespaces_of_another_container_are_joined_with_its_shared_memory(lab: Lab) {
-    lab.runtime().start(lab.plan("a", &["sh", "-c", "echo hello >/dev/shm/told; exec sleep 600"])).await.unwrap();
+    // The next process gets a number that is probably unused on the host.
+    let first = "echo 30000 >/proc/sys/kernel/ns_last_pid; echo hello >/dev/shm/told; exec sleep 600";
+    let mut plan = lab.plan("a", &["sh", "-c", first]);
+    plan.host.is_privileged = true;
+    lab.runtime().start(plan).await.unwrap();
+    let told = format!("/proc/{}/root/dev/shm/told", lab.pid_in("a", "init"));
+    lab.until("the first container is ready", async || Path::new(&told).exists()).await;
     let look = "until cat /dev/shm/told 2>/dev/null; do sleep 0.02; done
                 busybox readlink /proc/self/ns/ipc; busybox readlink /proc/self/ns/pid";
     let joining = |id: &str, other: &str| {

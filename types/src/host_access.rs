@@ -84,8 +84,12 @@ impl HostAccess {
         match self {
             _ if task.container.privileges.shares_users => None,
             Self { privileged: true, .. } => Some("privileged mode is incompatible with user namespaces"),
-            Self { shares_pid: true, .. } => Some("cannot share the host PID namespace when user namespaces are enabled"),
-            _ if is_on_host_network => Some("cannot share the host's network namespace when user namespaces are enabled"),
+            Self { shares_pid: true, .. } => {
+                Some("cannot share the host PID namespace when user namespaces are enabled")
+            }
+            _ if is_on_host_network => {
+                Some("cannot share the host's network namespace when user namespaces are enabled")
+            }
             _ => None,
         }
     }

@@ -17,6 +17,7 @@ use rswarm_types::assignment::AssignedTask;
 use tokio::sync::mpsc;
 
 use crate::agent::CallError;
+use crate::host::Host;
 use crate::look;
 use crate::worker::Worker;
 
@@ -123,9 +124,8 @@ impl Worker {
     async fn publish_command(&self, id: TaskId, exec: &pb::ExecOrder) -> Option<String> {
         let is_running = self.standing(id).await?.container.is_some_and(|container| container.is_running());
         let (program, arguments) = exec.argv.split_first().filter(|_| is_running)?;
-        let random = || self.inner.host.random();
         let command = match exec.id.as_str() {
-            "" => format!("{:016x}{:016x}{:016x}{:016x}", random(), random(), random(), random()),
+            "" => new_command_id(&*self.inner.host),
             known => known.to_owned(),
         };
         let is_new = exec.id.is_empty().then_some("exec_create");
@@ -164,6 +164,11 @@ impl Worker {
             Err(_) => caller.refuse(EnterFailure::NoContainer, format!("no such container: {}", order.container)).await,
         }
     }
+}
+
+/// Returns an id for a command in a container, in the form of Docker's `execID`.
+pub(crate) fn new_command_id(host: &dyn Host) -> String {
+    format!("{:016x}{:016x}{:016x}{:016x}", host.random(), host.random(), host.random(), host.random())
 }
 
 fn refusal(error: &CallError) -> EnterFailure {

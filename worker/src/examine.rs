@@ -68,7 +68,7 @@ pub async fn node(
         has_foreign_drop: networks.checkup.has_foreign_drop,
         gossip: Some(overlay.gossip_state()),
         certificate: Some(credentials.validity()),
-        network: read_host_network().await,
+        network: read_host_network().await.unwrap_or_default(),
     }
 }
 

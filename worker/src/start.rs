@@ -201,7 +201,11 @@ impl Worker {
             gateway_hint: remembered.gateway,
             tunnel_keys: ring.files(),
             seals_in_user_space: config.user_space_tunnels,
-            remapped: config.runtime.user_map().cloned().map(|map| NamespaceSource::new(move || map.new_network_namespace())),
+            remapped: config
+                .runtime
+                .user_map()
+                .cloned()
+                .map(|map| NamespaceSource::new(move || map.new_network_namespace())),
         })
         .await?;
         let keeper = KeyKeeper { ring, overlay: overlay.clone(), life: config.tunnel_key_life };

@@ -230,7 +230,7 @@ pub fn standalone_view(
 /// Returns the state and the status to show. Returns `None` if those of the last run are already correct.
 fn state_words(standing: &Standing, now: TimestampMs) -> Option<(String, String)> {
     let ended = |word: &str| {
-        let last = standing.record.last.as_ref()?;
+        let last = standing.last_end()?;
         Some(format!("{word} ({}) {} ago", last.code, words_for(now.since(last.at))))
     };
     let never_ran = standing.never_ran();

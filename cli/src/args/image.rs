@@ -182,7 +182,7 @@ later!(LaterRm { "no-prune" });
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm image rm nginx:1.26")]
 pub struct Rm {
-    /// Also remove images with several names or with stopped containers
+    /// Also remove images with several names, and the last name of an image that containers use
     #[arg(long, short)]
     pub force: bool,
     #[command(flatten)]

@@ -1,8 +1,7 @@
 //! The `backup` commands.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, IsTerminal, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use futures::stream;
@@ -16,13 +15,15 @@ use super::cluster::{availability, say_how_to_join};
 use crate::args::backup::{Inspect, Passphrase, Restore, Save};
 use crate::client::Client;
 use crate::errors::{Error, Result};
-use crate::files::read_password;
+use crate::files::{read_password, replace};
 use crate::json::Object;
 use crate::output::{self, line, note, out};
 use crate::{human, inspect, sealed, secret};
 
 /// Maximum amount of the cluster's state to send in one message, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
+/// Maximum size of a backup: the 4 GiB of state that a daemon accepts, and room for the description.
+const FILE_BYTES_MAX: u64 = (4 << 30) + (1 << 20);
 const INSTEAD: &str = "use --passphrase-file";
 
 pub async fn save(client: &Client, args: Save) -> Result<()> {
@@ -121,13 +122,12 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
 
 /// Decrypts a backup, and returns its manifest and the cluster's state.
 fn open(path: &Path, passphrase: &Passphrase) -> Result<(pb::BackupManifest, Zeroizing<Vec<u8>>)> {
-    let mut file = Vec::new();
     let read = if path == Path::new("-") {
-        io::stdin().lock().read_to_end(&mut file)
+        sealed::read(io::stdin().lock(), FILE_BYTES_MAX)
     } else {
-        File::open(path).and_then(|mut opened| opened.read_to_end(&mut file))
+        File::open(path).and_then(|opened| sealed::read(opened, FILE_BYTES_MAX))
     };
-    read.map_err(|e| Error::Failed(format!("{} cannot be read: {e}", path.display())))?;
+    let file = read.map_err(|e| Error::Failed(format!("{} cannot be read: {e}", path.display())))?;
     let content = sealed::open(&file, || old_passphrase(passphrase))?;
     let mut rest = content.as_slice();
     let manifest = pb::BackupManifest::decode_length_delimited(&mut rest)
@@ -197,22 +197,7 @@ impl Target {
     /// Writes the backup. An existing file is replaced completely or not at all.
     fn write(&self, bytes: &[u8]) -> Result<()> {
         let Self::File(path) = self else { return output::write(bytes) };
-        let failed = |e: io::Error| Error::Failed(format!("{} cannot be written: {e}", path.display()));
-        let Some(name) = path.file_name() else { return Err(failed(io::ErrorKind::InvalidFilename.into())) };
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let temporary = folder.join(format!(".{}.{}.tmp", name.to_string_lossy(), std::process::id()));
-        let written = (|| {
-            let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, path)?;
-            File::open(folder)?.sync_all()
-        })();
-        if written.is_err() {
-            // Ignore errors: the temporary file may not exist, and nothing reads it.
-            let _ = std::fs::remove_file(&temporary);
-        }
-        written.map_err(failed)
+        replace(path, bytes, 0o600).map_err(|e| Error::Failed(format!("{} cannot be written: {e}", path.display())))
     }
 }
 

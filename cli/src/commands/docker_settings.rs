@@ -2,7 +2,7 @@
 //! Docker's file, because both daemons may run on one host.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use rswarm_node::{CONFIG_FILE, ConfigProblem, check_config};
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use crate::args::image_from::Import;
 use crate::errors::{Error, Result};
-use crate::files::read_text;
+use crate::files::{read_text, replace};
 use crate::host::Host;
 use crate::output::{line, out};
 
@@ -77,8 +77,7 @@ pub fn import(host: &Host, from: &Path, args: &Import) -> Result<()> {
         out(&format!("Would be added to {CONFIG_FILE}:\n{lines}"))?;
     } else {
         // Write the new settings first. At the end of the file, TOML would add them to the last `[TABLE]`.
-        let folder = target.parent().map_or(Ok(()), std::fs::create_dir_all);
-        let written = folder.and_then(|()| std::fs::write(target, format!("{lines}{known}")));
+        let written = write(target, &format!("{lines}{known}"));
         written.map_err(|error| Error::Failed(format!("{CONFIG_FILE} cannot be written: {error}")))?;
         out(&format!("Added to {CONFIG_FILE}:\n{lines}"))?;
     }
@@ -89,6 +88,14 @@ pub fn import(host: &Host, from: &Path, args: &Import) -> Result<()> {
         line("To apply the settings, restart the daemon: systemctl restart rswarm")?;
     }
     Ok(())
+}
+
+/// Replaces the configuration file, completely or not at all. Its permissions stay, and so does a link to it.
+fn write(path: &Path, text: &str) -> std::io::Result<()> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let mode = std::fs::metadata(&path).map_or(0o644, |data| data.mode() & 0o777);
+    replace(&path, text.as_bytes(), mode)
 }
 
 /// Converts the settings that rswarm knows under the same name. `known` is the current content of `config.toml`, whose
@@ -104,7 +111,15 @@ fn convert(given: &Map<String, Value>, known: &str) -> Converted {
             (name, value) => (name, value.clone()),
         };
         let added = format!("{name} = {}", toml(&value));
-        let with = |text: &str| check_config(&format!("{added}\n{}\n{text}", converted.lines.join("\n")));
+        let check =
+            |more: &str, text: &str| check_config(&format!("{added}\n{more}\n{}\n{text}", converted.lines.join("\n")));
+        // Some log drivers, such as gelf, are only valid together with their options, which come next.
+        let options = given.get("log-opts").and_then(Value::as_object).filter(|_| name == "log-driver");
+        let options = options.map(|options| format!("log-opts = {}", toml(&texts(options))));
+        let with = |text: &str| match (check("", text), &options) {
+            (Err(ConfigProblem::Value(_)), Some(options)) => check(options, text),
+            (alone, _) => alone,
+        };
         let why = match NOT_COPIED.iter().find(|(other, _)| *other == name) {
             Some((_, why)) => (*why).to_owned(),
             None => match (with(""), with(known)) {
@@ -182,5 +197,28 @@ mod tests {
             let Converted { lines, left_out } = converted(json, known);
             assert!(lines.is_empty() && left_out[0].contains(word), "{lines:?} {left_out:?}");
         }
+    }
+
+    #[test]
+    fn a_log_driver_comes_with_the_options_that_it_needs() {
+        let json = r#"{"log-driver": "gelf", "log-opts": {"gelf-address": "udp://127.0.0.1:12201"}}"#;
+        let Converted { lines, left_out } = converted(json, "");
+        assert_eq!((lines.len(), left_out), (2, Vec::new()));
+        check_config(&lines.join("\n")).unwrap();
+        for (json, known) in [(r#"{"log-driver": "gelf"}"#, ""), (json, "[log-opts]\nmax-size = \"1m\"")] {
+            assert_eq!(converted(json, known).lines, [""; 0], "{json} {known}");
+        }
+    }
+
+    #[test]
+    fn the_file_is_replaced_as_a_whole_behind_its_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        replace(&file, b"old", 0o600).unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        let reader = std::fs::File::open(&link).unwrap();
+        write(&link, "new").unwrap();
+        assert_eq!(std::io::read_to_string(reader).unwrap(), "old");
+        assert_eq!((read_text(&file).unwrap().as_str(), file.metadata().unwrap().mode() & 0o777), ("new", 0o600));
     }
 }

@@ -10,7 +10,7 @@ use crate::args::volume::{Create, Inspect, Ls, Rm, Volume};
 use crate::client::{Client, is_missing, reference};
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
-use crate::output::{line, out};
+use crate::output::{line, note, out};
 use crate::specs::Problems;
 use crate::{docker_json, inspect, render};
 
@@ -35,7 +35,15 @@ async fn create(client: &Client, args: Create) -> Result<()> {
     problems.finish()?;
     let volume =
         pb::Volume { name: args.name.unwrap_or_default(), driver: args.driver, labels, options, ..Default::default() };
-    line(&client.node(volume, async |mut c, r| c.create_volume(r).await).await?.name)
+    let found = client.node(volume.clone(), async |mut c, r| c.create_volume(r).await).await?;
+    // As in Docker, a volume that exists is not an error.
+    let lacks = |own: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>| {
+        wanted.iter().any(|(key, value)| own.get(key) != Some(value))
+    };
+    if lacks(&found.labels, &volume.labels) || lacks(&found.options, &volume.options) {
+        note(&format!("warning: volume \"{}\" already exists, and keeps its labels and options\n", found.name));
+    }
+    line(&found.name)
 }
 
 /// Parses `KEY=VALUE`. The value starts after the first `=`, as in `o=addr=nas,rw`.

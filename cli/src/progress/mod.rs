@@ -237,6 +237,9 @@ impl Tracker {
             if let Some(why) = &self.undone {
                 return (frame, Verdict::Failed(why.clone()));
             }
+            if total == 0 && view.service.spec.mode == ServiceMode::Global {
+                frame.overall.push_str(", because no available node meets the service's constraints");
+            }
             frame.verify = Some(format!("verify: Service {} converged", view.service.id));
             return (frame, Verdict::Converged);
         }

@@ -20,12 +20,13 @@ pub const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "sc
 /// Keys of `prune --filter`.
 pub const PRUNE_FILTERS: [&str; 3] = ["until", "label", "label!"];
 
-/// Parses the value of `until=`: a time, or a duration before now. Returns Unix nanoseconds.
+/// Parses the value of `until=`: a time, or a duration before now. Returns Unix nanoseconds, and at least 1, because the
+/// daemon takes 0 for no limit.
 ///
 /// # Errors
 /// Returns an error for any other value.
 pub fn until(text: &str, now: jiff::Timestamp) -> Result<u64> {
-    logs::time(text, now).ok_or_else(|| {
+    logs::time(text, now).map(|at| at.max(1)).ok_or_else(|| {
         Error::Usage(format!(
             "invalid --filter \"until={text}\": not a time\n       \
              allowed: 2026-01-02T13:23:37Z, 2026-01-02, Unix seconds, or how long ago, e.g. 24h"

@@ -317,6 +317,31 @@ fn a_port_that_publish_rm_does_not_name_is_told_by_its_target() {
 }
 
 #[test]
+fn a_setting_that_is_not_there_to_be_removed_gives_a_warning() {
+    let spec = created("-e A=1 --label b --mount dst=/c --constraint node.role==worker --dns 10.0.0.1");
+    let told = |line: &str| {
+        let Command::Service(service) = command(&format!("rswarm service update {line} web")) else { panic!() };
+        let Service::Update(args) = *service else { panic!() };
+        super::removes_nothing(&args, &spec, &|_| None)
+    };
+    assert_eq!(
+        told("--env-rm A=2 --label-rm b --mount-rm /c --constraint-rm node.role==worker --dns-rm 10.0.0.1"),
+        [""; 0]
+    );
+    assert_eq!(told("--label-rm A --mount-rm /c/d --constraint-rm node.role==manager --dns-rm 10.0.0.2").len(), 4);
+    assert_eq!(told("--env-rm KEY=secret"), ["--env-rm KEY removes nothing: the service does not have it"]);
+}
+
+#[test]
+fn a_service_asks_for_the_users_of_its_host_and_gives_them_up() {
+    let shares = |spec: &ServiceSpec| spec.task.container.privileges.shares_users;
+    let spec = created("--userns host");
+    assert!(shares(&spec) && shares(&update(&spec, "--force").unwrap()));
+    assert!(!shares(&update(&spec, "--userns=").unwrap()));
+    assert!(update(&spec, "--userns private").is_err());
+}
+
+#[test]
 fn ports_of_one_address_are_added_beside_others_and_stand_in_for_all_addresses() {
     let texts = |spec: &ServiceSpec| spec.endpoint.ports.iter().map(ToString::to_string).collect::<Vec<_>>();
     let old = created("-p 127.0.0.1:8080:80 -p [::1]:9090:90/sctp");

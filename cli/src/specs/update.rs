@@ -219,8 +219,40 @@ pub fn removes_nothing(args: &Update, spec: &ServiceSpec, network_id: &dyn Fn(&s
         files("--secret-rm", PayloadKind::Secret, &args.secret_rm),
         files("--config-rm", PayloadKind::Config, &args.config_rm),
         networks.collect(),
+        kept_settings(args, spec),
     ]
     .concat()
+}
+
+/// Returns a warning for each flag that names a variable, label, mount or similar setting that the service lacks.
+fn kept_settings(args: &Update, spec: &ServiceSpec) -> Vec<String> {
+    type Has<'a> = &'a dyn Fn(&String) -> bool;
+    let (container, placement) = (&spec.task.container, &spec.task.placement);
+    let key = |text: &String| text.split('=').next().unwrap_or_default().to_owned();
+    let plain = |text: &str| text.split_whitespace().collect::<String>();
+    // Messages show no values of variables, which may be passwords.
+    let variables: Vec<String> = args.env_rm.iter().map(key).collect();
+    let all: [(&str, &[String], Has<'_>); 13] = [
+        ("constraint", &args.constraint_rm, &|gone| placement.constraints.iter().any(|old| plain(old) == plain(gone))),
+        ("container-label", &args.container_label_rm, &|gone| container.labels.contains_key(gone)),
+        ("device", &args.device_rm, &|gone| container.devices.contains(gone)),
+        ("dns", &args.dns_rm, &|gone| address(gone).is_ok_and(|gone| container.dns.nameservers.contains(&gone))),
+        ("dns-option", &args.dns_option_rm, &|gone| container.dns.options.contains(gone)),
+        ("dns-search", &args.dns_search_rm, &|gone| container.dns.search.contains(gone)),
+        ("env", &variables, &|gone| container.env.iter().any(|old| key(old) == *gone)),
+        ("group", &args.group_rm, &|gone| container.groups.contains(gone)),
+        ("host", &args.host_rm, &|gone| container.hosts.iter().any(|old| is_host(old, gone))),
+        ("label", &args.label_rm, &|gone| spec.labels.contains_key(gone)),
+        ("mount", &args.mount_rm, &|gone| container.mounts.iter().any(|old| old.target == *gone)),
+        ("sysctl", &args.sysctl_rm, &|gone| container.sysctls.contains_key(gone)),
+        ("ulimit", &args.ulimit_rm, &|gone| container.ulimits.iter().any(|old| old.name == *gone)),
+    ];
+    let mut warnings = Vec::new();
+    for (flag, given, has) in all {
+        let absent = given.iter().filter(|gone| !has(gone));
+        warnings.extend(absent.map(|gone| format!("--{flag}-rm {gone} removes nothing: the service does not have it")));
+    }
+    warnings
 }
 
 /// Returns a warning for each `--publish-rm` that removes nothing. The flag takes the container's port, but users may

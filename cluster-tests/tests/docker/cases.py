@@ -114,6 +114,32 @@ def events_tell_of_commands(client):
         assert one in events, (one, events)
 
 
+def events_tell_of_detached_terminals(client):
+    box = client.containers.run(IMAGE, "sh", name=PREFIX + "left", detach=True, tty=True, stdin_open=True)
+    command = client.api.exec_create(box.id, "sh", stdin=True, tty=True)
+    connections = [box.attach_socket(params={"stdin": 1, "stdout": 1, "stream": 1}), client.api.exec_start(command, tty=True, socket=True)]
+    for connection in connections:
+        connection._sock.sendall(b"\x10\x11")
+    told = lambda: {event["Action"] for event in client.events(since=0, until=time.time(), decode=True, filters={"container": box.id})}
+    until("both clients have detached", lambda: {"detach", "exec_detach"} <= told())
+
+
+def only_a_missing_image_makes_clients_pull(client):
+    for option in ({"pid_mode": "container:no-such"}, {"volumes_from": ["no-such"]}):
+        try:
+            client.containers.create(IMAGE, "true", **option)
+            raise AssertionError(option)
+        except docker.errors.APIError as error:
+            assert error.status_code == 400, error
+    refused(docker.errors.ImageNotFound, client.images.remove, "no-such-image")
+
+
+def no_image_is_older_than_1970(client):
+    image = client.containers.create(IMAGE, "true", name=PREFIX + "aged").commit()
+    client.images.prune(filters={"until": "1000000h"})
+    client.images.remove(image.id)
+
+
 def a_container_finds_its_own_id(client):
     box = client.containers.run(IMAGE, "sleep 1000", name=PREFIX + "own", detach=True)
     mounts = box.exec_run("cat /proc/self/mountinfo").output.decode()
@@ -384,6 +410,9 @@ CASES = [
     exec_tells_streams_apart,
     a_connection_is_raw_without_an_upgrade,
     events_tell_of_commands,
+    events_tell_of_detached_terminals,
+    no_image_is_older_than_1970,
+    only_a_missing_image_makes_clients_pull,
     a_container_finds_its_own_id,
     monitoring_finds_counters,
     a_container_is_as_it_was_asked_for,

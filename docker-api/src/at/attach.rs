@@ -82,7 +82,7 @@ pub async fn attach(engine: &Engine, mut asked: Asked, name: &str) -> Result<Ans
         return Err(Refused::conflict(format!("container {name} is {refused}")));
     }
     let (id, tty) = facts(&details);
-    publish(engine, &id, "attach", BTreeMap::new()).await;
+    publish(&engine.daemon, &id, "attach", BTreeMap::new()).await;
     let is_framed = !tty && websocket::accepted(&asked.headers).is_none();
     let streams = Streams {
         stdin: asked.is("stdin"),
@@ -121,11 +121,13 @@ pub async fn attach(engine: &Engine, mut asked: Asked, name: &str) -> Result<Ans
                 return;
             }
             let call = match (call, waiting) {
-                (None, Some(started)) => call_when_started(&daemon, id, runs, what, started).await,
+                (None, Some(started)) => call_when_started(&daemon, id.clone(), runs, what, started).await,
                 (call, _) => call,
             };
-            if let Some(call) = call {
-                call.carry(client, streams, |_| ()).await;
+            if let Some(call) = call
+                && call.carry(client, streams, |_| ()).await
+            {
+                publish(&daemon, &id, "detach", BTreeMap::new()).await;
             }
         })
         .boxed(),
@@ -133,11 +135,11 @@ pub async fn attach(engine: &Engine, mut asked: Asked, name: &str) -> Result<Ans
     Ok(answer)
 }
 
-/// Publishes an event of a container, before the response is sent.
-async fn publish(engine: &Engine, container: &str, action: &str, attributes: BTreeMap<String, String>) {
+/// Publishes an event of a container, and waits until the node has it.
+async fn publish(daemon: &Daemon, container: &str, action: &str, attributes: BTreeMap<String, String>) {
     let order = pb::EventOrder { action: action.to_owned(), attributes };
     // Ignore errors: the container may have been removed in the meantime.
-    if let Ok(mut call) = ContainerCall::open(&engine.daemon, container, What::Event(order)).await {
+    if let Ok(mut call) = ContainerCall::open(daemon, container, What::Event(order)).await {
         while !matches!(call.next().await, Message::End(_)) {}
     }
 }
@@ -261,7 +263,7 @@ pub async fn create_exec(engine: &Engine, mut asked: Asked, name: &str) -> Resul
     let (program, arguments) = order.argv.split_first().map_or(("", &[][..]), |(first, rest)| (first.as_str(), rest));
     // Docker also has the space if there are no arguments.
     let action = format!("exec_create: {program} {}", arguments.join(" "));
-    publish(engine, &container, &action, [("execID".to_owned(), id.clone())].into()).await;
+    publish(&engine.daemon, &container, &action, [("execID".to_owned(), id.clone())].into()).await;
     engine.sessions.add(id.clone(), Exec { container, order, stdout, stderr, keys, ..Exec::default() });
     Ok(json(StatusCode::CREATED, &Json::from(Object::new().with("Id", id))))
 }
@@ -293,6 +295,7 @@ pub async fn start_exec(engine: &Engine, mut asked: Asked, id: &str) -> Result<A
     });
     let started = call.started().await;
     let (sessions, stop, id) = (std::sync::Arc::clone(&engine.sessions), engine.stop.clone(), id.to_owned());
+    let (daemon, attributes) = (engine.daemon.clone(), BTreeMap::from([("execID".to_owned(), id.clone())]));
     let over = move |end: Option<&End>| {
         sessions.change(&id, |exec| (exec.code, exec.sender) = (Some(end.map_or(0, exit_code)), None));
     };
@@ -326,7 +329,11 @@ pub async fn start_exec(engine: &Engine, mut asked: Asked, id: &str) -> Result<A
     engine.tasks.spawn(
         stop.run_until_cancelled_owned(async move {
             match (started, client.ready().await) {
-                (Ok(_), Some(client)) => call.carry(client, streams, over).await,
+                (Ok(_), Some(client)) => {
+                    if call.carry(client, streams, over).await {
+                        publish(&daemon, &exec.container, "exec_detach", attributes).await;
+                    }
+                }
                 (Ok(_), None) => over(None),
                 (Err(end), client) => {
                     over(Some(&end));

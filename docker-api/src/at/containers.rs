@@ -15,7 +15,7 @@ use rswarm_types::spec::ServiceSpec;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{images, tasks};
 use crate::answer::{Answer, Refused, empty, json, ok, stream as streamed, violates};
@@ -221,6 +221,10 @@ fn not_made(status: Status, spec: &ServiceSpec) -> Refused {
         }
         _ if violates(&status, "limit-memory") => {
             Refused::invalid(format!("Minimum memory limit allowed is 6MB: {}", Refused::from(status).text))
+        }
+        // Clients take status 404 for a missing image, and pull it.
+        _ if status.code() == Code::NotFound && Reason::of(&status) != Some(Reason::NoImage) => {
+            Refused::invalid(Refused::from(status).text)
         }
         _ => name_taken(status.into()),
     }

@@ -7,8 +7,9 @@ use http_body_util::BodyExt as _;
 use rswarm_api::{Reason, pb};
 use rswarm_client::reference;
 use serde_json::Value;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
+use super::layers::Layers;
 use crate::answer::{Answer, Refused, empty, json, ok, stream as streamed};
 use crate::docker_json::{Step, find_image, fits_reference, go_arch, image, image_listed, image_name, parent, steps};
 use crate::filters::Filters;
@@ -71,7 +72,10 @@ pub async fn list(engine: &Engine, asked: &Asked) -> Result<Answer, Refused> {
     };
     let mut wanted: Vec<pb::Image> = images.iter().filter(passes).map(named).collect();
     wanted.sort_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
-    Ok(json(StatusCode::OK, &rows(&wanted, |image| image_listed(image, users(&containers, &images, image), None))))
+    let layers = if asked.is("shared-size") { Some(Layers::read(engine, &images).await?) } else { None };
+    let shared = |image: &pb::Image| layers.as_ref().map(|layers| layers.shared(&image.id));
+    let listed = |image| image_listed(image, users(&containers, &images, image), shared(image));
+    Ok(json(StatusCode::OK, &rows(&wanted, listed)))
 }
 
 pub async fn inspect(engine: &Engine, name: &str) -> Result<Answer, Refused> {
@@ -88,7 +92,8 @@ pub async fn remove(engine: &Engine, asked: &Asked, name: &str) -> Result<Answer
         return Err(Refused::not_yet("noprune (--no-prune) is not built yet"));
     }
     let request = pb::RemoveImageRequest { reference: name.to_owned(), force: asked.is("force") };
-    let reply = engine.daemon.node(request, |mut c, r| async move { c.remove_image(r).await }).await?;
+    let reply = engine.daemon.node(request, |mut c, r| async move { c.remove_image(r).await }).await;
+    let reply = reply.map_err(|status| if status.code() == Code::NotFound { no_such(name) } else { status.into() })?;
     let untagged = reply.untagged.iter().map(|name| Object::new().with("Untagged", name));
     let deleted = reply.deleted.iter().map(|id| Object::new().with("Deleted", id));
     Ok(json(StatusCode::OK, &rows(untagged.chain(deleted), |line| line)))
@@ -298,7 +303,8 @@ pub async fn prune(engine: &Engine, asked: &Asked) -> Result<Answer, Refused> {
     let given = |key: &str| filters.values(key).map(str::to_owned).collect();
     let request = pb::PruneImagesRequest {
         all: filters.is("dangling")? == Some(false),
-        until: super::until(&filters)?.unwrap_or_default() * 1_000_000,
+        // For the daemon, 0 means that images of any age are removed.
+        until: super::until(&filters)?.map_or(0, |at_ms| (at_ms * 1_000_000).max(1)),
         labels: given("label"),
         without_labels: given("label!"),
     };

@@ -184,8 +184,9 @@ fn lines(
                 }
             };
             if is_over && !problems.is_empty() && options.is_framed {
-                let why: Vec<String> = problems.iter().cloned().collect();
-                let text = format!("warning: incomplete log stream: {}", why.join("; "));
+                const START: &str = "incomplete log stream: ";
+                let why: Vec<&str> = problems.iter().map(|text| text.trim_start_matches(START)).collect();
+                let text = format!("warning: {START}{}", why.join("; "));
                 out.extend_from_slice(&frame(Kind::System, text.as_bytes()));
             }
             if !out.is_empty() {

@@ -9,6 +9,7 @@ use rswarm_api::pb;
 use serde_json::Value;
 use tokio::time::timeout;
 
+use super::layers::Layers;
 use crate::answer::{Answer, Refused, ok, text};
 use crate::at::images::users;
 use crate::docker_json::{self, Listed, find_image, go_arch, image_listed};
@@ -117,18 +118,14 @@ pub async fn disk_usage(engine: &Engine, asked: &Asked) -> Result<Answer, Refuse
     let request = pb::ContainersRequest { all: true, size: is_wanted("container") };
     let containers = daemon.node(request, |mut c, r| async move { c.containers(r).await }).await?.containers;
     let images = daemon.node(pb::Empty {}, |mut c, r| async move { c.list_images(r).await }).await?.images;
-    let layers = if is_wanted("image") { images.iter().map(|image| image.size).sum() } else { 0 };
-    let mut shown = Object::new().with("LayersSize", layers);
+    let layers = Layers::read(engine, if is_wanted("image") { &images } else { &[] }).await?;
+    let mut shown = Object::new().with("LayersSize", layers.total());
     let mut add = |name: &'static str, kind: &str, all: Vec<Json>| {
         let all = if is_wanted(kind) { Json::List(all) } else { Json::Null };
         shown = std::mem::take(&mut shown).with(name, all);
     };
-    add(
-        "Images",
-        "image",
-        // Report the complete size of each image. Clients subtract shared layers themselves.
-        images.iter().map(|image| image_listed(image, users(&containers, &images, image), Some(0))).collect(),
-    );
+    let listed = |image| image_listed(image, users(&containers, &images, image), Some(layers.shared(&image.id)));
+    add("Images", "image", images.iter().map(listed).collect());
     let image_of =
         |container: &pb::Container| find_image(&images, &container.image).map_or("", |image| image.id.as_str());
     let rows = containers.iter().map(|c| Ok(Listed::read(c.clone())?.shown(image_of(c))));

@@ -7,7 +7,7 @@
 //! programs may have changed the service in the meantime.
 
 use bollard_stubs::models::ServiceSpec as GivenSpec;
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{PortConfig, ServiceSpec};
 use serde_json::{Value, json};
 
 use super::service::{Defaults, spec as usual};
@@ -38,6 +38,8 @@ const PARTS: [(&str, &str); 15] = [
 ];
 const UPDATE: &str = r#"{"Parallelism":0,"FailureAction":"pause","MaxFailureRatio":0,"Order":"stop-first"}"#;
 const ENDPOINT: &str = "EndpointSpec";
+/// The part that contains the names of ports, which rswarm has no other use for. It is no path in a spec.
+const PORT_NAMES: &str = "PortNames";
 /// Fields for which Docker distinguishes zero from a missing value.
 const WITH_ZERO: [&str; 7] = ["SwapBytes", "MemorySwappiness", "Delay", "MaxAttempts", "Window", "Soft", "Hard"];
 /// Maps, which Docker leaves out if they are empty. It keeps other empty objects.
@@ -69,6 +71,15 @@ pub fn as_given(given: &GivenSpec, spec: &ServiceSpec) -> String {
             parts.push((path.to_owned(), printed(&usual, path), given));
         }
     }
+    let ports = given.pointer("/EndpointSpec/Ports").and_then(Value::as_array).into_iter().flatten();
+    let name = |(given, port): (&Value, &PortConfig)| {
+        let name = given.get("Name")?.as_str().filter(|name| !name.is_empty())?;
+        Some(json!([port.protocol.to_string(), port.target, port.published, name]))
+    };
+    let names: Vec<Value> = ports.zip(&spec.endpoint.ports).filter_map(name).collect();
+    if !names.is_empty() {
+        parts.push((PORT_NAMES.to_owned(), Value::Null, names.into()));
+    }
     match serde_json::to_string(&parts) {
         Ok(text) if !parts.is_empty() && text.len() <= BYTES_MAX => text,
         _ => String::new(),
@@ -78,14 +89,34 @@ pub fn as_given(given: &GivenSpec, spec: &ServiceSpec) -> String {
 /// Replaces parts of a spec with the client's form. Parts that the client left out are removed, unless defaults are
 /// shown.
 pub(super) fn restored(mut shown: Object, as_given: &str, defaults: Defaults) -> Object {
-    let parts: Vec<Part> =
-        if as_given.is_empty() { Vec::new() } else { serde_json::from_str(as_given).unwrap_or_default() };
-    for (path, usual, given) in parts {
+    for (path, usual, given) in parts(as_given) {
         if printed(&shown, &path) == usual && (defaults == Defaults::LeftOut || !given.is_null()) {
             shown.replace(&path, Some(given).filter(|given| !given.is_null()).map(Json::from));
         }
     }
     shown
+}
+
+fn parts(as_given: &str) -> Vec<Part> {
+    if as_given.is_empty() { Vec::new() } else { serde_json::from_str(as_given).unwrap_or_default() }
+}
+
+/// The names that a client gave to a service's ports, each after the port's protocol, target and published number.
+#[derive(Default)]
+pub(super) struct PortNames(Vec<(String, u16, u16, String)>);
+
+impl PortNames {
+    pub fn of(spec: &ServiceSpec) -> Self {
+        let part = parts(&spec.as_given).into_iter().find(|(path, ..)| path == PORT_NAMES);
+        Self(part.and_then(|(.., names)| serde_json::from_value(names).ok()).unwrap_or_default())
+    }
+
+    /// Returns the name of a port. If the client did not choose a published number, the port may have any.
+    pub fn get(&self, port: &PortConfig) -> Option<&str> {
+        let protocol = port.protocol.to_string();
+        let with = |number| self.0.iter().find(|name| (&name.0, name.1, name.2) == (&protocol, port.target, number));
+        with(port.published).or_else(|| with(0)).map(|(.., name)| name.as_str())
+    }
 }
 
 /// Returns whether the client has left out `EndpointSpec`.
@@ -186,6 +217,10 @@ mod tests {
             json!({ "TaskTemplate": { "ContainerSpec": {}, "RestartPolicy": {
                 "Condition": "on-failure", "Delay": 100_000_000, "MaxAttempts": 4 } } }),
             json!({ "TaskTemplate": { "ContainerSpec": {} }, "EndpointSpec": { "Mode": "vip" } }),
+            json!({ "TaskTemplate": { "ContainerSpec": {} }, "EndpointSpec": { "Mode": "vip", "Ports": [
+                { "Name": "web", "Protocol": "tcp", "TargetPort": 80, "PublishMode": "ingress" },
+                { "Name": "old", "Protocol": "tcp", "TargetPort": 80, "PublishedPort": 81, "PublishMode": "ingress" },
+                { "Protocol": "udp", "TargetPort": 80, "PublishMode": "ingress" }] } }),
             json!({ "TaskTemplate": { "ContainerSpec": {} }, "UpdateConfig": {
                 "Parallelism": 2, "Delay": 1, "FailureAction": "continue", "MaxFailureRatio": 0.25, "Order": "stop-first" } }),
         ] {
@@ -202,6 +237,17 @@ mod tests {
         let container = &shown["Spec"]["TaskTemplate"]["ContainerSpec"];
         assert_eq!(container["CapabilityAdd"], json!(["CAP_NET_ADMIN", "CAP_SYS_TIME"]));
         assert_eq!(container["DNSConfig"], json!({}), "nobody has changed it");
+    }
+
+    #[test]
+    fn a_port_keeps_its_name_when_the_managers_choose_its_number() {
+        let ports = json!({ "Ports": [{ "Name": "metrics", "TargetPort": 9100 }] });
+        let spec =
+            service_spec(json!({ "TaskTemplate": { "ContainerSpec": {} }, "EndpointSpec": ports }), None).unwrap();
+        let ports = vec![PortConfig { published: 30_000, ..spec.endpoint.ports[0] }];
+        let service = Service { spec: spec.into(), ports, ..Service::default() };
+        let shown = serde_json::to_value(service_with(&service, &Networks::new(), Defaults::Shown)).unwrap();
+        assert_eq!(shown["Endpoint"]["Ports"][0]["Name"], "metrics");
     }
 
     #[test]

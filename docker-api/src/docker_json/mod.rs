@@ -65,9 +65,10 @@ fn nanos(duration: Duration) -> Json {
     Json::Unsigned(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
 }
 
-fn ports(ports: &[PortConfig]) -> Json {
+fn ports(ports: &[PortConfig], names: &as_given::PortNames) -> Json {
     list(ports, |port| {
         Object::new()
+            .with_some("Name", names.get(port).unwrap_or_default())
             .with("Protocol", port.protocol.to_string())
             .with("TargetPort", port.target)
             .with_some("PublishedPort", port.published)

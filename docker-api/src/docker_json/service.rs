@@ -13,7 +13,7 @@ use rswarm_types::spec::{
 };
 use rswarm_types::{NetworkId, Ratio};
 
-use super::as_given::{lacks_endpoint, restored};
+use super::as_given::{PortNames, lacks_endpoint, restored};
 use super::container::container;
 use super::{nanos, object, ports};
 use crate::json::{Json, Object, list};
@@ -39,10 +39,10 @@ pub fn service(service: &Service, networks: &Networks) -> Json {
 pub fn service_with(service: &Service, networks: &Networks, defaults: Defaults) -> Json {
     let spec = |one: &ServiceSpec| restored(spec(one, defaults), &one.as_given, defaults);
     let present = spec(&service.spec);
-    let endpoint = if lacks_endpoint(&present) { Object::new() } else { endpoint_spec(&service.spec.endpoint) };
+    let endpoint = if lacks_endpoint(&present) { Object::new() } else { endpoint_spec(&service.spec) };
     let endpoint = Object::new()
         .with("Spec", endpoint)
-        .with_some("Ports", ports(&service.ports))
+        .with_some("Ports", ports(&service.ports, &PortNames::of(&service.spec)))
         .with_some("VirtualIPs", virtual_ips(service, networks));
     object(&service.id.to_string(), &service.meta)
         .with("Spec", present)
@@ -116,7 +116,7 @@ pub(super) fn spec(spec: &ServiceSpec, defaults: Defaults) -> Object {
         .with("Mode", mode)
         .with_some("UpdateConfig", config(&spec.update))
         .with_some("RollbackConfig", config(&spec.rollback))
-        .with("EndpointSpec", endpoint_spec(&spec.endpoint))
+        .with("EndpointSpec", endpoint_spec(spec))
         .with_some("Stateful", spec.is_stateful)
         .with_some(
             "Schedule",
@@ -262,13 +262,13 @@ fn update_config(config: &UpdateConfig) -> Object {
         .with_some("ProgressDeadline", nanos(config.progress_deadline))
 }
 
-fn endpoint_spec(endpoint: &EndpointSpec) -> Object {
-    let EndpointSpec { mode, balance, ports: published } = endpoint;
+fn endpoint_spec(spec: &ServiceSpec) -> Object {
+    let EndpointSpec { mode, balance, ports: published } = &spec.endpoint;
     Object::new()
         .with("Mode", mode.to_string())
         .with_some("Affinity", balance.by_client.then(|| balance.affinity()))
         .with_some("Prefer", balance.prefers_local.then(|| balance.prefer()))
-        .with_some("Ports", ports(published))
+        .with_some("Ports", ports(published, &PortNames::of(spec)))
 }
 
 fn rebalance(rebalance: &Rebalance) -> Object {

@@ -5,6 +5,7 @@ use rswarm_types::spec::PublishMode;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::{NetworkId, NodeId};
 
+use super::as_given::PortNames;
 use super::service::{Networks, task_template, with_length};
 use super::{object, ports};
 use crate::json::{Json, Object, list};
@@ -44,7 +45,7 @@ fn status(task: &Task) -> Object {
         .with("Message", &status.message)
         .with_some("Err", &status.error)
         .with_some("ContainerStatus", container)
-        .with("PortStatus", Object::new().with_some("Ports", ports(&host)))
+        .with("PortStatus", Object::new().with_some("Ports", ports(&host, &PortNames::of(&task.spec))))
 }
 
 /// Returns the network attachments, with the ingress network first as in Docker.

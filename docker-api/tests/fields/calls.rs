@@ -251,7 +251,6 @@ pub fn calls() -> Vec<Call> {
             ("?all", "there are no images between those of a build"),
             ("?digests", "they are always shown"),
             ("?manifests", MANIFESTS),
-            ("?shared-size", "-1 says that it was not counted"),
         ]),
         ask("GET /images/busybox/json").with::<InspectImageOptions>().idle(&[("?manifests", MANIFESTS)]),
         ask("GET /images/busybox/history").with::<ImageHistoryOptions>(),
@@ -279,11 +278,10 @@ pub fn calls() -> Vec<Call> {
         ask("GET /volumes").with::<ListVolumesOptions>(),
         ask("DELETE /volumes/data").with::<RemoveVolumeOptions>(),
         ask("POST /volumes/prune").with::<PruneVolumesOptions>(),
-        call("POST /services/create", service()).of::<ServiceSpec>().idle(&[("EndpointSpec/Ports/0/Name", SHOWN)]),
+        call("POST /services/create", service()).of::<ServiceSpec>(),
         call("POST /services/web/update?version=5", service())
             .of::<ServiceSpec>()
             .with::<UpdateServiceOptions>()
-            .idle(&[("EndpointSpec/Ports/0/Name", SHOWN)])
             .idle(&[("?registryAuthFrom", "a service has one login for all its specs")]),
         ask("GET /services").with::<ListServicesOptions>(),
         ask("GET /services/web").with::<InspectServiceOptions>(),

@@ -29,6 +29,10 @@ impl Life {
 
     pub(super) fn renew_certificate(&mut self, facts: &Facts) -> Vec<Step> {
         let Some(certificate) = &facts.files.certificate else { return Vec::new() };
+        if !certificate.has_expired && self.certificate.trouble.take().is_some() {
+            // The node has a new certificate from a `join` or a change of its role.
+            self.certificate.backoff = Backoff::default();
+        }
         let is_due = certificate.is_due || certificate.lacks_root || self.certificate.is_key_exposed;
         if !is_due || matches!(self.state, State::Removed(_)) {
             return Vec::new();

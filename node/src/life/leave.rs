@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rswarm_types::session::Leaving;
 use rswarm_types::spec::Role;
 
+use super::certificate::Renewal;
 use super::{Command, Facts, Failure, Life, MembershipError, Purpose, State, Step, Ticket};
 
 /// Maximum time that a leaving manager waits for its demotion, in milliseconds.
@@ -121,6 +122,11 @@ impl Life {
                 departure.stage = Stage::Demoting { refused: answer.err() };
                 Vec::new()
             }
+            // `leave --force` has arrived while the node was asking to stay.
+            Stage::Staying if departure.force => {
+                (departure.stage, departure.until_ms) = (Stage::Demoting { refused: answer.err() }, facts.now_ms);
+                Vec::new()
+            }
             Stage::Staying => self.stay(&answer.err().unwrap_or_else(|| NO_MAJORITY.into())),
             Stage::Contested | Stage::Demoting { .. } | Stage::FindingManager => Vec::new(),
         }
@@ -179,6 +185,7 @@ impl Life {
     pub(super) fn left(&mut self, result: Result<(), Failure>, facts: &Facts) -> Vec<Step> {
         if result.is_ok() {
             self.left_ms = Some(facts.now_ms);
+            self.certificate = Renewal::default();
         }
         if let Some(Command::Leave(departure)) = self.command.take() {
             self.answers.extend(departure.tickets.into_iter().map(|ticket| (ticket, result.clone())));

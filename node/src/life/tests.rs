@@ -576,6 +576,36 @@ fn a_manager_that_the_cluster_needs_stays_unless_it_leaves_by_force() {
 }
 
 #[test]
+fn force_also_counts_while_an_earlier_leave_waits() {
+    let waits = [(Event::RoleAsked(Ok(())), 0, true), (Event::Woken, 20_000, true)];
+    let force = |now_ms| (leave(true), now_ms, true);
+    let answer = |now_ms| (Event::RoleAsked(Err("no leader".into())), now_ms, true);
+    let while_staying = waits.into_iter().chain([force(20_050), answer(20_100)]).collect();
+    let while_asking = vec![force(50), answer(100), (Event::Woken, 3_100, true)];
+    for events in [while_staying, while_asking] {
+        let steps = leaves(false, member(3), events);
+        assert_eq!(steps.last(), Some(&format!("warn, {DEPART}")), "{steps:?}");
+    }
+}
+
+#[test]
+fn an_expired_certificate_is_forgotten_with_its_cluster_and_when_it_is_replaced() {
+    let (_, valid) = member(0);
+    let mut expired = valid.clone();
+    expired.files.certificate = valid.files.certificate.map(|c| Certificate { has_expired: true, is_due: true, ..c });
+    let troubled = || {
+        let (life, steps) = next(member(0).0, Event::Woken, &expired);
+        assert_eq!(words(&steps), "Renew");
+        let (life, _) = next(life, Event::Failed(error().into()), &expired);
+        assert!(life.certificate_trouble().is_some());
+        life
+    };
+    assert_eq!(next(troubled(), Event::Woken, &valid).0.certificate_trouble(), None);
+    let (leaving, _) = next(troubled(), leave(true), &expired);
+    assert_eq!(next(leaving, Event::Done, &Facts::default()).0.certificate_trouble(), None);
+}
+
+#[test]
 fn a_locked_node_needs_its_key_before_it_can_do_anything_else() {
     let identity = IdentityFile::Of(MemberId(1));
     let files = Files { identity, has_raft: true, is_locked: true, ..Files::default() };

@@ -335,7 +335,7 @@ impl LocalApi {
         let (worker, id) = self.shown(&request.name).await?;
         let standing = worker.standing(id).await.ok_or_else(|| refused(&CallError::NotFound(request.name)))?;
         let standing = &standing;
-        let mut record = standing.record.clone();
+        let mut record = Standalone { last: standing.last_end(), ..standing.record.clone() };
         // The spec of a service contains the image name instead of the id.
         let is_named = record.spec.task.container.image == record.image;
         if let Some(image) = is_named.then(|| self.daemon.images.get(&record.image)).flatten() {

@@ -66,7 +66,11 @@ pub fn enter<T: Send>(namespace: impl AsFd + Sync, inside: impl FnOnce() -> io::
 /// # Errors
 ///
 /// If the required rights are missing, or `pin` exists.
-pub fn create<T: Send>(pin: &Path, given: Option<OwnedFd>, inside: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+pub fn create<T: Send>(
+    pin: &Path,
+    given: Option<OwnedFd>,
+    inside: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     on_own_thread(|| {
         File::options().write(true).create_new(true).open(pin)?;
         let made = || {

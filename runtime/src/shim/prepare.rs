@@ -198,14 +198,14 @@ fn sources(
                 }
                 let mapped = remap.map(|remap| remap.volume(dir, path, number)).transpose().map_err(|e| context(&e))?;
                 let path = mapped.as_ref().unwrap_or(path);
-                if *copy {
-                    fill_volume(root, &mount.target, path).map_err(|e| context(&e))?;
+                let path = match subpath.as_str() {
+                    "" => path.clone(),
+                    subpath => pinned(dir, path, subpath, number).map_err(|e| context(&e))?,
+                };
+                if *copy && path.is_dir() {
+                    fill_volume(root, &mount.target, &path).map_err(|e| context(&e))?;
                 }
-                Source::Host(if subpath.is_empty() {
-                    path.clone()
-                } else {
-                    pinned(dir, path, subpath, number).map_err(|e| context(&e))?
-                })
+                Source::Host(path)
             }
         };
         all.push(source);

@@ -41,14 +41,16 @@ impl Remap {
     /// whose PID or IPC namespace it joins, or else that of its network.
     pub fn of_new(plan: &ContainerPlan, joined: Option<u32>) -> Result<Option<Self>, Failure> {
         let Some(map) = &plan.host.users else { return Ok(None) };
-        if let Some(mount) = plan.mounts.iter().find(|m| matches!(m.source, MountSource::Bind { is_shared: true, .. })) {
+        if let Some(mount) = plan.mounts.iter().find(|m| matches!(m.source, MountSource::Bind { is_shared: true, .. }))
+        {
             return Err(Failure::other(format!(
                 "mount {}: shared propagation is not possible with userns-remap; use rslave, or --userns=host",
                 mount.target
             )));
         }
         let select = || {
-            let network = if let NetNs::Path(path) = &plan.netns { Some(UserNamespace::of_network(path)) } else { None };
+            let network =
+                if let NetNs::Path(path) = &plan.netns { Some(UserNamespace::of_network(path)) } else { None };
             for candidate in joined.map(UserNamespace::of_process).into_iter().chain(network) {
                 let candidate = candidate?;
                 if candidate.has(map)? {
@@ -126,7 +128,13 @@ impl Remap {
 
     /// Takes the user, the capabilities and the working directory out of the description of a process, and returns the
     /// steps that set them inside the namespace. `is_first` says whether this is the container's first process.
-    pub fn defer(self, process: &mut Value, plan: &ContainerPlan, user: &User, is_first: bool) -> Result<Entry, Failure> {
+    pub fn defer(
+        self,
+        process: &mut Value,
+        plan: &ContainerPlan,
+        user: &User,
+        is_first: bool,
+    ) -> Result<Entry, Failure> {
         self.map.owner(user.uid, user.gid)?;
         user.groups.iter().try_for_each(|group| self.map.group(*group).map(drop))?;
         let (root, root_group) = self.map.owner(0, 0)?;
@@ -205,7 +213,7 @@ fn become_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
     setgroups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     setresgid(group, group, group)?;
     setresuid(user, user, user)?;
-    // This process has open files of the host, which the container's other processes must not reach through `/proc`.
+    // Other processes of the container must not reach the host's files that are open here through `/proc`.
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 

@@ -311,7 +311,7 @@ fn source(mount: &Mount, volumes: &Path) -> MountSource {
             name: mount.source.clone(),
             path: volume::data_path(volumes, &mount.source),
             subpath: mount.volume.subpath.clone(),
-            copy: !mount.volume.no_copy && mount.volume.subpath.is_empty(),
+            copy: !mount.volume.no_copy,
         },
         MountKind::Tmpfs => MountSource::Tmpfs {
             bytes: mount.tmpfs.size.0,

@@ -1,6 +1,6 @@
 //! Tests of the keys of a service.
 
-use rswarm_types::spec::container::DnsConfig;
+use rswarm_types::spec::container::{DnsConfig, Privileges};
 
 use super::*;
 
@@ -17,6 +17,7 @@ init: true
 tty: yes
 stdin_open: "true"
 read_only: true
+userns_mode: host
 stop_signal: SIGINT
 stop_grace_period: 1m30s
 extra_hosts: {db: 10.0.0.5, here: host-gateway, six: ["fd00::1"]}
@@ -45,6 +46,7 @@ depends_on: [other]
         tty: true,
         open_stdin: true,
         read_only: true,
+        privileges: Privileges { shares_users: true, ..Privileges::default() },
         stop_signal: "SIGINT".into(),
         stop_grace: Some(Duration::from_secs(90)),
         hosts: vec![

@@ -103,6 +103,8 @@ impl Draft {
                 wanted_addresses.iter().all(|address| kept.addresses.of_family(address) == Some(address))
             };
             let addresses = match kept.filter(is_wanted) {
+                // The container's node assigns the addresses.
+                _ if network.spec.is_clusterwide => Addresses::default(),
                 Some(kept) => kept.addresses,
                 None => {
                     let current = kept.map(|kept| kept.addresses).unwrap_or_default();
@@ -121,8 +123,9 @@ fn check_attachable(network: &Network) -> Result<(), Refusal> {
         return Err(Refusal::Conflict(format!("network \"{name}\" is the routing mesh's: containers cannot join it")));
     }
     if network.spec.is_clusterwide {
-        let text = format!("network \"{name}\" is for services; on each node, create one for standalone containers");
-        return Err(Refusal::Conflict(text));
+        let text =
+            format!("network \"{name}\" is not attachable: only services can join it; create it with --attachable");
+        return if network.spec.attachable { Ok(()) } else { Err(Refusal::Conflict(text)) };
     }
     if network.spec.driver != NetworkDriver::Overlay || !network.spec.attachable {
         return Err(Refusal::Conflict(format!(

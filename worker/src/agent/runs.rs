@@ -85,7 +85,7 @@ impl Agent {
                 return Some(self.now_ms());
             }
             if self.standalones.runs.get(&id).is_none_or(|runs| runs.run >= record.runs)
-                && let Err(error) = self.standalones.take_places(record)
+                && let Err(error) = self.attach_standalone(record)
             {
                 self.fail(id, TaskState::Failed, error, None);
             }

@@ -50,7 +50,9 @@ impl Standalones {
         of_services: Vec<TaskId>,
     ) -> Self {
         let known = records.iter().map(|record| record.id).chain(of_services).collect();
-        if let Some(Err(error)) = networks.as_ref().map(|networks| networks.keep_only(&known)) {
+        let release =
+            |networks: &LocalNetworks| networks.keep_only(&known).and_then(|()| networks.remove_unused_parts());
+        if let Some(Err(error)) = networks.as_ref().map(release) {
             tracing::error!(%error, "cannot release the addresses of removed containers");
         }
         // Containers and statuses from an earlier daemon belong to the latest run.
@@ -81,6 +83,7 @@ impl Standalones {
         Own {
             records: self.records.iter().collect(),
             networks: self.merged.clone(),
+            parts: self.networks.as_ref().map(LocalNetworks::parts).unwrap_or_default(),
             places: {
                 let own = self.runs.iter().map(|(id, runs)| (*id, runs.places.clone()));
                 own.chain(self.task_places.iter().map(|(id, places)| (*id, places.clone()))).collect()
@@ -162,10 +165,8 @@ impl Standalones {
 
     /// Detaches the container from all networks of this node.
     pub(super) fn give_up_places(&mut self, id: TaskId) {
-        let Some(runs) = self.runs.get_mut(&id).filter(|runs| !runs.places.is_empty()) else { return };
-        let places = std::mem::take(&mut runs.places);
-        self.must_merge = true;
-        self.detach(id, &places);
+        self.must_merge |= self.runs.get_mut(&id).is_some_and(|runs| !std::mem::take(&mut runs.places).is_empty());
+        self.release(id);
     }
 
     pub(super) fn is_task_attached(&self, id: TaskId) -> bool {
@@ -178,12 +179,19 @@ impl Standalones {
         self.task_places.insert(id, places);
     }
 
-    /// Detaches a service's task from the networks of this node. Returns whether there were any.
-    pub(super) fn detach_task(&mut self, id: TaskId) -> bool {
-        let places = self.task_places.remove(&id).unwrap_or_default();
-        self.must_merge |= !places.is_empty();
-        self.detach(id, &places);
-        !places.is_empty()
+    /// Detaches a service's task from the networks of this node.
+    pub(super) fn detach_task(&mut self, id: TaskId) {
+        self.must_merge |= self.task_places.remove(&id).is_some_and(|places| !places.is_empty());
+        self.release(id);
+    }
+
+    /// Releases all addresses of a container, including those that an earlier daemon has assigned.
+    fn release(&self, id: TaskId) {
+        let Some(networks) = &self.networks else { return };
+        if let Err(error) = networks.detach_everywhere(id) {
+            tracing::warn!(task.id = %id, %error, "cannot release the container's addresses");
+        }
+        remove_unused_parts(networks);
     }
 
     fn detach(&self, id: TaskId, places: &[Attachment]) {
@@ -193,6 +201,15 @@ impl Standalones {
                 tracing::warn!(task.id = %id, network.id = %place.network, %error, "cannot release the container's address");
             }
         }
+        if !places.is_empty() {
+            remove_unused_parts(networks);
+        }
+    }
+}
+
+fn remove_unused_parts(networks: &LocalNetworks) {
+    if let Err(error) = networks.remove_unused_parts() {
+        tracing::warn!(%error, "cannot remove this node's part of a network");
     }
 }
 
@@ -245,6 +262,10 @@ impl Agent {
 
     /// Notes that the managers' orders have changed.
     pub(super) fn merge_anew(&mut self) {
+        // Standalone containers may be waiting for a network whose addresses this node assigns.
+        if self.orders.iter().flat_map(|orders| orders.networks.iter()).any(|network| network.driver.is_local()) {
+            self.standalones.tend_all();
+        }
         self.standalones.must_merge = true;
     }
 

@@ -1,15 +1,17 @@
-//! Attaches tasks of services to networks whose addresses this node assigns: its own bridge, and its part of each
+//! Attaches containers to networks whose addresses this node assigns: its own networks, and its part of each
 //! cluster network that takes its settings from a configuration on every node (`--config-from`).
 
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
 use rswarm_types::network::{Addresses, DEFAULT_BRIDGE};
+use rswarm_types::spec::{NetworkAttachment, NetworkDriver};
+use rswarm_types::standalone::Standalone;
 use rswarm_types::task::Attachment;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::Agent;
-use crate::local::networks::{LocalNetworkError, LocalNetworks, Surroundings};
+use crate::local::networks::{LocalNetworkError, LocalNetworks, NO_PORTS_ON_MACVLAN, Surroundings};
 use crate::plan::{Container, Local, SandboxState};
 
 impl Agent {
@@ -19,12 +21,7 @@ impl Agent {
         let task = self.orders.as_ref().and_then(|orders| orders.tasks.get(id)).filter(|task| !task.is_standalone());
         let needs = task.filter(|task| self.tasks.get(id).is_some_and(|local| needs_addresses(task, local))).cloned();
         let Some(task) = needs else {
-            if self.standalones.detach_task(id)
-                && let Err(error) = networks.remove_unused_parts()
-            {
-                tracing::warn!(%error, "cannot remove this node's part of a network");
-            }
-            return;
+            return self.standalones.detach_task(id);
         };
         if self.standalones.is_task_attached(id) {
             return;
@@ -33,9 +30,7 @@ impl Agent {
             Ok(places) => self.standalones.note_task_places(id, places),
             Err(error) => {
                 // Release the addresses that the task already has in some of its networks.
-                for network in networks.assigned() {
-                    let _ = networks.detach(network.id, id);
-                }
+                self.standalones.detach_task(id);
                 self.fail(id, TaskState::Failed, chain(&error), None);
             }
         }
@@ -48,15 +43,8 @@ impl Agent {
     ) -> Result<Vec<Attachment>, LocalNetworkError> {
         let mut places = Vec::new();
         for wanted in &task.spec.task.networks {
-            let of_cluster = self.orders.as_ref().and_then(|orders| orders.networks.get(wanted.target.parse().ok()?));
-            match of_cluster.filter(|network| network.driver.is_local()) {
-                Some(network) => {
-                    let cluster = self.shared.networks.borrow().clone();
-                    let around = || Ok(Surroundings { cluster, ..Surroundings::of_this_host()? });
-                    networks.ensure_part(network, around, self.host.wall())?;
-                }
-                None if wanted.target == DEFAULT_BRIDGE => {}
-                None => continue,
+            if !self.ensure_part(networks, &wanted.target)? && wanted.target != DEFAULT_BRIDGE {
+                continue;
             }
             places.push(networks.attach(&wanted.target, task.id, Addresses::default(), wanted.aliases.clone())?);
         }
@@ -64,6 +52,36 @@ impl Agent {
         // contain its subnet.
         self.look_at_networks();
         Ok(places)
+    }
+
+    /// Attaches a standalone container to the networks in its spec whose addresses this node assigns.
+    pub(super) fn attach_standalone(&mut self, record: &Standalone) -> Result<(), String> {
+        let Some(networks) = self.standalones.networks.clone() else { return Ok(()) };
+        let (wanted, mut has_parts) = (&record.spec.task.networks, false);
+        for network in wanted {
+            has_parts |= self.ensure_part(&networks, &network.target).map_err(|error| chain(&error))?;
+        }
+        // A part may have been created just now, or removed with its last container.
+        self.look_at_networks();
+        if has_parts {
+            let here = networks.assigned();
+            let is_macvlan = |wanted: &NetworkAttachment| {
+                here.iter().any(|own| own.driver == NetworkDriver::Macvlan && own.id.to_string() == wanted.target)
+            };
+            if !record.spec.endpoint.ports.is_empty() && wanted.iter().all(is_macvlan) {
+                return Err(NO_PORTS_ON_MACVLAN.into());
+            }
+        }
+        self.standalones.take_places(record)
+    }
+
+    /// Creates this node's part of the cluster network `target`, if it is such a network. Returns whether it is.
+    fn ensure_part(&self, networks: &LocalNetworks, target: &str) -> Result<bool, LocalNetworkError> {
+        let of_cluster = self.orders.as_ref().and_then(|orders| orders.networks.get(target.parse().ok()?));
+        let Some(network) = of_cluster.filter(|network| network.driver.is_local()) else { return Ok(false) };
+        let cluster = self.shared.networks.borrow().clone();
+        let around = || Ok(Surroundings { cluster, ..Surroundings::of_this_host()? });
+        networks.ensure_part(network, around, self.host.wall()).map(|()| true)
     }
 }
 

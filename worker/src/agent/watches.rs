@@ -1,5 +1,6 @@
 //! Runs the health checks of running containers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rswarm_metrics::recorded::HEALTH_CHECKS;
@@ -10,7 +11,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{Agent, Done, Event};
-use crate::health::{CheckRun, Health, Verdict};
+use crate::enter::new_command_id;
+use crate::health::{Check, CheckRun, Health, ProbeResult, Verdict};
 use crate::host::Host;
 use crate::plan::{Wellness, Work};
 use crate::shared::Shared;
@@ -62,7 +64,7 @@ async fn watch_health(
     loop {
         tokio::time::sleep(health.pause(began.elapsed())).await;
         let asked = host.wall();
-        let result = host.probe(task.id, &check.argv, check.timeout).await;
+        let result = probe(host, task.id, &check, &inbox).await;
         HEALTH_CHECKS.count(result.code != Some(0));
         let verdict = health.take(began.elapsed(), &result);
         shared.checks.add(task.id, CheckRun { began: asked, ended: host.wall(), result }, health.failures());
@@ -79,4 +81,19 @@ async fn watch_health(
             return;
         }
     }
+}
+
+/// Runs a health check once. As in Docker, it has the same events as any other command in the container.
+async fn probe(host: &dyn Host, id: TaskId, check: &Check, inbox: &mpsc::Sender<Event>) -> ProbeResult {
+    let mut attributes = BTreeMap::from([("execID".to_owned(), new_command_id(host))]);
+    let (program, arguments) = check.argv.split_first().map_or(("", &[][..]), |(first, rest)| (first.as_str(), rest));
+    for action in ["exec_create", "exec_start"] {
+        let action = format!("{action}: {program} {}", arguments.join(" "));
+        // Ignore errors: the agent may have stopped.
+        let _ = inbox.send(Event::Deed(id, action, attributes.clone())).await;
+    }
+    let result = host.probe(id, &check.argv, check.timeout).await;
+    attributes.insert("exitCode".to_owned(), result.code.unwrap_or(-1).to_string());
+    let _ = inbox.send(Event::Deed(id, "exec_die".to_owned(), attributes)).await;
+    result
 }

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::merge::keep_addresses_only;
+use super::networks::NO_PORTS_ON_MACVLAN;
 use super::standing::{Mark, Phase, Standing, Standings};
 use crate::agent::{Call, CallError, ContainerChange, Event};
 use crate::host::VolumeRemoval;
@@ -66,10 +67,7 @@ impl Worker {
         let mut spec = record.spec.as_ref().clone();
         let resolved = self.resolve(&spec.task.networks).await?;
         if !spec.endpoint.ports.is_empty() && self.are_all_macvlan(&resolved.networks) {
-            return Err(CallError::Invalid(
-                "invalid publish: a container on a macvlan network has its own address, so it cannot publish ports"
-                    .into(),
-            ));
+            return Err(CallError::Invalid(NO_PORTS_ON_MACVLAN.into()));
         }
         let host = self.with_container_ids(&record.host).await?;
         let id = record.id;

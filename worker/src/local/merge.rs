@@ -18,6 +18,8 @@ pub struct Own<'a> {
     pub records: Vec<&'a Standalone>,
     /// Networks of this node.
     pub networks: Vec<AssignedNetwork>,
+    /// Ids of the cluster networks among `networks`. Managers track the containers on them, but assign no addresses.
+    pub parts: BTreeSet<NetworkId>,
     /// Attachments of its containers to these networks, including those of service tasks.
     pub places: BTreeMap<TaskId, Vec<Attachment>>,
 }
@@ -43,10 +45,55 @@ pub fn merge(orders: &Assignments, own: &Own<'_>) -> Assignments {
         if let Some(task) = merged.tasks.get(*id).filter(|task| !task.is_standalone()) {
             let attachments = [&task.attachments[..], places].concat();
             let task = AssignedTask { attachments, ..task.clone() };
+            add_task_names(&mut merged, &task, places);
             merged.tasks.insert(task);
         }
     }
     merged
+}
+
+/// Adds the names of a service's task on networks of this node. Only containers on this node can look them up.
+fn add_task_names(merged: &mut Assignments, task: &AssignedTask, here: &[Attachment]) {
+    let mut endpoint = match merged.endpoints.get(task.id) {
+        Some(endpoint) => endpoint.clone(),
+        // Managers only send endpoints of tasks that have an address in the cluster.
+        None if task.attachments.len() == here.len()
+            && task.ingress.is_empty()
+            && task.desired == DesiredState::Running =>
+        {
+            ready_endpoint(merged, task.id, task.service, task.slot)
+        }
+        None => return,
+    };
+    endpoint.addresses.extend(here.iter().map(|place| (place.network, place.addresses)));
+    merged.endpoints.insert(endpoint);
+    let mut service = service_or_new(merged, task.service, &task.spec.name);
+    for place in here {
+        if service.aliases.iter().all(|(network, _)| *network != place.network) {
+            service.aliases.push((place.network, place.aliases.clone()));
+        }
+    }
+    merged.services.insert(service);
+}
+
+fn service_or_new(orders: &Assignments, id: ServiceId, name: &str) -> AssignedService {
+    let new = || AssignedService { id, name: name.to_owned(), mode: EndpointMode::DnsRr, ..AssignedService::default() };
+    orders.services.get(id).cloned().unwrap_or_else(new)
+}
+
+/// Returns the endpoint of a container on this node, without addresses.
+fn ready_endpoint(orders: &Assignments, task: TaskId, service: ServiceId, slot: Slot) -> Endpoint {
+    Endpoint {
+        task,
+        service,
+        node: orders.node.id,
+        node_number: orders.node.number,
+        slot,
+        state: EndpointState::Ready,
+        addresses: Vec::new(),
+        hostname: String::new(),
+        ingress: Default::default(),
+    }
 }
 
 /// Returns the networks of a container that have addresses, in the order of its spec.
@@ -57,7 +104,9 @@ pub fn addressed(spec: &ServiceSpec) -> impl Iterator<Item = NetworkId> {
 
 fn task(record: &Standalone, here: &[Attachment], there: &[Attachment]) -> AssignedTask {
     let wanted: Vec<NetworkId> = addressed(&record.spec).collect();
-    let place = |id: &NetworkId| here.iter().chain(there).find(|attachment| attachment.network == *id).cloned();
+    // An attachment without addresses waits for this node to assign them.
+    let all = || here.iter().chain(there.iter().filter(|attachment| !attachment.addresses.is_empty()));
+    let place = |id: &NetworkId| all().find(|attachment| attachment.network == *id).cloned();
     let attachments: Vec<Attachment> = wanted.iter().filter_map(place).collect();
     let is_whole = attachments.len() == wanted.len();
     AssignedTask {
@@ -101,24 +150,10 @@ fn names(record: &Standalone, here: &[Attachment], orders: &Assignments) -> Opti
         return None;
     }
     let id = ServiceId(record.id.0);
-    let mut service = orders.services.get(id).cloned().unwrap_or_else(|| AssignedService {
-        id,
-        name: record.name().to_owned(),
-        mode: EndpointMode::DnsRr,
-        ..AssignedService::default()
-    });
+    let mut service = service_or_new(orders, id, record.name());
     service.aliases.extend(here.iter().map(|place| (place.network, place.aliases.clone())));
-    let mut endpoint = orders.endpoints.get(record.id).cloned().unwrap_or_else(|| Endpoint {
-        task: record.id,
-        service: id,
-        node: orders.node.id,
-        node_number: orders.node.number,
-        slot: Slot::Number(0),
-        state: EndpointState::Ready,
-        addresses: Vec::new(),
-        hostname: String::new(),
-        ingress: Default::default(),
-    });
+    let new = || ready_endpoint(orders, record.id, id, Slot::Number(0));
+    let mut endpoint = orders.endpoints.get(record.id).cloned().unwrap_or_else(new);
     endpoint.addresses.extend(here.iter().map(|place| (place.network, place.addresses)));
     Some((service, endpoint))
 }
@@ -132,7 +167,8 @@ pub fn keep_addresses_only(network: &mut NetworkAttachment) {
 /// after each answer until the list is empty. `is_held` returns whether a container's sandbox may still have addresses.
 /// This function is pure.
 pub fn misplaced(orders: &Assignments, own: &Own<'_>, is_held: impl Fn(TaskId) -> bool) -> Vec<ContainerNetworks> {
-    let local: BTreeSet<NetworkId> = own.networks.iter().map(|network| network.id).collect();
+    let local: BTreeSet<NetworkId> =
+        own.networks.iter().map(|network| network.id).filter(|id| !own.parts.contains(id)).collect();
     let mut found = Vec::new();
     let mut known: BTreeMap<TaskId, &AssignedTask> =
         orders.tasks.iter().filter(|task| task.is_standalone()).map(|task| (task.id, task)).collect();
@@ -155,7 +191,8 @@ pub fn misplaced(orders: &Assignments, own: &Own<'_>, is_held: impl Fn(TaskId) -
             let mut addresses = wanted_addresses(&wanted.driver_opts).iter();
             wanted.target == place.network.to_string()
                 && wanted.aliases == place.aliases
-                && addresses.all(|address| place.addresses.of_family(address) == Some(address))
+                && (place.addresses.is_empty()
+                    || addresses.all(|address| place.addresses.of_family(address) == Some(address)))
         };
         if !is_named || networks.len() != there.len() || !networks.iter().zip(there).all(is_placed) {
             let name = record.name().to_owned();
@@ -217,7 +254,7 @@ mod tests {
     fn own<'a>(records: &'a [Standalone], places: &[Attachment]) -> Own<'a> {
         let bridge = AssignedNetwork { id: BRIDGE, name: "bridge".into(), ..AssignedNetwork::default() };
         let places = if places.is_empty() { BTreeMap::new() } else { [(BOX, places.to_vec())].into() };
-        Own { records: records.iter().collect(), networks: vec![bridge], places }
+        Own { records: records.iter().collect(), networks: vec![bridge], parts: BTreeSet::new(), places }
     }
 
     fn row(merged: &Assignments) -> &AssignedTask {

@@ -31,6 +31,10 @@ const DAMAGED: &str = "damaged";
 /// Names that are reserved for the cluster.
 const CLUSTER_NAMES: [&str; 3] = ["host", "none", "ingress"];
 
+/// Error for a container that publishes ports and is only on macvlan networks.
+pub(crate) const NO_PORTS_ON_MACVLAN: &str =
+    "invalid publish: a container on a macvlan network has its own address, so it cannot publish ports";
+
 /// An operation on a network of this node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalNetworkError {
@@ -277,6 +281,22 @@ impl LocalNetworks {
         };
         local.users.remove(&task);
         self.put(&mut all, local)
+    }
+
+    /// Detaches a container from all networks.
+    ///
+    /// # Errors
+    ///
+    /// If a file cannot be written.
+    pub fn detach_everywhere(&self, task: TaskId) -> Result<(), LocalNetworkError> {
+        let is_used = |local: &&LocalNetwork| local.users.contains_key(&task);
+        let used: Vec<NetworkId> = self.lock().values().filter(is_used).map(|local| local.network.id).collect();
+        used.iter().try_for_each(|network| self.detach(*network, task))
+    }
+
+    /// Returns the ids of the cluster networks of which this node has a part.
+    pub fn parts(&self) -> BTreeSet<NetworkId> {
+        self.lock().values().filter(|local| local.is_part()).map(|local| local.network.id).collect()
     }
 
     /// Detaches all containers except these. A crash between two writes can leave attachments of removed containers.

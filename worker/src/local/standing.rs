@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rswarm_types::TaskId;
 use rswarm_types::spec::PortConfig;
-use rswarm_types::standalone::{Standalone, WantedState};
+use rswarm_types::standalone::{RunEnd, Standalone, WantedState};
 use rswarm_types::task::Attachment;
+use rswarm_types::{TaskId, TimestampMs};
 use tokio::sync::{Notify, watch};
 
 use super::rules::starts_again;
@@ -47,6 +47,16 @@ impl Standing {
     pub fn ended_runs(&self) -> u64 {
         let is_on = matches!(self.phase, Phase::Starting | Phase::Running);
         self.record.runs.saturating_sub(u64::from(is_on))
+    }
+
+    /// Returns how the latest run ended. The record only has this after the container's networks have been removed.
+    pub fn last_end(&self) -> Option<RunEnd> {
+        match (self.phase, &self.container) {
+            (Phase::Ending, Some(Container::Exited { code, at_ms, .. })) => {
+                Some(RunEnd { code: *code, at: TimestampMs(*at_ms), ..RunEnd::default() })
+            }
+            _ => self.record.last.clone(),
+        }
     }
 
     /// Returns whether the container was never started.
@@ -127,5 +137,26 @@ impl Drop for Mark {
         }
         drop(marks);
         self.board.released.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_that_has_just_exited_has_its_exit_code() {
+        let earlier = RunEnd { code: 0, at: TimestampMs(5), ..RunEnd::default() };
+        let standing = |phase| Standing {
+            record: Standalone { last: Some(earlier.clone()), ..Standalone::default() },
+            phase,
+            run: 2,
+            container: Some(Container::Exited { code: 130, oom: false, at_ms: 9 }),
+            wellness: Wellness::Unchecked,
+            attachments: Vec::new(),
+            ports: Vec::new(),
+        };
+        assert_eq!(standing(Phase::Ending).last_end().map(|end| (end.code, end.at.0)), Some((130, 9)));
+        assert_eq!(standing(Phase::Exited).last_end(), Some(earlier.clone()), "the record also knows failed starts");
     }
 }
