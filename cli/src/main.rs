@@ -7,6 +7,7 @@ use args::Command;
 use rswarm_docker_api::{docker_json, json, trust, view};
 
 mod args;
+mod build;
 mod client;
 mod commands;
 mod complete;
@@ -66,6 +67,8 @@ fn main() -> ExitCode {
             validate: daemon.validate,
             insecure_registries: daemon.insecure_registry,
             max_layer_size: daemon.max_layer_size,
+            build_cache_max_size: daemon.build_cache_max_size,
+            build_cache_max_age: daemon.build_cache_max_age,
             cgroup_parent: daemon.cgroup_parent,
             runtime: daemon.runtime,
             labels: daemon.label,

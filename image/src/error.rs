@@ -8,11 +8,11 @@ use super::config::ConfigError;
 use super::copy::CopyError;
 use super::digest::{Digest, ImageId};
 use super::disk::NoRoom;
-use super::instructions::ChangeError;
 use super::manifest::ManifestError;
 use super::reference::ReferenceError;
 use super::registry_error::RegistryError;
 use super::unpack::LayerError;
+use rswarm_dockerfile::ChangeError;
 
 /// An operation on images failed. `Display` shows only this level, so print the chain of sources too.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +35,9 @@ pub enum ImageError {
     /// Not all files of a container can be read.
     #[error("cannot read the container's files")]
     Files(#[source] CopyError),
+    /// The files of a build step cannot be stored or read as a layer.
+    #[error(transparent)]
+    Layered(io::Error),
     /// The manifest of the image cannot be used.
     #[error("image \"{reference}\" cannot be used")]
     Manifest {

@@ -50,3 +50,4 @@ pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, c
 pub use state::Backend;
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;
+pub use user::{User, UserError, resolve as resolve_user};
