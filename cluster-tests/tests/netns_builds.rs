@@ -46,7 +46,10 @@ fn build(host: &Host, options: &str) -> (String, String) {
 /// Returns the temporary files, containers and namespaces of builds on a host without containers.
 fn leftovers(host: &Host) -> String {
     let folders = "/var/lib/rswarm/containers /run/rswarm/build /run/rswarm/shim";
-    let files = sh(host, &format!("find {folders} -mindepth 1 -maxdepth 1; grep -E ' /(run|var/lib)/rswarm/.*/' /proc/mounts || true"));
+    let files = sh(
+        host,
+        &format!("find {folders} -mindepth 1 -maxdepth 1; grep -E ' /(run|var/lib)/rswarm/.*/' /proc/mounts || true"),
+    );
     format!("{files}{}", "sleep".repeat(host.container_processes("sleep").len()))
 }
 
@@ -103,7 +106,8 @@ fn caches_and_images_move_between_nodes(cluster: &Cluster) {
     cluster.create("--name app --mode global --resolve-image never app");
     cluster.await_running("app", 3);
     let files = "sh -c 'cat /id /version; test ! -e /bin/yes -a /id -ef /id2'";
-    let [here, there] = [m1, w2].map(|host| must(host, &format!("exec {} {files}", cluster.container(host.name(), "app").unwrap())));
+    let [here, there] =
+        [m1, w2].map(|host| must(host, &format!("exec {} {files}", cluster.container(host.name(), "app").unwrap())));
     assert_eq!(here, there);
     cluster.run("service rm app");
 
@@ -127,7 +131,8 @@ fn caches_and_images_move_between_nodes(cluster: &Cluster) {
     assert_eq!(must(m1, "run --rm child cat /seen"), "2");
 
     // The other node builds with the client's files and secrets, and both have the image afterwards.
-    let dockerfile = "FROM busybox:1.35\nCOPY version /\nRUN --mount=type=secret,id=key cmp /run/secrets/key /version\n";
+    let dockerfile =
+        "FROM busybox:1.35\nCOPY version /\nRUN --mount=type=secret,id=key cmp /run/secrets/key /version\n";
     let far = context(m1, "far", dockerfile, "3");
     let (id, _) = build(m1, &format!("--on w2 -t far --secret id=key,src={far}/version {far}"));
     for host in [m1, w2] {
@@ -140,7 +145,12 @@ fn caches_and_images_move_between_nodes(cluster: &Cluster) {
 
 fn limits_hold(cluster: &Cluster) {
     let host = cluster.manager();
-    let loud = context(host, "loud", "FROM busybox:1.35\nRUN yes $(seq 200) | head -c 10000000; echo; echo last words; false\n", "");
+    let loud = context(
+        host,
+        "loud",
+        "FROM busybox:1.35\nRUN yes $(seq 200) | head -c 10000000; echo; echo last words; false\n",
+        "",
+    );
     let failure = refused(host, &format!("build --progress plain {loud}"));
     failure.says(1, &["output clipped, log limit 8MiB reached", "last words\n"]);
 
@@ -150,5 +160,7 @@ fn limits_hold(cluster: &Cluster) {
     // The first stage is in no image, and larger than the cache may be.
     let large = "FROM busybox:1.35 AS large\nRUN head -c 50000000 /dev/zero > /large\nFROM scratch\nCOPY --from=large /bin/sh /\n";
     build(host, &context(host, "large", large, ""));
-    cluster.until("the cache is within its limit", || sh(host, "find /var/lib/rswarm/images/layers -name large").is_empty());
+    cluster.until("the cache is within its limit", || {
+        sh(host, "find /var/lib/rswarm/images/layers -name large").is_empty()
+    });
 }

@@ -79,6 +79,27 @@ fn commands_see_the_container_s_owners(host: &Host) {
     assert_eq!(sh(host, "stat -c %u:%g $(rswarm volume inspect --format {{.Mountpoint}} filled)/on"), "7:8");
 }
 
+fn builds_are_isolated_and_keep_their_owners(host: &Host) {
+    let dockerfile = format!(
+        r#"FROM {BUSYBOX}
+RUN --mount=type=cache,target=/cache,uid=5 --mount=type=secret,id=key,uid=6 --mount=target=/context,rw <<END
+set -e
+touch /context/new /cache/new
+stat -c %u /cache /run/secrets/key /context /context/Dockerfile > /facts
+ping -c 1 127.0.0.1
+{ROOT} >> /facts
+chown 7:8 /facts
+END
+RUN --network=none {ROOT} >> /facts
+RUN --network=host {ROOT} >> /facts
+"#
+    );
+    host.exec(&["sh", "-ec", r#"mkdir /run/app; printf %s "$0" > /run/app/Dockerfile"#, &dockerfile]).unwrap();
+    must(host, "build --allow network.host --secret id=key,src=/run/app/Dockerfile --tag built /run/app");
+    let facts = inside(host, "run --rm --userns host built", "stat -c %u:%g /facts / | cat - /facts | xargs");
+    assert_eq!(facts, format!("7:8 0:0 5 6 0 0 {REMAPPED} {REMAPPED} 0"));
+}
+
 fn services_work(cluster: &Cluster) {
     let host = cluster.manager();
     sh(host, "echo hidden | rswarm secret create key -");
@@ -150,6 +171,7 @@ fn containers_and_their_data_survive_turning_user_namespaces_on_and_off() {
     assert_eq!(inside(host, "exec old", owners), "5:6 5:6 0:0 0:0");
     containers_have_no_rights_on_the_host(host);
     commands_see_the_container_s_owners(host);
+    builds_are_isolated_and_keep_their_owners(host);
     services_work(&cluster);
 
     restart_daemon(&cluster, &[]);

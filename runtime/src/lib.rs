@@ -48,6 +48,6 @@ pub use runtime::{
 pub use shim::shim_main;
 pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, container_plan, stop_signal};
 pub use state::Backend;
+pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;
-pub use user::{User, UserError, resolve as resolve_user};

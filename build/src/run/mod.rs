@@ -78,7 +78,8 @@ impl<'a> Running<'a> {
     /// If the future is dropped, the container is killed and removed.
     pub async fn run(self, below: &Snapshot, network: &StageNetwork, log: &StepLog) -> Result<Layer> {
         let shared = &self.stages.build.shared;
-        let mounts = Mounts::prepare(self.stages, self.run, self.stage.is_cache_ignored).await?;
+        let users = shared.config.runtime.user_map().filter(|_| !self.shares_users()).cloned();
+        let mounts = Mounts::prepare(self.stages, self.run, self.stage.is_cache_ignored, users).await?;
         let slot = Arc::clone(&shared.runs).acquire_owned().await.map_err(|_| Failure::cancelled())?;
         let network = self.network(network).await?;
         let container = Container {
@@ -107,6 +108,12 @@ impl<'a> Running<'a> {
             }
             failure
         })
+    }
+
+    /// Returns whether the step has the host's users even on a node with `userns-remap`, as with `--userns=host`.
+    fn shares_users(&self) -> bool {
+        let is_build_on_host = self.run.network == Network::Default && self.stages.build.request.network == "host";
+        self.run.is_privileged || self.run.network == Network::Host || is_build_on_host
     }
 
     async fn network(&self, of_stage: &StageNetwork) -> Result<Arc<BuildSandbox>> {
@@ -149,6 +156,7 @@ impl<'a> Running<'a> {
         let all = mounts.env.iter().chain(&run.env).chain(&run.proxy_env);
         plan.env.extend(all.filter(|variable| names.insert(variable.split('=').next())).cloned());
         plan.mounts.clone_from(&mounts.planned);
+        plan.host.users.clone_from(&mounts.users);
         plan.log = LogPlan { file_bytes: 2 * LOG_BYTES_MAX as u64, files: 2, packs: false };
         plan.check_arguments().map_err(refused)?;
         Ok(plan)

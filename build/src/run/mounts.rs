@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rswarm_api::pb::open_channel::Wants;
 use rswarm_dockerfile::{Access, Mount, Run};
 use rswarm_image::Digest;
-use rswarm_runtime::{MountSource, PlannedMount};
+use rswarm_runtime::{MountSource, PlannedMount, UserMap};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
@@ -31,6 +31,8 @@ pub struct Mounts {
     pub agents: Vec<Agent>,
     /// An empty folder, for stacks without layers, which the kernel cannot mount.
     pub empty: PathBuf,
+    /// The map of the step's user namespace; `None` if the step has the host's users.
+    pub users: Option<UserMap>,
     caches: BTreeMap<Digest, Lease>,
     files: Scratch,
     private: Scratch,
@@ -48,17 +50,18 @@ fn cache_key(id: &str, access: Access) -> Digest {
 
 impl Mounts {
     /// With `is_fresh`, cache mounts that this build has not used yet start empty.
-    pub async fn prepare(stages: &Stages<'_>, run: &Run, is_fresh: bool) -> Result<Self> {
+    pub async fn prepare(stages: &Stages<'_>, run: &Run, is_fresh: bool, users: Option<UserMap>) -> Result<Self> {
         let shared = &stages.build.shared;
         let (files, private) = (shared.scratch.folder()?, shared.private.folder()?);
         let empty = files.path().join("empty");
         fs::create_dir(&empty)?;
         let caches = lease_caches(stages, run, is_fresh).await?;
         let mut mounts =
-            Self { planned: Vec::new(), env: Vec::new(), agents: Vec::new(), empty, caches, files, private };
+            Self { planned: Vec::new(), env: Vec::new(), agents: Vec::new(), empty, users, caches, files, private };
         if let Some((target, text)) = &run.script {
             let path = mounts.files.path().join("script");
-            fs::write(&path, text).and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o755)))?;
+            let access = mounts.on_host(Access { uid: 0, gid: 0, mode: 0o755 })?;
+            fs::write(&path, text).and_then(|()| set_access(&path, access))?;
             mounts.bind(path, target, true);
         }
         for (number, mount) in run.mounts.iter().enumerate() {
@@ -67,6 +70,13 @@ impl Mounts {
         // Outer mounts come first, so that they do not hide inner ones.
         mounts.planned.sort_by_key(|mount| mount.target.matches('/').count());
         Ok(mounts)
+    }
+
+    /// Converts the owner of a file that the step mounts from the host to the host's ids.
+    fn on_host(&self, access: Access) -> Result<Access> {
+        let Some(users) = &self.users else { return Ok(access) };
+        let (uid, gid) = users.owner(access.uid, access.gid).map_err(|error| Failure::new(error.to_string()))?;
+        Ok(Access { uid, gid, ..access })
     }
 
     fn bind(&mut self, path: PathBuf, target: &str, read_only: bool) {
@@ -93,7 +103,14 @@ impl Mounts {
                         Err(errno) => return Err(errno.into()),
                     }
                 }
-                self.bind(folder, target, *is_read_only);
+                // Like a volume, a cache keeps its owners with and without a user namespace. No volume has this name.
+                let source = MountSource::Volume {
+                    name: "build cache".into(),
+                    path: folder,
+                    subpath: String::new(),
+                    copy: false,
+                };
+                self.planned.push(PlannedMount { target: target.clone(), read_only: *is_read_only, source });
             }
             Mount::Tmpfs { target, size_bytes } => {
                 let source = MountSource::Tmpfs {
@@ -112,12 +129,13 @@ impl Mounts {
                 };
                 self.env.extend(env.iter().map(|name| format!("{name}={}", String::from_utf8_lossy(&secret))));
                 if let Some(target) = target {
-                    fs::write(&private, secret).and_then(|()| set_access(&private, *access))?;
+                    let access = self.on_host(*access)?;
+                    fs::write(&private, secret).and_then(|()| set_access(&private, access))?;
                     self.bind(private, target, true);
                 }
             }
             Mount::Ssh { id, target, is_required, access } => {
-                let Some(agent) = Agent::open(client, id, &private, *access).await? else {
+                let Some(agent) = Agent::open(client, id, &private, self.on_host(*access)?).await? else {
                     let missing = Failure::new(format!("no ssh agent \"{id}\" is forwarded; pass it with --ssh {id}"));
                     return if *is_required { Err(missing) } else { Ok(()) };
                 };

@@ -61,11 +61,8 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
     }
     let rootfs = dir.rootfs();
     let as_root = remap.as_ref().map(Remap::create_as_root).transpose()?;
-    match &remap {
-        Some(remap) => remap.mount_rootfs(dir, &plan.layers)?,
-        None => mount_rootfs(&plan.layers, &dir.join("upper"), &dir.join("work"), &rootfs, false)
-            .map_err(|e| Failure::of("cannot mount the root file system", &e))?,
-    }
+    mount_layers(dir, &plan.layers, [&dir.join("upper"), &dir.join("work"), &rootfs], remap.as_ref())
+        .map_err(|e| Failure::of("cannot mount the root file system", &e))?;
     let root = Root::open(&rootfs)?;
     let user = find_user(&root, plan)?;
     root.make_dirs(&plan.cwd)
@@ -193,7 +190,7 @@ fn sources(
                 }
             }
             MountSource::Layers { layers, path } => {
-                Source::Host(of_layers(dir, layers, path, number).map_err(|e| context(&e))?)
+                Source::Host(of_layers(dir, layers, path, number, remap).map_err(|e| context(&e))?)
             }
             MountSource::Volume { name, path, subpath, copy } => {
                 if !path.is_dir() {
@@ -278,11 +275,29 @@ fn pinned(dir: &StateDir, volume: &Path, subpath: &str, number: usize) -> io::Re
 }
 
 /// Mounts layers in the state folder, and returns a mount point with their file or folder at `path`.
-fn of_layers(dir: &StateDir, layers: &[PathBuf], path: &str, number: usize) -> io::Result<PathBuf> {
+fn of_layers(
+    dir: &StateDir,
+    layers: &[PathBuf],
+    path: &str,
+    number: usize,
+    remap: Option<&Remap>,
+) -> io::Result<PathBuf> {
     let folder = |kind| mount_point(dir, kind, number, Path::new("/"));
     let merged = folder("layers")?;
-    mount_rootfs(layers, &folder("upper")?, &folder("work")?, &merged, false).map_err(io::Error::other)?;
+    let (upper, work) = (folder("upper")?, folder("work")?);
+    // The owners on disk are the container's ids.
+    [&upper, &work].into_iter().try_for_each(|folder| std::os::unix::fs::chown(folder, Some(0), Some(0)))?;
+    mount_layers(dir, layers, [&upper, &work, &merged], remap)?;
     pinned(dir, &merged, path, number)
+}
+
+/// Mounts layers with overlayfs. `folders` are the upper folder, the work folder and the target.
+fn mount_layers(dir: &StateDir, layers: &[PathBuf], folders: [&Path; 3], remap: Option<&Remap>) -> io::Result<()> {
+    let [upper, work, target] = folders;
+    match remap {
+        Some(remap) => remap.mount_layers(dir, layers, folders),
+        None => mount_rootfs(layers, upper, work, target, false).map_err(io::Error::other),
+    }
 }
 
 /// Writes `/etc/hosts` and similar files, and rswarm's init program.

@@ -80,20 +80,25 @@ impl Remap {
         Ok(former)
     }
 
-    /// Mounts the root file system. Call this during [`Self::create_as_root`], because overlayfs creates its own files
-    /// as the user who mounted it.
-    pub fn mount_rootfs(&self, dir: &StateDir, layers: &[PathBuf]) -> Result<(), Failure> {
+    /// Mounts layers with overlayfs. `upper`, `work` and `target` are in the state folder. Call this during
+    /// [`Self::create_as_root`], because overlayfs creates its own files as the user who mounted it.
+    pub fn mount_layers(
+        &self,
+        dir: &StateDir,
+        layers: &[PathBuf],
+        [upper, work, target]: [&Path; 3],
+    ) -> io::Result<()> {
+        // overlayfs keeps its own copies of these mounts, so later calls can mount over them.
         let mapped = |kind: &str, number: usize, source: &Path| {
             let place = mount_point(dir, kind, number, source)?;
             self.namespace.mount(source, &place, false).map(|()| place)
         };
-        let failed = |e: io::Error| Failure::of("cannot map the owners of the root file system", &e);
         let layers = layers.iter().enumerate().map(|(number, layer)| mapped("layer", number, layer));
-        let layers = layers.collect::<io::Result<Vec<_>>>().map_err(failed)?;
+        let layers = layers.collect::<io::Result<Vec<_>>>()?;
         // overlayfs requires `upper` and `work` to be on the same mount.
-        let own = mapped("own", 0, &dir.0).map_err(failed)?;
-        mount_rootfs(&layers, &own.join("upper"), &own.join("work"), &dir.rootfs(), false)
-            .map_err(|e| Failure::of("cannot mount the root file system", &e))
+        let own = mapped("own", 0, &dir.0)?;
+        let below = |path: &Path| path.strip_prefix(&dir.0).map(|rest| own.join(rest)).map_err(io::Error::other);
+        mount_rootfs(&layers, &below(upper)?, &below(work)?, target, false).map_err(io::Error::other)
     }
 
     /// Returns the path from which the container mounts a volume. If the volume's file system cannot map owners, as
