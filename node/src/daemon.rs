@@ -31,6 +31,7 @@ use crate::local::LocalApi;
 use crate::options::{DaemonOptions, Settings};
 use crate::owner::Owner;
 use crate::recovery::finding::look_up_managers;
+use crate::remap::Remap;
 use crate::requests::{Membership, Message};
 use crate::{open_files, resume, serve, shutdown};
 
@@ -121,6 +122,8 @@ fn init_logging(level: &str) -> Result<(), AnyError> {
         .with_writer(std::io::stderr)
         .with_target(false)
         .with_ansi(false)
+        // Reporting that a line cannot be written, for example on a full disk, would panic.
+        .log_internal_errors(false)
         .try_init()
 }
 
@@ -156,6 +159,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
             open_files: Some(open_files::raise()),
         },
         log_driver: settings.log_driver.clone(),
+        user_map: settings.userns_remap.as_ref().map(Remap::map).transpose()?,
         exe: exe.clone(),
     })?;
     let policy = RegistryPolicy {

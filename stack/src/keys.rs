@@ -7,7 +7,7 @@ pub const TOP: [&str; 9] =
     ["version", "name", "include", "services", "networks", "volumes", "secrets", "configs", "models"];
 
 /// Supported keys of services.
-pub const SERVICE: [&str; 50] = [
+pub const SERVICE: [&str; 51] = [
     "build",
     "cap_add",
     "cap_drop",
@@ -52,6 +52,7 @@ pub const SERVICE: [&str; 50] = [
     "tty",
     "ulimits",
     "user",
+    "userns_mode",
     "volumes",
     "working_dir",
     "configs",
@@ -86,7 +87,7 @@ pub const LATER: [&str; 20] = [
 
 /// Keys of services that are ignored with a warning. Docker does the same, or they only have a meaning for `docker
 /// compose`.
-pub const UNSUPPORTED: [&str; 18] = [
+pub const UNSUPPORTED: [&str; 17] = [
     "annotations",
     "attach",
     "cgroup_parent",
@@ -104,7 +105,6 @@ pub const UNSUPPORTED: [&str; 18] = [
     "pull_refresh_after",
     "security_opt",
     "shm_size",
-    "userns_mode",
 ];
 
 /// Keys of services that Docker ignores as deprecated, with Docker's explanation.

@@ -180,6 +180,7 @@ fn planned_host(host: &HostAccess) -> PlannedHost {
         ipc_of: joined(&host.ipc),
         pid_of: joined(&host.pid),
         lacks_shared_memory: host.ipc == NO_SHARED_MEMORY,
+        users: None,
     }
 }
 
@@ -302,7 +303,7 @@ fn source(mount: &Mount, volumes: &Path) -> MountSource {
             name: mount.source.clone(),
             path: volume::data_path(volumes, &mount.source),
             subpath: mount.volume.subpath.clone(),
-            copy: !mount.volume.no_copy && mount.volume.subpath.is_empty(),
+            copy: !mount.volume.no_copy,
         },
         MountKind::Tmpfs => MountSource::Tmpfs {
             bytes: mount.tmpfs.size.0,
