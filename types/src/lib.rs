@@ -27,6 +27,7 @@ pub mod constraint;
 pub mod delta;
 pub mod device;
 pub mod disk;
+pub mod edge;
 pub mod errors;
 pub mod examination;
 pub mod host_access;

@@ -1,0 +1,3 @@
+//! The edge: the proxy on each node that ends TLS and routes HTTP requests to services by domain name.
+
+pub mod table;
