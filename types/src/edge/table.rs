@@ -139,7 +139,7 @@ pub struct Backend {
     pub service: ServiceId,
     /// Name of the service, for metrics.
     pub name: String,
-    /// Port in the container. 0 = the only TCP port that the image exposes, else 80.
+    /// Port in the container.
     pub port: u16,
     pub scheme: Scheme,
     /// The service gets the task's address in `Host` (Traefik's `passhostheader=false`).
