@@ -5,7 +5,7 @@ use std::error::Error;
 use std::fs;
 use std::path::Path;
 
-const FILES: [&str; 4] = ["types.proto", "cluster.proto", "enter.proto", "control.proto"];
+const FILES: [&str; 5] = ["edge.proto", "types.proto", "cluster.proto", "enter.proto", "control.proto"];
 
 #[test]
 fn the_generated_code_is_that_of_the_protobuf_files() -> Result<(), Box<dyn Error>> {

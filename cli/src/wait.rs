@@ -90,8 +90,21 @@ fn messages(client: Client, index: usize, id: String) -> BoxStream<'static, (usi
 /// # Errors
 /// Returns an error if a service pauses, is removed, cannot converge, or does not converge within `--timeout`.
 pub async fn converge(client: &Client, services: &[Awaited], nodes: &NodeNames, flags: &WaitFlags) -> Result<()> {
+    converge_tasks(client, services, nodes, flags).await.map(drop)
+}
+
+/// Like [`converge`], but returns `false` after Ctrl-C.
+///
+/// # Errors
+/// See [`converge`].
+pub async fn converge_tasks(
+    client: &Client,
+    services: &[Awaited],
+    nodes: &NodeNames,
+    flags: &WaitFlags,
+) -> Result<bool> {
     if services.is_empty() {
-        return Ok(());
+        return Ok(true);
     }
     let mut display = Display::of(services.len(), flags.quiet);
     let streams = services.iter().enumerate().map(|(index, s)| messages(client.clone(), index, s.id.clone()));
@@ -124,13 +137,13 @@ pub async fn converge(client: &Client, services: &[Awaited], nodes: &NodeNames, 
                 if failed.is_empty() {
                     warn_of_ports(client, &trackers[..services.len()]).await;
                 }
-                return failure(client, services, &watched, failed).await;
+                return failure(client, services, &watched, failed).await.map(|()| true);
             }
             Outcome::Wait(_) if is_late => {
                 let late = pending(&frames, &verdicts).map(|(at, frame, verdict)| {
                     Error::Failed(format!("{}{}", prefix(services, at), too_late(frame, verdict)))
                 });
-                return Error::gather(late.collect());
+                return Error::gather(late.collect()).map(|()| true);
             }
             Outcome::Wait(wake) => wake,
         };
@@ -152,7 +165,7 @@ pub async fn converge(client: &Client, services: &[Awaited], nodes: &NodeNames, 
             _ = &mut interrupt => {
                 let names = watched[..services.len()].join(" ");
                 note(&format!("\nOperation continuing in background.\nUse `rswarm service ps {names}` to check progress.\n"));
-                return Ok(());
+                return Ok(false);
             }
         }
     }

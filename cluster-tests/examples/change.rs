@@ -347,8 +347,8 @@ impl Host for Stand {
         0
     }
 
-    async fn prepare(&self, _: &AssignedTask) -> Result<(), PrepareError> {
-        Ok(())
+    async fn prepare(&self, _: &AssignedTask) -> Result<u16, PrepareError> {
+        Ok(0)
     }
 
     async fn start(&self, _: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {

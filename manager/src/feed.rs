@@ -62,6 +62,7 @@ pub fn everything(state: &State) -> Changed {
         task_services: state.tasks().map(|t| t.service).collect(),
         task_nodes: state.tasks().filter_map(|t| t.node).collect(),
         payloads: true,
+        certificates: true,
     }
 }
 

@@ -13,6 +13,7 @@ mod diagnose;
 mod disconnect;
 pub mod dispatcher;
 mod distance;
+mod edge;
 pub mod engine;
 pub mod environment;
 mod events;

@@ -1,10 +1,12 @@
 //! The state machine that Raft drives. This is the only place that decodes commands from the log.
 
 use std::io;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
 use rswarm_api::{Wire, pb};
+use rswarm_domains::Edge;
 use rswarm_raft::{Halt, LogPosition, Membership, SnapshotSource, StateMachine};
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
@@ -27,9 +29,16 @@ pub struct Snapshot {
     pub led_by: u64,
     /// The voters and learners.
     pub membership: Membership,
+    /// Result of [`Self::edge`]. Snapshots share it until an entry concerns the edge.
+    pub edge: Arc<OnceLock<Arc<Edge>>>,
 }
 
 impl Snapshot {
+    /// Returns the routes and the table of the edge, which are computed once for all sessions.
+    pub fn edge(&self) -> &Arc<Edge> {
+        self.edge.get_or_init(|| Arc::new(Edge::of(&self.state)))
+    }
+
     /// Returns the log position, with the cluster's era, for desired states and certificates.
     pub fn log_id(&self) -> LogId {
         LogId { era: self.state.cluster().map_or(0, |c| c.era), term: self.at.term, index: self.at.index }
@@ -112,6 +121,9 @@ impl StateMachine for Machine {
         self.current.send_modify(|snapshot| {
             let applied = snapshot.state.apply(at.index, &command, body_hash);
             snapshot.at = at;
+            if applied.changed.concerns_edge() {
+                snapshot.edge = Arc::default();
+            }
             self.feed.publish(&applied.changed);
             if let Some(before) = before {
                 let events = happened(&before, &snapshot.state, &applied.changed, command.wall);
@@ -156,7 +168,7 @@ impl StateMachine for Machine {
                 let events = happened(&snapshot.state, &state, &changed, TimestampMs(0));
                 events.into_iter().for_each(|event| self.feed.events.tell(event));
             }
-            *snapshot = Snapshot { state, at, led_by, membership: membership.clone() };
+            *snapshot = Snapshot { state, at, led_by, membership: membership.clone(), edge: Arc::default() };
             self.feed.publish(&changed);
         });
         Ok(())

@@ -28,6 +28,8 @@ pub struct Cluster {
     pub managers_reachable: usize,
     pub managers_unreachable: usize,
     pub services: Vec<ServiceTasks>,
+    /// Name and end of each certificate of the edge, in seconds since 1970.
+    pub certificates: Vec<(String, u64)>,
 }
 
 /// Tasks of a service.
@@ -41,17 +43,20 @@ pub struct ServiceTasks {
 }
 
 /// Writes the node's ids, its role and the expiry of its certificate. Like SwarmKit's metrics, these do not contain the
-/// host name.
-pub fn write_member(text: &mut Text, member: &Member) {
+/// host name. The leader passes the cluster, because the certificates of its domains belong to the same metric.
+pub fn write_member(text: &mut Text, member: &Member, cluster: Option<&Cluster>) {
     let info = Labels::new(&[("node_id", &member.node), ("swarm_id", &member.cluster)]);
     text.gauge("swarm_node_info", "Ids of this node and its cluster").add(&info, 1.0);
     let is_manager = f64::from(u8::from(member.leads.is_some()));
     text.gauge("swarm_node_manager", "1 if this node is a manager, and 0 if it is a worker").set(is_manager);
     let leads = member.leads.map(|leads| f64::from(u8::from(leads)));
     text.gauge("swarm_manager_leader", "1 if this manager is the leader, and 0 otherwise").set(leads);
-    let help = "End of each certificate of this node, as Unix time";
-    let labels = Labels::new(&[("name", "node")]);
-    text.gauge("rswarm_certificate_expiry_seconds", help).add(&labels, member.certificate_end_s);
+    let help = "End of the certificate of this node and of each domain, as Unix time";
+    let mut ends = text.gauge("rswarm_certificate_expiry_seconds", help);
+    ends.add(&Labels::new(&[("name", "node")]), member.certificate_end_s);
+    for (name, end_s) in cluster.into_iter().flat_map(|cluster| &cluster.certificates) {
+        ends.add(&Labels::new(&[("kind", "domain"), ("name", name)]), *end_s as f64);
+    }
     if leads.is_some() {
         write_decisions(text);
     }
@@ -99,11 +104,14 @@ mod tests {
     #[test]
     fn a_worker_says_nothing_about_decisions() {
         let member = Member { cluster: "c".into(), node: "n".into(), ..Member::default() };
-        let worker = written(|text| write_member(text, &member));
+        let worker = written(|text| write_member(text, &member, None));
         assert!(worker.contains("\nswarm_node_info{node_id=\"n\",swarm_id=\"c\"} 1\n"), "{worker}");
         assert!(worker.contains("\nswarm_node_manager 0\n") && !worker.contains("leader"), "{worker}");
         assert!(!worker.contains("swarm_raft"), "{worker}");
-        let manager = written(|text| write_member(text, &Member { leads: Some(false), ..member }));
+        let cluster = Cluster { certificates: vec![("a.org".into(), 7)], ..Cluster::default() };
+        let leader = written(|text| write_member(text, &member, Some(&cluster)));
+        assert!(leader.contains("\nrswarm_certificate_expiry_seconds{kind=\"domain\",name=\"a.org\"} 7\n"), "{leader}");
+        let manager = written(|text| write_member(text, &Member { leads: Some(false), ..member }, None));
         assert!(manager.contains("\nswarm_manager_leader 0\n") && manager.contains("swarm_raft"), "{manager}");
     }
 

@@ -81,6 +81,7 @@ pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -
         roots: None,
         former: Vec::new(),
         network: rswarm_worker::host_network().unwrap_or_default(),
+        edge: Default::default(),
     }
 }
 

@@ -93,11 +93,12 @@ impl Daemon {
         };
         write_engine(&mut text, &engine);
         write_process(&mut text);
+        let cluster = scene.manager.as_ref().and_then(Core::census);
         if let Some(member) = &scene.member {
-            write_member(&mut text, member);
+            write_member(&mut text, member, cluster.as_ref());
         }
-        if let Some(cluster) = scene.manager.as_ref().and_then(Core::census) {
-            write_cluster(&mut text, &cluster);
+        if let Some(cluster) = &cluster {
+            write_cluster(&mut text, cluster);
         }
         let host = Container::host(host_traffic(&read_to_string("/proc/self/net/dev").unwrap_or_default()));
         let host_network = read_link("/proc/self/ns/net").ok();

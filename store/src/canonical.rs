@@ -11,6 +11,9 @@ use std::time::Duration;
 use ipnet::IpNet;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange, UnlockKey};
 use rswarm_types::command::{Answer, Fate, Home, RequestRecord, RestartHistory, RetiredNumber, StackOutcome};
+use rswarm_types::edge::certificate::{Account, EdgeKeys, Issued, ManagedCertificate, Method, Order, Proof, Setback};
+use rswarm_types::edge::settings::{AcmeSpec, EdgeSpec};
+use rswarm_types::edge::table::{Confidential, EdgeStatus, PortState};
 use rswarm_types::host_network::HostNetwork;
 use rswarm_types::network::{Addresses, Network, SubnetBlock};
 use rswarm_types::node::{
@@ -75,6 +78,7 @@ wrappers!(
     Bytes,
     NanoCpus,
     RegistryAuth,
+    Confidential,
     UnlockKey
 );
 
@@ -214,6 +218,26 @@ impl Canonical for Content {
     }
 }
 
+impl Canonical for Arc<[u8]> {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.len() as u64).write(out);
+        out.extend_from_slice(self);
+    }
+}
+
+impl Canonical for PortState {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Closed => out.push(0),
+            Self::Open => out.push(1),
+            Self::Taken(holder) => {
+                out.push(2);
+                holder.write(out);
+            }
+        }
+    }
+}
+
 impl Canonical for OnUpdate {
     fn write(&self, out: &mut Vec<u8>) {
         match self {
@@ -284,6 +308,7 @@ impl Canonical for ServiceMode {
 }
 
 unit_enums! {
+    Method { Http01 = 0, TlsAlpn01 = 1, Dns01 = 2 }
     Role { Worker = 0, Manager = 1 }
     Availability { Active = 0, Pause = 1, Drain = 2 }
     Control { None = 0, Read = 1, Full = 2 }
@@ -311,8 +336,18 @@ records! {
     JoinTokens { worker, manager }
     ClusterSpec {
         name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit,
-        snapshot_interval, heartbeat, moves_per_hour, autolock, entries_kept, roots_counted,
+        snapshot_interval, heartbeat, moves_per_hour, autolock, entries_kept, roots_counted, edge,
     }
+    EdgeSpec { is_off, constraints, reads_traefik_labels, trusted, rules, acme }
+    AcmeSpec { email, directory, roots, eab, profile, challenge, dns }
+    EdgeStatus { version, http, https, errors }
+    ManagedCertificate { name, version, issued, order, setback, history }
+    Issued { authority, chain, key, not_before, not_after, renew_at, renewal_id }
+    Order { directory, started, key, url, proof }
+    Proof { method, url, token, key_authorization, placed }
+    Setback { count, reason, retry_at }
+    EdgeKeys { version, root, accounts }
+    Account { directory, key, url, email }
     GossipKey { id, secret }
     GossipKeys { keys, primary, changed }
     Cluster { id, meta, spec, root, tokens, gossip, era, feature_level, unlock_key, former_unlock_key, root_change }
@@ -323,7 +358,7 @@ records! {
     NodeDescription {
         hostname, platform, cpus, memory, engine_version, engine_labels, data_path_address, control_address,
         addresses, port_problems, feature_range, tunnel_keys, is_leaving, manager_trouble,
-        volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network,
+        volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge,
     }
     HostNetwork { routes, resolvers, gateways }
     Roots { trusted, signed_by }
@@ -387,7 +422,7 @@ records! {
     UpdateStatus { state, message, started, last_slot, started_at, completed_at, failures }
     VirtualIp { network, addresses }
     Attachment { network, addresses, aliases }
-    TaskStatus { state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space }
+    TaskStatus { state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port }
 
     Home { node, at, sources }
     RestartHistory { service, slot, spec_version, attempts, times, failures, full_nodes, home }

@@ -18,6 +18,8 @@ pub struct Changed {
     pub task_nodes: BTreeSet<NodeId>,
     /// Whether a secret or config was created, changed or removed.
     pub payloads: bool,
+    /// Whether a certificate or a key of the edge was created, changed or removed.
+    pub certificates: bool,
 }
 
 impl Changed {
@@ -29,6 +31,12 @@ impl Changed {
             && self.services.is_empty()
             && self.tasks.is_empty()
             && !self.payloads
+            && !self.certificates
+    }
+
+    /// Returns whether the routes or certificates of the edge may have changed.
+    pub fn concerns_edge(&self) -> bool {
+        self.cluster || self.payloads || self.certificates || !self.services.is_empty()
     }
 
     /// Adds the changes of another entry.
@@ -41,5 +49,6 @@ impl Changed {
         self.task_services.extend(other.task_services);
         self.task_nodes.extend(other.task_nodes);
         self.payloads |= other.payloads;
+        self.certificates |= other.certificates;
     }
 }

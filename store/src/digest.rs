@@ -30,6 +30,8 @@ enum Table {
     Cursor = 9,
     AddressCursors = 10,
     Payloads = 11,
+    Certificates = 12,
+    EdgeKeys = 13,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -81,6 +83,8 @@ impl State {
         sum.add_rows(Table::Restarts, self.restarts.values());
         sum.add_rows(Table::Requests, self.requests.values());
         sum.add_rows(Table::Retired, self.retired.values());
+        sum.add_rows(Table::Certificates, self.certificates.values());
+        sum.add_rows(Table::EdgeKeys, &self.edge_keys);
         for (network, last) in &self.address_cursors {
             sum.add(&hash_row(Table::AddressCursors, &(*network, *last)));
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
+use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
 use rswarm_types::payload::Payload;
@@ -69,6 +70,18 @@ impl State {
             let spec = &row.record.spec;
             self.indexes.payload_names.remove(&(spec.kind, spec.name.clone()));
         }
+    }
+
+    pub(crate) fn put_certificate(&mut self, certificate: ManagedCertificate) {
+        self.certificates.insert(certificate.name.clone(), Row::new(certificate));
+    }
+
+    pub(crate) fn remove_certificate(&mut self, name: &str) {
+        self.certificates.remove(name);
+    }
+
+    pub(crate) fn put_edge_keys(&mut self, keys: EdgeKeys) {
+        self.edge_keys = Some(Row::new(keys));
     }
 
     pub(crate) fn put_service(&mut self, service: Service) {

@@ -38,10 +38,14 @@ impl State {
         let restarts = self.restarts.values().map(|r| Record::Restarts(Box::new(r.record.as_ref().clone())));
         let requests = self.requests.values().map(|r| Record::Request(Box::new(r.record.as_ref().clone())));
         let retired = self.retired.values().map(|r| Record::Retired(*r.record));
+        let certificates = self.certificates().map(|c| Record::Certificate(Box::new(c.as_ref().clone())));
+        let edge_keys = self.edge_keys().map(|k| Record::EdgeKeys(Box::new(k.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
             .chain(restarts)
             .chain(requests)
             .chain(retired)
+            .chain(certificates)
+            .chain(edge_keys)
             .chain(std::iter::once(Record::Cursor(cursor)))
     }
 
@@ -97,6 +101,15 @@ impl State {
                 Record::Retired(retired) => {
                     once(!state.retired.contains_key(&retired.number), || format!("node number {}", retired.number))?;
                     state.put_retired(retired);
+                }
+                Record::Certificate(certificate) => {
+                    let name = &certificate.name;
+                    once(state.certificate(name).is_none(), || format!("the certificate of {name}"))?;
+                    state.put_certificate(*certificate);
+                }
+                Record::EdgeKeys(keys) => {
+                    once(state.edge_keys.is_none(), || "the keys of the edge".into())?;
+                    state.put_edge_keys(*keys);
                 }
                 Record::Cursor(last) => cursor = Some(last),
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
+use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
 use rswarm_types::limits::{FEATURE_LEVEL, NODE_NUMBER_REST_MS};
 use rswarm_types::network::{Addresses, Network};
 use rswarm_types::node::Node;
@@ -30,6 +31,8 @@ pub struct State {
     pub(crate) restarts: OrdMap<(ServiceId, Slot), Row<RestartHistory>>,
     pub(crate) requests: OrdMap<(NodeId, RequestId), Row<RequestRecord>>,
     pub(crate) retired: OrdMap<u16, Row<RetiredNumber>>,
+    pub(crate) certificates: OrdMap<String, Row<ManagedCertificate>>,
+    pub(crate) edge_keys: Option<Row<EdgeKeys>>,
     /// The last address allocated in each network, per address family.
     pub(crate) address_cursors: OrdMap<NetworkId, Addresses>,
     pub(crate) position: Position,
@@ -115,6 +118,20 @@ impl State {
     /// Returns all secrets and configs, ordered by id.
     pub fn payloads(&self) -> impl Iterator<Item = &Arc<Payload>> {
         self.payloads.values().map(|row| &row.record)
+    }
+
+    /// Returns the record of the edge's certificate for exactly this name.
+    pub fn certificate(&self, name: &str) -> Option<&Arc<ManagedCertificate>> {
+        self.certificates.get(name).map(|row| &row.record)
+    }
+
+    /// Returns the records of the edge's certificates, ordered by name.
+    pub fn certificates(&self) -> impl Iterator<Item = &Arc<ManagedCertificate>> {
+        self.certificates.values().map(|row| &row.record)
+    }
+
+    pub fn edge_keys(&self) -> Option<&Arc<EdgeKeys>> {
+        self.edge_keys.as_ref().map(|row| &row.record)
     }
 
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {

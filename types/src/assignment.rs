@@ -5,6 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use crate::edge::table::EdgeTable;
 use crate::host_access::HostAccess;
 use crate::id::{ClusterId, MemberId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::network::{Addresses, SubnetBlock};
@@ -161,6 +162,8 @@ pub struct Assignments {
     /// Endpoints, by the ids of their tasks.
     pub endpoints: Table<Endpoint>,
     pub peers: Table<Peer>,
+    /// What the node's edge serves. It contains keys, so the node never writes it to disk.
+    pub edge: Arc<EdgeTable>,
     /// Control addresses of all managers.
     pub managers: Vec<SocketAddr>,
     /// Cluster time. The worker needs it for restart delays.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::cluster::{Cluster, GossipKey, JoinTokens, RootCa, UnlockKey};
+use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
 use crate::id::{MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
 use crate::network::Network;
 use crate::node::{Node, NodeDescription, NodeState};
@@ -192,6 +193,8 @@ pub enum Body {
     /// Sets all attachments of a standalone container to cluster networks, or removes them. Applying the command again
     /// has no further effect.
     SetPlace(Box<ContainerNetworks>),
+    /// One step in obtaining the certificates of the edge.
+    Edge(EdgeChange),
 
     /// Status report of an agent. Ignored if the session with this epoch is no longer the current one.
     Report {
@@ -380,6 +383,8 @@ pub enum Record {
     Restarts(Box<RestartHistory>),
     Request(Box<RequestRecord>),
     Retired(RetiredNumber),
+    Certificate(Box<ManagedCertificate>),
+    EdgeKeys(Box<EdgeKeys>),
     Cursor(Cursor),
 }
 

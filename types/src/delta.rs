@@ -2,6 +2,8 @@
 //!
 //! When a session opens, the manager sends the complete assignments. After that, it sends only differences.
 
+use std::sync::Arc;
+
 use crate::assignment::{Assignments, LogId};
 use crate::id::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::table::{Change, Row, Table};
@@ -11,7 +13,8 @@ use crate::table::{Change, Row, Table};
 pub struct Delta {
     /// Log position of the assignments that these changes apply to.
     pub from: LogId,
-    /// New log position, all fields that are not tables, and the rows that are new or changed.
+    /// New log position, all fields that are not tables, and the rows that are new or changed. The edge's table is only
+    /// set if it has changed.
     pub changed: Assignments,
     pub gone: Gone,
 }
@@ -26,12 +29,14 @@ pub struct Gone {
     pub endpoints: Vec<TaskId>,
     pub peers: Vec<NodeId>,
     pub payloads: Vec<(PayloadId, u64)>,
+    /// The edge's previous table is gone, and [`Delta::changed`] contains the new one.
+    pub edge: bool,
 }
 
 impl Delta {
     /// Returns the changes that turn `from` into `to`.
     pub fn between(from: &Assignments, to: &Assignments) -> Self {
-        let mut gone = Gone::default();
+        let mut gone = Gone { edge: from.edge != to.edge, ..Gone::default() };
         let changed = Assignments {
             tasks: changed(&from.tasks, &to.tasks, &mut gone.tasks),
             networks: changed(&from.networks, &to.networks, &mut gone.networks),
@@ -39,6 +44,7 @@ impl Delta {
             endpoints: changed(&from.endpoints, &to.endpoints, &mut gone.endpoints),
             peers: changed(&from.peers, &to.peers, &mut gone.peers),
             payloads: changed(&from.payloads, &to.payloads, &mut gone.payloads),
+            edge: if gone.edge { Arc::clone(&to.edge) } else { Arc::default() },
             log_id: to.log_id,
             node: to.node.clone(),
             managers: to.managers.clone(),
@@ -50,8 +56,19 @@ impl Delta {
     /// Returns whether nothing changes except the log position and the time. `from` must be the table that the changes
     /// start from.
     pub fn is_empty(&self, from: &Assignments) -> bool {
-        let Assignments { tasks, networks, services, endpoints, peers, payloads, node, managers, log_id: _, now: _ } =
-            &self.changed;
+        let Assignments {
+            tasks,
+            networks,
+            services,
+            endpoints,
+            peers,
+            payloads,
+            node,
+            managers,
+            edge: _,
+            log_id: _,
+            now: _,
+        } = &self.changed;
         tasks.is_empty()
             && networks.is_empty()
             && services.is_empty()
@@ -76,6 +93,7 @@ impl Delta {
             endpoints: merged(to.endpoints, &changed.endpoints, &gone.endpoints),
             peers: merged(to.peers, &changed.peers, &gone.peers),
             payloads: merged(to.payloads, &changed.payloads, &gone.payloads),
+            edge: if gone.edge { changed.edge } else { to.edge },
             ..changed
         })
     }

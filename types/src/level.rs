@@ -17,6 +17,8 @@
 use crate::Refusal;
 use crate::command::{Body, Change, StackChange};
 use crate::constraint::Spread;
+use crate::edge::domain;
+use crate::edge::settings::EdgeSpec;
 use crate::limits::FEATURE_LEVEL;
 use crate::network::DEFAULT_BRIDGE;
 use crate::node::Node;
@@ -118,6 +120,7 @@ impl Body {
             Self::DeployStack(stack) => stack.needs_level(),
             Self::CreatePayload(_) | Self::UpdatePayload { .. } | Self::RemovePayload { .. } => 2,
             Self::ChangeRoot { .. } | Self::AdoptRoot { .. } => 2,
+            Self::Edge(_) => 3,
             Self::CreateNetwork { spec, .. } if spec.is_clusterwide => 3,
             // Version 0.2.0 ignores `driver_opts`, which contain the requested addresses.
             Self::SetPlace(place) if place.networks.iter().any(|network| !network.driver_opts.is_empty()) => 3,
@@ -185,6 +188,7 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if domain::labels(&self.labels).next().is_some() => 3,
             _ if container.mounts.iter().any(is_unnamed) => 3,
             _ if !self.as_given.is_empty() || self.endpoint.ports.iter().any(|port| port.range.is_some()) => 3,
             _ if self.task.networks.iter().any(|network| network.target == DEFAULT_BRIDGE) => 3,
@@ -198,6 +202,9 @@ impl ClusterSpec {
     /// Returns the lowest feature level that supports all settings in this spec; see [`Body::needs_level`].
     #[must_use]
     pub fn needs_level(&self) -> u32 {
+        if self.edge != EdgeSpec::default() {
+            return 3;
+        }
         let numbers = [self.moves_per_hour, self.entries_kept, self.roots_counted];
         let is_new = self.heartbeat.is_some() || self.autolock || numbers.iter().any(|number| *number > 0);
         if is_new { 2 } else { 1 }

@@ -173,6 +173,15 @@ pub const HOST_ROUTES_MAX: usize = 256;
 pub const CONTAINER_NETWORKS_MAX: usize = 32;
 /// Maximum number of aliases per container and network.
 pub const ALIASES_MAX: usize = 32;
+/// Maximum number of domains per service.
+pub const DOMAINS_MAX: usize = 1_000;
+/// Maximum size of one label with domains, of a rule of the edge, and of a rule in Traefik's labels, in bytes.
+pub const DOMAIN_TEXT_BYTES_MAX: usize = 8 * 1_024;
+/// Maximum number of named rules of the edge. All of them are in the cluster's record.
+pub const EDGE_RULES_MAX: usize = 100;
+const _: () = assert!(EDGE_RULES_MAX * DOMAIN_TEXT_BYTES_MAX + ACME_ROOTS_BYTES_MAX < BATCH_BYTES_MAX);
+/// Maximum size of the root certificates of a private ACME authority, in bytes.
+pub const ACME_ROOTS_BYTES_MAX: usize = 64 * 1_024;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::cluster::Meta;
+use crate::edge::table::EdgeStatus;
 use crate::host_network::HostNetwork;
 use crate::id::{MemberId, NodeId};
 use crate::network::Addresses;
@@ -79,6 +80,7 @@ pub struct NodeDescription {
     pub former: Vec<NodeId>,
     /// Addresses outside the cluster's networks that the host uses. Empty if its version does not report them.
     pub network: HostNetwork,
+    pub edge: EdgeStatus,
 }
 
 /// Root certificates that a node uses, identified by their keys.

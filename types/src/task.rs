@@ -67,6 +67,8 @@ pub struct TaskStatus {
     /// The node has no disk space for the image, and another node may have it. Managers clear this if the slot's tasks
     /// have already failed on the node for this reason, because then there is no better one.
     pub lacks_space: bool,
+    /// The only TCP port that the image exposes; 0 = it exposes none or several. Domains without a port use it.
+    pub image_port: u16,
 }
 
 /// Whether a task gets new connections.

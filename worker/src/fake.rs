@@ -96,10 +96,10 @@ impl Host for FakeHost {
         0
     }
 
-    async fn prepare(&self, task: &AssignedTask) -> Result<(), PrepareError> {
+    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
         self.note(format!("prepare {}", task.id.0));
         tokio::time::sleep(Duration::from_millis(50)).await;
-        self.world().prepare.clone().map_or(Ok(()), Err)
+        self.world().prepare.clone().map_or(Ok(0), Err)
     }
 
     async fn start(&self, task: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {

@@ -114,7 +114,9 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Pulls the image and creates the volumes. Can be cancelled at any time, and then leaves nothing half-finished.
-    async fn prepare(&self, task: &AssignedTask) -> Result<(), PrepareError>;
+    ///
+    /// Returns the only TCP port that the image exposes; 0 = it exposes none or several.
+    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError>;
 
     /// Returns the installed volume plugins, sorted.
     fn volume_plugins(&self) -> Vec<String> {

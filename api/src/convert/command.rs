@@ -143,6 +143,7 @@ impl Wire for Body {
             Self::RemoveService { id } => Pb::RemoveService(m::RemoveService { id: id.to_pb() }),
             Self::DeployStack(change) => Pb::DeployStack(change.to_pb()),
             Self::RemoveStack { name } => Pb::RemoveStack(m::RemoveStack { name: name.clone() }),
+            Self::Edge(change) => Pb::Edge(change.to_pb()),
             Self::SetPlace(place) => Pb::SetPlace(place.to_pb()),
             Self::Reconcile(changes) => Pb::Reconcile(m::Reconcile { changes: changes.to_pb() }),
             Self::Report { node, epoch, statuses } => {
@@ -243,6 +244,7 @@ impl Wire for Body {
             Pb::RemoveService(m) => Self::RemoveService { id: Wire::from_pb(m.id)? },
             Pb::DeployStack(m) => Self::DeployStack(Wire::from_pb(m)?),
             Pb::RemoveStack(m) => Self::RemoveStack { name: m.name },
+            Pb::Edge(change) => Self::Edge(Wire::from_pb(change)?),
             Pb::SetPlace(place) => Self::SetPlace(Wire::from_pb(place)?),
             Pb::Reconcile(m) => Self::Reconcile(Wire::from_pb(m.changes)?),
             Pb::Report(m) => {
@@ -483,6 +485,8 @@ impl Wire for Record {
             Self::Restarts(r) => Pb::Restarts(r.to_pb()),
             Self::Request(r) => Pb::Request(r.to_pb()),
             Self::Retired(r) => Pb::Retired(r.to_pb()),
+            Self::Certificate(r) => Pb::Certificate(r.to_pb()),
+            Self::EdgeKeys(r) => Pb::EdgeKeys(r.to_pb()),
             Self::Cursor(r) => Pb::Cursor(r.to_pb()),
         };
         pb::Record { record: Some(record), shared_spec: None }
@@ -500,6 +504,8 @@ impl Wire for Record {
             Pb::Restarts(r) => Self::Restarts(Wire::from_pb(r)?),
             Pb::Request(r) => Self::Request(Wire::from_pb(r)?),
             Pb::Retired(r) => Self::Retired(Wire::from_pb(r)?),
+            Pb::Certificate(r) => Self::Certificate(Wire::from_pb(r)?),
+            Pb::EdgeKeys(r) => Self::EdgeKeys(Wire::from_pb(r)?),
             Pb::Cursor(r) => Self::Cursor(Wire::from_pb(r)?),
             // This record contains the feature level of a snapshot. Readers check and skip it, so it is never
             // converted.

@@ -2,6 +2,7 @@
 
 mod assignment;
 mod command;
+mod edge;
 mod object;
 mod payload;
 mod session;

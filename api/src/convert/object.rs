@@ -85,7 +85,7 @@ wire_struct!(Service => pb::Service {
     registry_auth; meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
-    state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space
+    state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 wire_struct!(Task => pb::Task {
@@ -190,6 +190,7 @@ impl Wire for NodeDescription {
             path_mtu: self.path_mtu,
             former: self.former.to_pb(),
             network: self.network.to_pb(),
+            edge: self.edge.to_pb(),
         }
     }
     fn from_pb(pb: pb::NodeDescription) -> Result<Self, WireError> {
@@ -215,6 +216,7 @@ impl Wire for NodeDescription {
             roots: Wire::from_pb(pb.roots)?,
             path_mtu: pb.path_mtu,
             former: Wire::from_pb(pb.former)?,
+            edge: Wire::from_pb(pb.edge)?,
             network: Wire::from_pb(pb.network)?,
         })
     }

@@ -93,6 +93,8 @@ pub struct Update {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub autolock: Option<bool>,
     #[command(flatten)]
+    pub edge: Box<super::edge::Settings>,
+    #[command(flatten)]
     pub later: Later<LaterUpdate>,
 }
 

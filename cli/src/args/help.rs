@@ -10,7 +10,20 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("First steps", &["init", "join", "join-token", "status", "doctor", "leave"]),
     (
         "The cluster",
-        &["service", "stack", "secret", "config", "node", "network", "swarm", "backup", "ca", "unlock", "unlock-key"],
+        &[
+            "service",
+            "stack",
+            "edge",
+            "secret",
+            "config",
+            "node",
+            "network",
+            "swarm",
+            "backup",
+            "ca",
+            "unlock",
+            "unlock-key",
+        ],
     ),
     (
         "Containers",

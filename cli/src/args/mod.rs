@@ -13,6 +13,7 @@ pub mod container;
 pub mod container_flags;
 pub mod context;
 pub mod daemon;
+pub mod edge;
 pub mod enter;
 pub mod events;
 pub mod help;
@@ -129,6 +130,9 @@ pub enum Command {
     /// Manage stacks
     #[command(subcommand)]
     Stack(stack::Stack),
+    /// Manage the domains and certificates of services
+    #[command(subcommand)]
+    Edge(edge::Edge),
     /// Manage secrets
     #[command(subcommand)]
     Secret(payload::Secret),

@@ -55,6 +55,9 @@ pub struct Create {
     /// Set a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     pub dns_search: Vec<String>,
+    /// Serve a domain over HTTPS on every node, with an automatic certificate, e.g. shop.example.org/api:8080
+    #[arg(long, value_name = "NAME[/PATH][:PORT]")]
+    pub domain: Vec<String>,
     #[command(flatten)]
     pub env: EnvFlags,
     /// Reserve a generic resource for each task, e.g. gpu=1; nodes provide them with --node-generic-resource

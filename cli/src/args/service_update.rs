@@ -56,6 +56,12 @@ pub struct Update {
     /// Remove a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     pub dns_search_rm: Vec<String>,
+    /// Add or update a domain, e.g. shop.example.org/api:8080
+    #[arg(long, value_name = "NAME[/PATH][:PORT]")]
+    pub domain_add: Vec<String>,
+    /// Remove a domain
+    #[arg(long, value_name = "NAME[/PATH]")]
+    pub domain_rm: Vec<String>,
     /// Add or update an environment variable
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub env_add: Vec<String>,

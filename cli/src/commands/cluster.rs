@@ -9,7 +9,8 @@ use rswarm_types::NodeId;
 use rswarm_types::spec::{Availability, ClusterSpec, Role};
 use tokio::time::sleep;
 
-use super::autolock;
+use super::service_change::surroundings;
+use super::{autolock, check_nodes};
 use crate::args::cluster::{Addresses, Init, Join, JoinToken, Leave, Update};
 use crate::client::Client;
 use crate::confirm::is_confirmed;
@@ -140,19 +141,32 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
 }
 
 pub async fn update(client: &Client, args: Update) -> Result<()> {
-    let cluster = client.read(pb::Empty {}, async |mut c, r| c.get_cluster(r).await).await?;
-    let version = cluster.meta.unwrap_or_default().version;
-    let mut spec: ClusterSpec = Wire::from_pb(cluster.spec.unwrap_or_default())?;
+    let (version, mut spec) = settings(client).await?;
     let was_locked = spec.autolock;
-    specs::change_cluster(&args, &mut spec)?;
-    let request = pb::UpdateClusterRequest { version, spec: Some(spec.to_pb()), rotate_unlock_key: false };
-    client.change(request, async |mut c, r| c.update_cluster(r).await).await?;
+    specs::change_cluster(&args, &mut spec, &surroundings())?;
+    send_settings(client, version, &spec).await?;
     line("Swarm updated.")?;
     if spec.autolock && !was_locked {
         autolock::say_key(client).await?;
     }
     // Apply the setting even if it has not changed, because an earlier command may have been interrupted.
     if args.autolock.is_some() { autolock::apply(client, spec.autolock).await } else { Ok(()) }
+}
+
+/// Returns the version and the settings of the cluster.
+pub async fn settings(client: &Client) -> Result<(u64, ClusterSpec)> {
+    let cluster = client.read(pb::Empty {}, async |mut c, r| c.get_cluster(r).await).await?;
+    Ok((cluster.meta.unwrap_or_default().version, Wire::from_pb(cluster.spec.unwrap_or_default())?))
+}
+
+/// Replaces the settings of the cluster, unless they have changed since `version`.
+pub async fn send_settings(client: &Client, version: u64, spec: &ClusterSpec) -> Result<()> {
+    check_nodes(client, ClusterSpec { edge: spec.edge.clone(), ..ClusterSpec::default() }.needs_level()).await?;
+    let mut spec = spec.to_pb();
+    // Without this field, managers keep the edge's current settings.
+    spec.edge.get_or_insert_default();
+    let request = pb::UpdateClusterRequest { version, spec: Some(spec), rotate_unlock_key: false };
+    client.change(request, async |mut c, r| c.update_cluster(r).await).await.map(drop)
 }
 
 pub async fn leave(client: &Client, args: Leave) -> Result<()> {

@@ -30,6 +30,7 @@ mod copy;
 mod df;
 mod docker_settings;
 mod doctor;
+mod edge;
 mod enter;
 mod events;
 mod forward;
@@ -105,6 +106,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Node(args) => node::run(client, args).await,
         Command::Service(args) => service::run(client, *args).await,
         Command::Stack(args) => stack::run(client, args).await,
+        Command::Edge(args) => edge::run(client, args).await,
         Command::Secret(args) => payload::secret(client, args).await,
         Command::Config(args) => payload::config(client, args).await,
         Command::Network(args) => network::run(client, args).await,
@@ -233,7 +235,11 @@ pub async fn nodes(client: &Client) -> Result<Vec<NodeView>> {
 /// Checks that all nodes support these specs. Otherwise, returns an error that names an older node. Managers of the
 /// previous release would silently drop the fields that they do not know.
 async fn check_level(client: &Client, specs: impl Iterator<Item = &ServiceSpec>) -> Result<()> {
-    let needed = specs.map(ServiceSpec::needs_level).max().unwrap_or(1);
+    check_nodes(client, specs.map(ServiceSpec::needs_level).max().unwrap_or(1)).await
+}
+
+/// Checks that all nodes support a feature level.
+async fn check_nodes(client: &Client, needed: u32) -> Result<()> {
     if needed == 1 {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use rswarm_types::parse::parse_network;
 use rswarm_types::spec::{PublishMode, ServiceMode, ServiceSpec};
 
 use super::image::credentials;
-use super::{check_level, names, networks, resolve, service_named};
+use super::{check_level, edge, names, networks, resolve, service_named};
 use crate::args::service::{Create, Scale};
 use crate::args::service_flags::WaitFlags;
 use crate::args::service_update::Update;
@@ -21,12 +21,12 @@ use crate::files;
 use crate::output::{line, note};
 use crate::specs::{self, Surroundings};
 use crate::view::{NodeNames, ServiceView};
-use crate::wait::{Awaited, converge};
+use crate::wait::Awaited;
 
 /// Maximum time to look up a network if the command line already has errors.
 const LOOK_DEADLINE: Duration = Duration::from_secs(1);
 
-fn surroundings() -> Surroundings<'static> {
+pub(super) fn surroundings() -> Surroundings<'static> {
     Surroundings { env: &|name| std::env::var(name).ok(), read: &files::read_text }
 }
 
@@ -34,13 +34,13 @@ fn warn(warnings: &[String]) {
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
 }
 
-/// Waits for services, unless `--detach` is given.
-async fn wait(client: &Client, services: &[Awaited], flags: &WaitFlags) -> Result<()> {
+/// Waits for services and for the domains in `specs`, unless `--detach` is given.
+async fn wait(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flags: &WaitFlags) -> Result<()> {
     if flags.detach {
         return Ok(());
     }
     let nodes = node_names(client).await?;
-    converge(client, services, &nodes, flags).await
+    edge::converge(client, services, specs, &nodes, flags).await
 }
 
 /// Returns node names, which the progress of global tasks shows. Without permission to read them, the command waits
@@ -79,8 +79,13 @@ pub async fn create(client: &Client, mut args: Create) -> Result<()> {
     if is_chosen {
         say_ports(client, &id).await;
     }
-    wait(client, &[Awaited { id: id.to_string(), name: args.name, version: Some(answer.version) }], &args.flags.wait)
-        .await
+    wait(
+        client,
+        &[Awaited { id: id.to_string(), name: args.name, version: Some(answer.version) }],
+        &[spec],
+        &args.flags.wait,
+    )
+    .await
 }
 
 /// If the service name is taken, adds the commands that update or remove the existing service.
@@ -178,7 +183,7 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
     let network_id = |name: &str| {
         networks.values().find(|n| n.spec.name == name || n.id.to_string() == name).map(|n| n.id.to_string())
     };
-    let (id, version) = retry_stale(async || {
+    let (id, version, relabelled) = retry_stale(async || {
         let view = service_named(client, &args.service).await?;
         let mut spec = view.service.spec.as_ref().clone();
         warn(&specs::removes_nothing(&args, &spec, &network_id));
@@ -195,12 +200,14 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
             false => None,
         };
         let version = send(client, &view, &spec, auth).await?;
-        Ok((view.service.id, version))
+        // A domain that had a problem before must not make other updates fail.
+        let has_new_labels = spec.labels != view.service.spec.labels || !args.domain_add.is_empty();
+        Ok((view.service.id, version, has_new_labels.then_some(spec)))
     })
     .await?;
     line(&args.service)?;
     let awaited = Awaited { id: id.to_string(), name: args.service.clone(), version: Some(version) };
-    wait(client, &[awaited], &args.flags.wait).await
+    wait(client, &[awaited], relabelled.as_slice(), &args.flags.wait).await
 }
 
 pub async fn rollback(client: &Client, service: &str, to: Option<u64>, flags: &WaitFlags) -> Result<()> {
@@ -220,7 +227,7 @@ pub async fn rollback(client: &Client, service: &str, to: Option<u64>, flags: &W
     })
     .await?;
     line(service)?;
-    wait(client, &[Awaited { id: id.to_string(), name: service.to_owned(), version: Some(version) }], flags).await
+    wait(client, &[Awaited { id: id.to_string(), name: service.to_owned(), version: Some(version) }], &[], flags).await
 }
 
 /// Parses `SERVICE=REPLICAS`.
@@ -275,7 +282,7 @@ pub async fn scale(client: &Client, args: Scale) -> Result<()> {
             Err(error) => failed.push(error),
         }
     }
-    if let Err(error) = wait(client, &awaited, &args.wait).await {
+    if let Err(error) = wait(client, &awaited, &[], &args.wait).await {
         failed.push(error);
     }
     Error::gather(failed)

@@ -19,7 +19,7 @@ use rswarm_types::{NetworkId, ServiceId};
 
 use super::image::credentials;
 use super::resolve::{self, Resolution};
-use super::{check_level, names, names_for, nodes, payload, placement, services, stack_diff};
+use super::{check_level, edge, names, names_for, nodes, payload, placement, services, stack_diff};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result, shortened, with_list_of};
@@ -28,7 +28,7 @@ use crate::output::{line, note, out};
 use crate::patience::waits_for;
 use crate::render;
 use crate::view::{NodeNames, NodeView, Progress, ServiceView};
-use crate::wait::{Awaited, converge};
+use crate::wait::Awaited;
 
 /// Keys of `stack services --filter`.
 const SERVICE_FILTERS: [&str; 5] = ["id", "label", "mode", "name", "node"];
@@ -186,6 +186,7 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
         return stack_diff::show(client, change).await.map(drop);
     }
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
+    let specs: Vec<ServiceSpec> = Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?;
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let awaited = tell(&answer)?;
@@ -193,7 +194,7 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
         return Ok(());
     }
     let nodes = names(client).await.unwrap_or_else(|_| NodeNames::new());
-    converge(client, &awaited, &nodes, &args.wait).await
+    edge::converge(client, &awaited, &specs, &nodes, &args.wait).await
 }
 
 /// Returns the service's current spec if it was deployed with the same image name.

@@ -3,6 +3,7 @@
 pub mod container;
 pub mod df;
 pub mod doctor;
+pub mod edge;
 pub mod events;
 pub mod history;
 pub mod image;

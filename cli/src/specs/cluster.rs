@@ -7,7 +7,7 @@ use rswarm_types::parse::parse_duration;
 use rswarm_types::spec::{Availability, ClusterSpec};
 use rswarm_types::{limits, validate};
 
-use super::{Problems, choice};
+use super::{Problems, Surroundings, choice, edge};
 use crate::args::cluster::{Init, Update};
 use crate::errors::Result;
 
@@ -93,12 +93,12 @@ pub fn given_settings(args: &Init) -> Vec<String> {
 /// # Errors
 /// Returns all problems with the flags, including those that are not supported yet. Also returns an error if there is
 /// nothing to change.
-pub fn change_cluster(args: &Update, spec: &mut ClusterSpec) -> Result<()> {
+pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundings<'_>) -> Result<()> {
     args.later.refuse()?;
     let mut problems = Problems::default();
     let texts = (&args.cert_expiry, &args.dispatcher_heartbeat);
     let numbers = (args.task_history_limit, args.balance.auto_rebalance);
-    if texts == (&None, &None) && numbers == (None, None) && args.autolock.is_none() {
+    if texts == (&None, &None) && numbers == (None, None) && args.autolock.is_none() && args.edge == Box::default() {
         problems.say("nothing to change: add a flag; rswarm swarm update --help lists them");
     }
     if let Some(expiry) = problems.read("--cert-expiry", args.cert_expiry.as_ref(), parse_duration) {
@@ -110,6 +110,7 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec) -> Result<()> {
     spec.task_history_limit = args.task_history_limit.unwrap_or(spec.task_history_limit);
     spec.moves_per_hour = args.balance.auto_rebalance.unwrap_or(spec.moves_per_hour);
     spec.autolock = args.autolock.unwrap_or(spec.autolock);
+    edge::change_edge(&args.edge, &mut spec.edge, around, &mut problems);
     problems.broken(validate::cluster_spec(spec));
     problems.finish()
 }

@@ -28,6 +28,7 @@ pub fn service_spec(args: &Create, around: &Surroundings<'_>) -> Result<ServiceS
         spec.mode = word.mode(1);
     }
     spec.labels = problems.labels("--label", &args.label);
+    super::edge::add_domains(&mut spec.labels, &args.domain, &mut problems);
     let container = &mut spec.task.container;
     if let Some((image, rest)) = args.image_and_args.split_first() {
         container.image.clone_from(image);

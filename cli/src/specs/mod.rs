@@ -10,6 +10,7 @@ use crate::errors::{Error, Result};
 
 mod cluster;
 mod create;
+mod edge;
 mod exec;
 mod flags;
 mod host;

@@ -608,7 +608,7 @@ fn the_clusters_settings_are_changed_one_by_one() {
         else {
             panic!()
         };
-        change_cluster(&args, spec)
+        change_cluster(&args, spec, &Surroundings { env: &|_| None, read: &crate::files::read_text })
     };
     let mut spec = ClusterSpec { task_history_limit: 9, ..ClusterSpec::default() };
     change("--dispatcher-heartbeat 5s", &mut spec).unwrap();

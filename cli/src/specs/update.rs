@@ -11,7 +11,7 @@ use rswarm_types::spec::{FileRef, HostEntry, PortConfig, Protocol, ServiceSpec, 
 use rswarm_types::validate;
 
 use super::create::{address, last_of_each};
-use super::{Problems, Surroundings, flags};
+use super::{Problems, Surroundings, edge, flags};
 use crate::args::service_update::Update;
 use crate::errors::Result;
 
@@ -28,6 +28,7 @@ pub fn change_service(
     args.later.refuse()?;
     let mut problems = Problems::default();
     labels(&mut spec.labels, ("--label-add", &args.label_add), &args.label_rm, &mut problems);
+    edge::change_domains(&mut spec.labels, &args.domain_add, &args.domain_rm, &mut problems);
     container(args, spec, around, &mut problems);
     placement(args, spec, &mut problems);
     networks(args, spec, network_id, &mut problems);
@@ -216,6 +217,7 @@ pub fn removes_nothing(args: &Update, spec: &ServiceSpec, network_id: &dyn Fn(&s
         networks.map(|name| format!("--network-rm {name} removes nothing: the service does not use this network"));
     [
         kept_ports(args, &spec.endpoint.ports),
+        edge::kept_domains(&spec.labels, &args.domain_rm),
         files("--secret-rm", PayloadKind::Secret, &args.secret_rm),
         files("--config-rm", PayloadKind::Config, &args.config_rm),
         networks.collect(),

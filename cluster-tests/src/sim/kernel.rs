@@ -250,12 +250,12 @@ impl Host for Handle {
         self.kernel.inner.dice.number()
     }
 
-    async fn prepare(&self, _: &AssignedTask) -> Result<(), PrepareError> {
+    async fn prepare(&self, _: &AssignedTask) -> Result<u16, PrepareError> {
         self.take_time(1, 120).await;
         if self.kernel.goes_wrong(3) {
             return Err(PrepareError::Failed("the registry hung up".to_owned()));
         }
-        Ok(())
+        Ok(0)
     }
 
     async fn start(&self, task: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {

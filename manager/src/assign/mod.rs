@@ -91,6 +91,7 @@ impl SentTable {
         self.assignments.now = snapshot.state.now();
         self.assignments.node = rows::orders(&snapshot.state, node);
         self.assignments.managers = self.managers.values().copied().collect();
+        self.assignments.edge = snapshot.edge().table_of(&snapshot.state, node);
     }
 
     /// Returns whether the task runs on this node and uses secrets or configs.

@@ -1,5 +1,6 @@
 //! Counts the objects of the cluster, for metrics.
 
+use rswarm_domains::status;
 use rswarm_metrics::{Cluster, ServiceTasks};
 use rswarm_raft::MemberId as RaftMember;
 use rswarm_store::State;
@@ -25,7 +26,10 @@ impl Core {
         };
         let managers_reachable = status.voters.keys().filter(is_reachable).count();
         let managers_unreachable = status.voters.len() - managers_reachable;
-        Some(Cluster { managers_reachable, managers_unreachable, ..count(&snapshot.state) })
+        let certificates = status::certificates(&snapshot.state, snapshot.edge(), self.consensus.wall()).into_iter();
+        let certificates = certificates.filter_map(|(name, status)| Some((name.into(), status.validity?.1.0 / 1_000)));
+        let certificates = certificates.collect();
+        Some(Cluster { managers_reachable, managers_unreachable, certificates, ..count(&snapshot.state) })
     }
 }
 

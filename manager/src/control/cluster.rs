@@ -8,6 +8,7 @@ use rswarm_types::{Refusal, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Need;
+use super::edge::check_edge_settings;
 use super::{ControlService, refuse, unexpected};
 use crate::ca::{self, CaError};
 use crate::machine::Snapshot;
@@ -31,14 +32,21 @@ impl ControlService {
         let ask = self.ask("UpdateCluster", &request)?;
         let message = request.into_inner();
         let spec = message.spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
-        let spec: ClusterSpec = Wire::from_pb(spec).map_err(status::from_wire)?;
+        // Clients before version 0.3.0 do not send the settings of the edge, and must not reset them.
+        let keeps_edge = spec.edge.is_none();
+        let mut spec: ClusterSpec = Wire::from_pb(spec).map_err(status::from_wire)?;
         let violations = validate::cluster_spec(&spec);
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
         }
         let environment = self.core.consensus.environment();
-        let changed = self.change(ask, |state| {
-            let has_key = state.cluster().ok_or_else(no_cluster)?.unlock_key.is_some();
+        let changed = self.change(ask, move |state| {
+            let cluster = state.cluster().ok_or_else(no_cluster)?;
+            if keeps_edge {
+                spec.edge = cluster.spec.edge.clone();
+            }
+            check_edge_settings(state, &cluster.spec.edge, &spec.edge).map_err(refuse)?;
+            let has_key = cluster.unlock_key.is_some();
             let is_new = spec.autolock && (message.rotate_unlock_key || !has_key);
             let unlock_key = is_new.then(|| UnlockKey(environment.random_key()));
             Ok(Body::UpdateCluster { version: message.version, spec, unlock_key })

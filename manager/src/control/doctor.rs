@@ -4,6 +4,7 @@ use futures::StreamExt as _;
 use futures::stream::{BoxStream, FuturesUnordered};
 use rswarm_api::pb::diagnose_progress::Progress;
 use rswarm_api::{Wire, pb};
+use rswarm_domains::probe::{self, Probed};
 use rswarm_types::examination::{Examination, ExaminePeer, ExamineRequest};
 use rswarm_types::node::{Node, NodeState};
 use tokio::sync::mpsc;
@@ -13,7 +14,7 @@ use tonic::{Request, Status};
 
 use super::ControlService;
 use super::authorize::Need;
-use crate::diagnose::{Check, Diagnosis, Examined, Finding, Observed, diagnose};
+use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
 use crate::dispatcher::ExamineError;
 use crate::machine::Snapshot;
 
@@ -22,6 +23,9 @@ const QUEUE_LENGTH: usize = 64;
 /// Maximum number of peers that each node probes. With up to 65 nodes, every pair is measured. In larger clusters, each
 /// node probes the next 64 nodes.
 const PEERS_MAX: usize = 64;
+/// Maximum number of domain names to look up, and to look up at the same time.
+const NAMES_MAX: usize = 256;
+const NAMES_AT_ONCE: usize = 64;
 
 pub(super) type DiagnoseStream = BoxStream<'static, Result<pb::DiagnoseProgress, Status>>;
 
@@ -40,6 +44,17 @@ fn requests(nodes: &[&Node], run: u128) -> Vec<ExamineRequest> {
         managers: managers.clone(),
     };
     nodes.iter().enumerate().map(of_node).collect()
+}
+
+/// Checks where the names of the domains lead, from this manager.
+async fn probe_domains(snapshot: &Snapshot) -> Vec<Probed> {
+    let Some(cluster) = snapshot.state.cluster() else { return Vec::new() };
+    let names: Vec<&str> = probe::names(&snapshot.edge().routing).into_iter().take(NAMES_MAX).collect();
+    let mut probes = Vec::new();
+    for names in names.chunks(NAMES_AT_ONCE) {
+        probes.extend(futures::future::join_all(names.iter().map(|name| probe::probe(cluster.id, name))).await);
+    }
+    probes
 }
 
 impl ControlService {
@@ -96,11 +111,13 @@ impl ControlService {
             }
         }
         drop(asked);
+        let probes = probe_domains(&snapshot).await;
         // Read the state again, because it may have changed during the examination.
         let snapshot = self.core.consensus.local();
         let observed = Observed {
             progress: self.core.standings.all(),
             examined,
+            domains: Domains::of(&snapshot, probes, environment.wall()),
             now: environment.wall(),
             ..Observed::of(&snapshot)
         };

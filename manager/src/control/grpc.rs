@@ -67,6 +67,9 @@ forward! {
     diagnose(pb::Empty) -> DiagnoseStream = diagnose_cluster;
     events(pb::EventsRequest) -> EventStream = event_stream;
     find_image(pb::Ref) -> pb::FoundImage = find_image;
+    list_domains(pb::Ref) -> pb::DomainList = domains;
+    retry_certificate(pb::Ref) -> pb::Empty = retry_domain;
+    get_edge_root(pb::Empty) -> pb::GetRootCaReply = edge_root;
     deploy_stack(pb::StackChange) -> pb::StackAnswer = deploy;
     remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack;
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change;

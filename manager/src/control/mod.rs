@@ -5,6 +5,7 @@ mod autolock;
 mod census;
 mod cluster;
 mod doctor;
+mod edge;
 mod enter;
 mod events;
 mod explain;

@@ -16,6 +16,7 @@ use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, TimestampMs, validate}
 use tonic::{Request, Status};
 
 use super::authorize::Need;
+use super::edge::domain_violations;
 use super::named::with_nearest;
 use super::{ControlService, found, node_named, refuse, unexpected};
 use crate::orchestrate::{depend, home, restart};
@@ -38,6 +39,7 @@ pub(super) fn prepare(
         spec.as_given.clear();
     }
     let mut violations = validate::service_spec(&spec);
+    violations.extend(domain_violations(state, &spec, made));
     let is_made = |file: &FileRef| made.iter().any(|new| (new.spec.kind, &new.spec.name) == (file.kind, &file.source));
     for file in spec.task.container.files.iter().filter(|file| file.id == PayloadId::default() && !is_made(file)) {
         if let Err(refusal) = state.find_payload(file.kind, &file.source) {

@@ -136,7 +136,7 @@ fn versions(observed: &Observed, diagnosis: &mut Diagnosis) {
 }
 
 /// Returns the first names of a list, and the number of the remaining ones.
-pub(super) fn shorten(names: &[String]) -> String {
+pub fn shorten(names: &[String]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(String::as_str).collect();
     match names.len().saturating_sub(NAMES_MAX) {
         0 => shown.join(", "),

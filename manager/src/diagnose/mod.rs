@@ -1,6 +1,7 @@
 //! Finds problems in the nodes' measurements, and suggests solutions. Pure.
 
 mod cluster;
+mod domains;
 mod node;
 mod paths;
 mod subnets;
@@ -21,6 +22,8 @@ use rswarm_types::{MemberId, NodeId};
 
 use crate::machine::Snapshot;
 use crate::standings::Standing;
+pub use cluster::shorten;
+pub use domains::Domains;
 
 /// A group of measurements. The variants are in the order in which `rswarm doctor` shows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,11 +41,12 @@ pub enum Check {
     Kernel,
     Names,
     Ports,
+    Domains,
     Services,
 }
 
 impl Check {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Nodes,
         Self::Managers,
         Self::ControlPort,
@@ -56,6 +60,7 @@ impl Check {
         Self::Kernel,
         Self::Names,
         Self::Ports,
+        Self::Domains,
         Self::Services,
     ];
 }
@@ -76,6 +81,7 @@ impl fmt::Display for Check {
             Self::Kernel => "kernel state",
             Self::Names => "names",
             Self::Ports => "published ports",
+            Self::Domains => "domains",
             Self::Services => "services",
         })
     }
@@ -126,6 +132,7 @@ pub struct Observed {
     /// Standings of all managers except the leader.
     pub progress: BTreeMap<MemberId, Standing>,
     pub examined: Vec<Examined>,
+    pub domains: Domains,
     /// This manager's wall-clock time.
     pub now: TimestampMs,
 }
@@ -175,6 +182,7 @@ pub fn diagnose(observed: &Observed) -> Diagnosis {
     paths::judge(observed, &mut diagnosis);
     node::judge(observed, &mut diagnosis);
     subnets::judge(observed, &mut diagnosis);
+    domains::judge(observed, &mut diagnosis);
     diagnosis.findings.sort_by_key(|f| (f.check, !f.is_fault));
     diagnosis
 }

@@ -1,5 +1,5 @@
-//! The tasks of the leader: reconcile, detect dead nodes, change roles, rotate keys, start scheduled jobs and commit
-//! the time.
+//! The tasks of the leader: reconcile, detect dead nodes, change roles, rotate keys, start scheduled jobs, obtain
+//! certificates and commit the time.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{Consensus, ProposeError};
+use crate::edge::keep_certificates;
 use crate::feed::everything;
 use crate::gossip_keys;
 use crate::liveness::Liveness;
@@ -114,6 +115,7 @@ async fn reign(consensus: &Consensus, liveness: &Liveness, term: u64) {
         go_round(consensus, term),
         even_out(consensus, term),
         keep_time(consensus, term),
+        keep_certificates(consensus),
     );
 }
 

@@ -15,6 +15,7 @@ pub mod container;
 mod depend;
 mod deploy;
 mod devices;
+mod domains;
 pub mod environment;
 mod networks;
 mod payloads;

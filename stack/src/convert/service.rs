@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use rswarm_types::edge::domain;
 use rswarm_types::host_access::is_usual_runtime;
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
+use rswarm_types::parse::format_duration;
 use rswarm_types::spec::{Balance, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait};
 use rswarm_types::validate::{self, Violation};
 
 use super::networks::Networks;
 use super::payloads::{self, Names};
 use super::volumes::{Volumes, mounts};
-use super::{Context, EXTENSION, container, deploy, devices, environment, labels, ports};
+use super::{Context, EXTENSION, container, deploy, devices, domains, environment, labels, ports};
 use crate::IMAGE_LABEL;
 use crate::keys;
 use crate::report::{Report, is_extension};
@@ -66,7 +68,7 @@ pub fn service(
         match entry.key.as_str() {
             "labels" => target.labels.extend(labels(&path, &entry.value, report)),
             "logging" => *log_driver = logging(&path, &entry.value, &mut origins, report),
-            EXTENSION => own = extension(&path, &entry.value, report),
+            EXTENSION => own = extension(&path, &entry.value, payloads, report),
             "ports" => spec.endpoint.ports = ports::ports(&path, &entry.value, &mut origins, report),
             _ => container::key(&path, entry, target, &mut origins, report),
         }
@@ -84,6 +86,7 @@ pub fn service(
     let deploy = deploy::deploy(entry, &mut origins, report);
     spec.labels = context.labelled(deploy.labels);
     spec.labels.insert(IMAGE_LABEL.into(), spec.task.container.image.clone());
+    own.domains.iter().for_each(|text| domain::add(&mut spec.labels, text));
     spec.mode = deploy.mode;
     spec.endpoint = EndpointSpec { mode: deploy.endpoint, balance: own.balance, ..spec.endpoint };
     spec.task.placement = Placement { volume_wait: own.volume_wait, ..deploy.placement };
@@ -138,13 +141,18 @@ struct Extension {
     progress_deadline: Option<Duration>,
     schedule: Option<Schedule>,
     is_stateful: bool,
+    /// Texts for the labels with domains.
+    domains: Vec<String>,
 }
 
-/// Reads `{affinity: none|client-ip, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
-/// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL}`.
-fn extension(path: &str, node: &Node, report: &mut Report<'_>) -> Extension {
-    const KEYS: [&str; 8] = [
+/// Reads `{affinity: none|client-ip|cookie, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
+/// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL, domain: DOMAINS,
+/// drain: DURATION}`.
+fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
+    const KEYS: [&str; 10] = [
         "affinity",
+        "domain",
+        "drain",
         "prefer",
         "progress_deadline",
         "schedule",
@@ -155,9 +163,14 @@ fn extension(path: &str, node: &Node, report: &mut Report<'_>) -> Extension {
     ];
     let mut own = Extension::default();
     let mut schedule = Schedule::default();
+    let mut for_domains = Vec::new();
     for Entry { key, value, place } in report.map(path, node, &KEYS) {
         let path = format!("{path}.{key}");
         match key.as_str() {
+            "affinity" if value.value == Value::Text("cookie".into()) => for_domains.push("affinity=cookie".into()),
+            "drain" => {
+                for_domains.extend(report.duration(&path, value).map(|d| format!("drain={}", format_duration(d))))
+            }
             "affinity" => own.balance.by_client = report.choice(&path, value) == Some(AffinityWord::ClientIp),
             "prefer" => own.balance.prefers_local = report.choice(&path, value) == Some(PreferWord::Local),
             "progress_deadline" => own.progress_deadline = report.duration(&path, value),
@@ -174,6 +187,11 @@ fn extension(path: &str, node: &Node, report: &mut Report<'_>) -> Extension {
         if node.get("schedule").is_none() && matches!(key.as_str(), "schedule_overlap" | "time_zone") {
             report.error(*place, format!("{path} has no effect without schedule"));
         }
+    }
+    match node.get("domain") {
+        Some(value) => own.domains = domains::domains(&format!("{path}.domain"), value, &for_domains, secrets, report),
+        None if for_domains.is_empty() => {}
+        None => report.error(node.place, format!("{path}: drain and affinity: cookie have no effect without domain")),
     }
     own.schedule = node.get("schedule").map(|_| schedule);
     own
@@ -247,6 +265,7 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "replicas" => &["deploy", "replicas"],
         "update-config" => &["deploy", "update_config"],
         "rollback-config" => &["deploy", "rollback_config"],
+        "domain" => &[EXTENSION, "domain"],
         "schedule" => &[EXTENSION, "schedule"],
         "stateful" => &[EXTENSION, "stateful"],
         "update-order" => &["deploy", "update_config", "order"],

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod container_networks;
+mod edge;
 mod network;
 mod node;
 mod payload;
@@ -102,7 +103,10 @@ impl State {
         let never_refused = matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Tick);
         let state = if never_refused { std::mem::take(self) } else { self.clone() };
         let mut draft = Draft { state, changed: Changed::default(), index, at: command.at, wall: command.wall };
-        let result = draft.run(&command.body);
+        let mut result = draft.run(&command.body);
+        if !never_refused {
+            result = result.and_then(|answer| draft.check_domains(self).map(|()| answer));
+        }
         if never_refused || result.is_ok() {
             draft.drop_unused_versions();
             *self = draft.state;
@@ -186,6 +190,7 @@ impl Draft {
             Body::RemoveService { id } => self.remove_service(*id).map(|()| Answer::Done),
             Body::DeployStack(stack) => self.deploy_stack(stack),
             Body::RemoveStack { name } => self.remove_stack(name),
+            Body::Edge(change) => self.change_edge(change),
             Body::SetPlace(place) => self.set_place(place),
             Body::Reconcile(changes) => {
                 changes.iter().for_each(|change| self.reconcile(change));

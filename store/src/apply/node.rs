@@ -212,6 +212,7 @@ impl Draft {
         let mut known = description.clone();
         if self.state.level() < 3 {
             known.network = HostNetwork::default();
+            known.edge = Default::default();
         }
         if self.state.level() < 2 {
             (known.is_leaving, known.manager_trouble) = (false, String::new());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rswarm_types::command::{Answer, Fate, NewPayload, StackOutcome};
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::limits::PAYLOAD_VERSIONS_MAX;
-use rswarm_types::payload::{Content, Payload, Version};
+use rswarm_types::payload::{Content, Payload, PayloadKind, Version};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{FileRef, OnUpdate, ServiceSpec};
 use rswarm_types::{PayloadId, Refusal, ServiceId};
@@ -111,6 +111,9 @@ impl Draft {
                  take it off first: rswarm service update --{kind}-rm {name} {}",
                 users[0],
             )));
+        }
+        if payload.spec.kind == PayloadKind::Secret {
+            self.check_edge_secret(&payload.spec.name)?;
         }
         self.changed.payloads = true;
         self.state.remove_payload(id);

@@ -26,6 +26,8 @@ impl Draft {
     }
 
     fn take_status(&mut self, node: NodeId, mut task: Task, reported: &TaskStatus) {
+        let image_port = if self.state.level() >= 3 { reported.image_port.max(task.status.image_port) } else { 0 };
+        let reported = &TaskStatus { image_port, ..reported.clone() };
         let known = &task.status;
         if known.state.agent_may_report(reported.state) {
             let mut status = reported.clone();
@@ -36,6 +38,7 @@ impl Draft {
             task.status = status;
             if becomes == TaskState::Running {
                 task.running_since = self.at;
+                self.note_image_port(&task);
             }
             if matches!(becomes, TaskState::Failed | TaskState::Rejected) {
                 self.count_failure(node, &mut task);

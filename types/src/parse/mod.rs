@@ -63,7 +63,7 @@ impl ParseError {
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`, which Docker uses for option values.
-pub(crate) fn parse_go_bool(text: &str) -> Option<bool> {
+pub fn parse_go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),

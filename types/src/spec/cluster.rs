@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use crate::edge::settings::EdgeSpec;
 use crate::limits;
 use crate::validate::Violation;
 
@@ -41,6 +42,7 @@ pub struct ClusterSpec {
     /// Initial value of Docker's `ForceRotate` counter. Clients request a new root certificate by sending a higher
     /// value.
     pub roots_counted: u64,
+    pub edge: EdgeSpec,
 }
 
 impl ClusterSpec {
@@ -121,6 +123,7 @@ impl Default for ClusterSpec {
             autolock: false,
             entries_kept: 0,
             roots_counted: 0,
+            edge: EdgeSpec::default(),
         }
     }
 }

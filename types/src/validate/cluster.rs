@@ -27,6 +27,7 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Vec<Violation> {
         format!("allowed are {}-{}", SUBNET_BITS.start(), SUBNET_BITS.end())
     });
     pools(&mut found, spec);
+    super::edge::settings(&mut found, &spec.edge);
     for (field, port, allowed, other) in [
         ("data-path-port", spec.data_path_port, DATA_PATH_PORTS, spec.encrypted_port),
         ("encrypted-port", spec.encrypted_port, ENCRYPTED_PORTS, limits::CONTROL_PORT),

@@ -6,6 +6,7 @@ use crate::parse::ParseError;
 
 mod cluster;
 mod container;
+mod edge;
 mod mount;
 mod name;
 mod network;

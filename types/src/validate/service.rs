@@ -43,6 +43,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Vec<Violation> {
     attachments(&mut found, networks);
     balance(&mut found, &spec.endpoint);
     ports(&mut found, spec, is_host_network);
+    super::edge::domains(&mut found, spec);
     found.0
 }
 

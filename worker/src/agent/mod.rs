@@ -84,7 +84,7 @@ pub enum Event {
 
 /// The result of work on a container.
 enum Done {
-    Prepared(Result<(), PrepareError>),
+    Prepared(Result<u16, PrepareError>),
     Started(Result<(), StartFailure>),
     Answered,
     Signalled(Result<(), String>),

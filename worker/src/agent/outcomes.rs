@@ -55,7 +55,10 @@ impl Agent {
             Done::Prepared(result) => {
                 self.preparing.remove(&task);
                 match result {
-                    Ok(()) => self.local(task).prepared = true,
+                    Ok(image_port) => {
+                        let local = self.local(task);
+                        (local.prepared, local.status.image_port) = (true, image_port);
+                    }
                     Err(PrepareError::Rejected(why)) => self.fail(task, TaskState::Rejected, why, None),
                     Err(PrepareError::NoSpace(why)) => {
                         self.local(task).status.lacks_space = true;

@@ -105,9 +105,9 @@ fn decode<Pb: prost::Message + Default, T: Wire<Pb = Pb>>(bytes: &[u8]) -> Resul
     T::from_pb(message).map_err(|e| e.to_string())
 }
 
-/// Returns the orders without the content of secrets and configs.
+/// Returns the orders without the content of secrets and configs, and without the edge's table, which contains keys.
 pub fn without_payloads(orders: &Assignments) -> Assignments {
-    Assignments { payloads: Table::default(), ..orders.clone() }
+    Assignments { payloads: Table::default(), edge: Default::default(), ..orders.clone() }
 }
 
 /// Returns the tasks without registry credentials.

@@ -177,13 +177,16 @@ impl Host for RealHost {
         }
     }
 
-    async fn prepare(&self, task: &AssignedTask) -> Result<(), PrepareError> {
+    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
         let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
         let task = &*expanded;
         let image = self.bring_image(task).await?;
         self.make_volumes(task, &image).await?;
         // Only check the spec here, so that errors are reported before the start.
-        self.plan(task, &image, &no_sandbox(task)).map(drop).map_err(|error| PrepareError::Rejected(error.to_string()))
+        self.plan(task, &image, &no_sandbox(task)).map_err(|error| PrepareError::Rejected(error.to_string()))?;
+        let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
+        let ports: Vec<u16> = image.config.exposed_ports.iter().filter_map(tcp).collect();
+        Ok(if let [only] = ports[..] { only } else { 0 })
     }
 
     fn volume_plugins(&self) -> Vec<String> {

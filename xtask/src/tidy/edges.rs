@@ -18,6 +18,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-stack", 2),
     ("rswarm-image", 2),
     ("rswarm-client", 3),
+    ("rswarm-domains", 3),
     ("rswarm-netd", 3),
     ("rswarm-runtime", 3),
     ("rswarm-overlay", 4),

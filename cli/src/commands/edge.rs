@@ -1,0 +1,213 @@
+//! The `edge` commands, and the wait for a service's domains.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rswarm_api::pb;
+use rswarm_api::pb::domain_view::State;
+use rswarm_types::edge::domain::{self, covers};
+use rswarm_types::edge::rule::{self, url_host};
+use rswarm_types::edge::settings::{DEFAULT_DIRECTORY, EdgeSpec};
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::{Refusal, validate};
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{send_settings, settings};
+use crate::args::edge::{Edge, Retry, Rule, SetRule};
+use crate::args::service_flags::WaitFlags;
+use crate::client::{Client, reference, retry_stale};
+use crate::errors::{Error, Result};
+use crate::human::now;
+use crate::output::{line, note, out};
+use crate::patience::waits_for;
+use crate::render;
+use crate::view::NodeNames;
+use crate::wait::{Awaited, converge_tasks};
+
+/// Time between two looks at domains that are not ready.
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
+/// Maximum time to wait for the last nodes after the domains are ready.
+const NODES_WITHIN: Duration = Duration::from_secs(15);
+const LETS_ENCRYPT_TERMS: &str = "https://letsencrypt.org/repository/";
+
+pub async fn run(client: &Client, command: Edge) -> Result<()> {
+    match command {
+        Edge::Ls(args) => {
+            let list = domains(client, args.service.as_deref().unwrap_or_default()).await?;
+            out(&render::edge::domains(list.domains, now()).show(&args.list)?)?;
+            list.problems.iter().for_each(|problem| note(&format!("warning: {problem}\n")));
+            Ok(())
+        }
+        Edge::Retry(args) => retry(client, args).await,
+        Edge::Ca(_) => out(&client.read(pb::Empty {}, async |mut c, r| c.get_edge_root(r).await).await?.certificate),
+        Edge::Rule(Rule::Ls(args)) => out(&render::edge::rules(&settings(client).await?.1.edge.rules).show(&args)?),
+        Edge::Rule(Rule::Create(args)) => set_rule(client, &args, true).await,
+        Edge::Rule(Rule::Update(args)) => set_rule(client, &args, false).await,
+        Edge::Rule(Rule::Rm(args)) => {
+            let missing = || Refusal::not_found("rule", &args.name).into();
+            change_settings(client, |edge| edge.rules.remove(&args.name).map(drop).ok_or_else(missing)).await?;
+            line(&args.name)
+        }
+    }
+}
+
+async fn domains(client: &Client, service: &str) -> Result<pb::DomainList> {
+    client.read(reference(service), async |mut c, r| c.list_domains(r).await).await
+}
+
+async fn retry(client: &Client, args: Retry) -> Result<()> {
+    client.change(reference(&args.domain), async |mut c, r| c.retry_certificate(r).await).await?;
+    line(&args.domain)?;
+    if args.wait.detach {
+        return Ok(());
+    }
+    let host = |name: &str| name.split('/').next().unwrap_or_default().to_ascii_lowercase();
+    let is_awaited = |view: &pb::DomainView| covers(&host(&args.domain), &host(&view.name));
+    Wait { is_awaited: &is_awaited, is_needed: &|_| true, is_retry: true }.run(client, &args.wait, Instant::now()).await
+}
+
+async fn set_rule(client: &Client, args: &SetRule, is_new: bool) -> Result<()> {
+    let SetRule { name, options } = args;
+    let change = |edge: &mut EdgeSpec| match edge.rules.insert(name.clone(), rule::join(options.iter().cloned())) {
+        Some(_) if is_new => {
+            Err(Error::Conflict(format!("rule \"{name}\" already exists; change it with: rswarm edge rule update")))
+        }
+        None if !is_new => Err(Refusal::not_found("rule", name).into()),
+        _ => Ok(()),
+    };
+    change_settings(client, change).await?;
+    line(name)
+}
+
+async fn change_settings(client: &Client, change: impl Fn(&mut EdgeSpec) -> Result<()>) -> Result<()> {
+    retry_stale(async || {
+        let (version, mut spec) = settings(client).await?;
+        change(&mut spec.edge)?;
+        Error::gather(validate::cluster_spec(&spec).iter().map(|wrong| Error::Usage(wrong.to_string())).collect())?;
+        send_settings(client, version, &spec).await
+    })
+    .await
+}
+
+/// Waits until services have converged, and then until the edges serve the routes of `specs`.
+///
+/// Only rswarm's own domains make the command fail. Routes in Traefik's labels cause warnings, because Traefik itself
+/// may still serve them.
+pub async fn converge(
+    client: &Client,
+    services: &[Awaited],
+    specs: &[ServiceSpec],
+    nodes: &NodeNames,
+    flags: &WaitFlags,
+) -> Result<()> {
+    let began = Instant::now();
+    let any_labels = EdgeSpec { reads_traefik_labels: true, ..EdgeSpec::default() };
+    let routed: Vec<&ServiceSpec> = specs.iter().filter(|s| rswarm_types::edge::has_routes(s, &any_labels)).collect();
+    if !converge_tasks(client, services, nodes, flags).await? || routed.is_empty() {
+        return Ok(());
+    }
+    let own: Vec<String> = routed.iter().flat_map(|s| domain::of_labels(&s.labels)).map(|d| d.to_string()).collect();
+    if own.is_empty() && !settings(client).await?.1.edge.reads_traefik_labels {
+        return Ok(());
+    }
+    let is_awaited = |view: &pb::DomainView| routed.iter().any(|spec| spec.name == view.service);
+    let is_needed = |view: &pb::DomainView| own.contains(&view.name);
+    Wait { is_awaited: &is_awaited, is_needed: &is_needed, is_retry: false }.run(client, flags, began).await
+}
+
+/// The domains that a command waits for.
+struct Wait<'a> {
+    is_awaited: &'a dyn Fn(&pb::DomainView) -> bool,
+    /// Whether a failure of this domain is a failure of the command.
+    is_needed: &'a dyn Fn(&pb::DomainView) -> bool,
+    /// Also wait for renewals, during which a domain is served.
+    is_retry: bool,
+}
+
+impl Wait<'_> {
+    async fn run(&self, client: &Client, flags: &WaitFlags, began: Instant) -> Result<()> {
+        let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
+        let mut told = BTreeSet::new();
+        let mut tell = |text: String| {
+            if !flags.quiet && told.insert(text.clone()) {
+                note(&format!("{text}\n"));
+            }
+        };
+        let mut ready_since = None;
+        let list = loop {
+            let mut list = domains(client, "").await?;
+            list.domains.retain(self.is_awaited);
+            if !list.new_authority.is_empty() && list.domains.iter().any(|view| view.certificate == "acme") {
+                tell(terms(&list.new_authority));
+            }
+            let pending: Vec<&pb::DomainView> = list.domains.iter().filter(|view| self.is_pending(view)).collect();
+            pending.iter().for_each(|view| tell(format!("{}: {}", view.name, view.detail)));
+            let is_late = flags.timeout.is_some_and(|timeout| began.elapsed() >= timeout);
+            let is_served = |view: &pb::DomainView| view.state() == State::Serving;
+            if let Some(first) = pending.first() {
+                if is_late {
+                    return Err(Error::Failed(format!(
+                        "{} is not ready after --timeout: {}",
+                        first.name, first.detail
+                    )));
+                }
+                waits_for(format!("the domain {}", first.name));
+            } else if list.lagging.is_empty() || !list.domains.iter().any(is_served) {
+                break list;
+            } else if is_late || ready_since.get_or_insert_with(Instant::now).elapsed() > NODES_WITHIN {
+                note(&format!("warning: the edge does not have the latest routes on {}\n", list.lagging.join(", ")));
+                break list;
+            }
+            tokio::select! {
+                () = sleep(LOOK_PERIOD) => {}
+                _ = &mut interrupt => {
+                    note("\nOperation continuing in background.\nUse `rswarm edge ls` to check progress.\n");
+                    return Ok(());
+                }
+            }
+        };
+        list.problems.iter().for_each(|problem| note(&format!("warning: {problem}\n")));
+        let mut failed = Vec::new();
+        for view in &list.domains {
+            let pb::DomainView { name, detail, .. } = view;
+            match view.state() {
+                State::Serving if detail.is_empty() || !self.is_retry => tell(served(view)),
+                State::Serving | State::Failed if (self.is_needed)(view) => failed.push(failure(view)),
+                _ => note(&format!("warning: {name} is not served: {detail}\n")),
+            }
+        }
+        Error::gather(failed)
+    }
+
+    fn is_pending(&self, view: &pb::DomainView) -> bool {
+        let is_renewing = view.state() == State::Serving && view.detail.starts_with("waiting");
+        view.state() == State::Pending || self.is_retry && is_renewing
+    }
+}
+
+fn terms(directory: &str) -> String {
+    let (host, place) = match directory {
+        DEFAULT_DIRECTORY => ("Let's Encrypt", LETS_ENCRYPT_TERMS.to_owned()),
+        _ => (url_host(directory).unwrap_or(directory), format!("see termsOfService in {directory}")),
+    };
+    format!("certificates come from {host}; using them accepts its terms: {place}")
+}
+
+fn served(view: &pb::DomainView) -> String {
+    let name = view.name.trim_start_matches("http://");
+    match view.certificate.as_str() {
+        "off" => format!("http://{name} is served"),
+        "internal" => format!("https://{name} is served; clients must trust the root from: rswarm edge ca"),
+        _ => format!("https://{name} is served"),
+    }
+}
+
+fn failure(view: &pb::DomainView) -> Error {
+    let pb::DomainView { name, detail, .. } = view;
+    let what = if view.state() == State::Serving { "keeps its old certificate" } else { "is not served" };
+    let next = match render::edge::relative(view.next_attempt_at, now()).as_str() {
+        "" => "the domain stays, and is served when this is solved".to_owned(),
+        next => format!("the next attempt is {next}; rswarm doctor checks the name, rswarm edge retry tries at once"),
+    };
+    Error::Failed(format!("{name} {what}: {detail}\n       {next}"))
+}

@@ -1,0 +1,111 @@
+//! Sets the TXT records of DNS challenges, on a name server or through an HTTP service.
+
+mod update;
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use reqwest::Url;
+use reqwest::header::CONTENT_TYPE;
+use rswarm_types::edge::domain::check_name;
+use rswarm_types::parse::parse_duration;
+use serde_json::json;
+
+use crate::acme::connection::{client, fetch};
+use crate::certificates::{Trouble, TroubleKind};
+use update::Server;
+
+/// Default time for a new record to reach all name servers of its zone.
+const WAIT: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+const KEYS: [&str; 7] = ["algorithm", "hook", "key", "key-name", "server", "wait", "zone"];
+
+/// Content of the secret that `--acme-dns` names.
+pub struct Provider {
+    kind: Kind,
+    pub wait: Duration,
+}
+
+enum Kind {
+    Update(Server),
+    /// Service with the interface of lego's provider `httpreq`.
+    Hook(Url),
+}
+
+impl Provider {
+    /// Parses lines of the form `KEY=VALUE`. Errors never contain a value.
+    pub fn parse(text: &[u8]) -> Result<Self, String> {
+        let text = String::from_utf8_lossy(text);
+        let mut pairs = Vec::new();
+        for (number, line) in
+            (1..).zip(text.lines().map(str::trim)).filter(|(_, l)| !l.is_empty() && !l.starts_with('#'))
+        {
+            let pair = line.split_once('=').map(|(key, value)| (key.trim(), value.trim()));
+            let wrong = || format!("line {number} is not KEY=VALUE with one of the keys {}", KEYS.join(", "));
+            pairs.push(pair.filter(|(key, _)| KEYS.contains(key)).ok_or_else(wrong)?);
+        }
+        let get = |key: &str| pairs.iter().find(|(other, _)| *other == key).map(|(_, value)| *value);
+        let need = |key: &str| get(key).ok_or(format!("{key} is missing; set hook, or server, zone, key-name and key"));
+        let wait = get("wait").map_or(Some(WAIT), |text| parse_duration(text).ok()).filter(|wait| *wait <= WAIT_MAX);
+        let wait = wait.ok_or("wait must be a duration of at most 1h")?;
+        if let Some(hook) = get("hook") {
+            if let Some((key, _)) = pairs.iter().find(|(key, _)| !["hook", "wait"].contains(key)) {
+                return Err(format!("{key} cannot be combined with hook"));
+            }
+            let url = Url::parse(hook).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+            return Ok(Self { kind: Kind::Hook(url.ok_or("hook must be a URL with http:// or https://")?), wait });
+        }
+        let key_name = need("key-name")?.trim_end_matches('.').to_ascii_lowercase();
+        check_name(&key_name.replace('_', "x")).map_err(|_| "key-name must be a domain name")?;
+        let zones: Result<_, _> = need("zone")?.split(',').map(|zone| check_name(zone.trim())).collect();
+        let server = Server {
+            address: need("server")?.into(),
+            zones: zones.map_err(|_| "zone must contain domain names, separated by commas")?,
+            key_name,
+            key: STANDARD.decode(need("key")?).map_err(|_| "key must be in base64")?,
+            algorithm: update::algorithm(get("algorithm").unwrap_or("hmac-sha256"))?,
+        };
+        Ok(Self { kind: Kind::Update(server), wait })
+    }
+
+    /// Adds or removes one value of a TXT record. Doing so twice has no further effect.
+    pub async fn set(&self, name: &str, value: &str, is_set: bool, roots: &str) -> Result<(), Trouble> {
+        let mut url = match &self.kind {
+            Kind::Update(server) => return server.set(name, value, is_set).await,
+            Kind::Hook(url) => url.clone(),
+        };
+        url.set_path(&format!("{}/{}", url.path().trim_end_matches('/'), if is_set { "present" } else { "cleanup" }));
+        let body = json!({"fqdn": format!("{name}."), "value": value}).to_string();
+        // The client sends a user name and a password in the URL as basic authentication.
+        let answer = fetch(client(roots)?.post(url).header(CONTENT_TYPE, "application/json").body(body)).await?;
+        if answer.status.is_success() {
+            return Ok(());
+        }
+        let kind = if answer.status.is_server_error() { TroubleKind::Passing } else { TroubleKind::Refused };
+        Err(Trouble::new(kind, format!("the DNS hook answers {}", answer.status)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_key_but_never_a_value() {
+        let good = "server=ns.a.org\nzone=a.org, b.org.\n# comment\nkey-name=acme_1\nkey=c2VjcmV0\n";
+        assert_eq!(Provider::parse(good.as_bytes()).map(|provider| provider.wait), Ok(WAIT));
+        for (text, problem) in [
+            ("hunter2", "line 1 is not KEY=VALUE"),
+            ("hook=hunter2", "hook must be a URL"),
+            ("hook=https://a.org\nkey=hunter2", "key cannot be combined"),
+            ("hook=https://a.org\nwait=2h", "at most 1h"),
+            (&good.replace("c2VjcmV0", "hunter2"), "base64"),
+            (&good.replace("server", "#"), "server is missing"),
+            (&format!("{good}algorithm=hunter2"), "algorithm must be"),
+        ] {
+            let error = Provider::parse(text.as_bytes()).err().expect(text);
+            assert!(error.contains(problem) && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Computes the routes that the services of a cluster ask for. Pure.
+
+mod own;
+mod traefik;
+
+use std::collections::BTreeMap;
+
+use rswarm_store::State;
+use rswarm_types::ServiceId;
+use rswarm_types::edge::domain::{Tls, covers, is_private};
+use rswarm_types::edge::settings::EdgeSpec;
+use rswarm_types::edge::table::{Backend, Certificate, EntryPoints, Matcher, Route};
+use rswarm_types::service::Service;
+use rswarm_types::spec::Protocol;
+
+use crate::pki;
+
+pub use own::check_rule;
+
+/// Traefik's priorities are multiplied by this factor, which leaves room for the paths of wildcards between them.
+const PRIORITY_STEP: i64 = 10_000;
+
+/// Routes of a cluster, and the certificates that they need.
+#[derive(Clone, Debug, Default)]
+pub struct Routing {
+    /// Domains first and Traefik's routers second, each with the oldest service first.
+    pub entries: Vec<Entry>,
+    /// Certificates by name. A name that a wildcard covers has none of its own.
+    pub sources: BTreeMap<String, Source>,
+}
+
+/// A domain, or a router in Traefik's labels.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Host name with the path, or Traefik's rule.
+    pub name: String,
+    pub service: ServiceId,
+    pub service_name: String,
+    /// Host names and wildcards that the route serves.
+    pub hosts: Vec<String>,
+    /// Further names to get certificates for.
+    pub other_names: Vec<String>,
+    pub tls: Tls,
+    /// For a refused entry, this route has no service and answers 503. Otherwise, a wider route without the login
+    /// would get its requests.
+    pub route: Option<Route>,
+    /// Why the edge does not serve the entry.
+    pub refusal: Option<String>,
+    /// Labels that have no effect.
+    pub notes: Vec<String>,
+}
+
+/// Source of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    Acme,
+    Internal,
+    /// The user's own certificate, with the name of its secret.
+    Secret(String, pki::OwnCertificate),
+}
+
+/// What the routes of one service may depend on.
+struct Context<'a> {
+    state: &'a State,
+    settings: &'a EdgeSpec,
+}
+
+impl Routing {
+    pub fn of(state: &State) -> Self {
+        let Some(cluster) = state.cluster().filter(|_| state.level() >= crate::LEVEL) else { return Self::default() };
+        let context = Context { state, settings: &cluster.spec.edge };
+        let mut services: Vec<&Service> = state.services().map(AsRef::as_ref).filter(|s| !s.removing).collect();
+        services.sort_by_key(|service| (service.meta.created_at, &service.spec.name));
+        let mut entries: Vec<Entry> = services.iter().flat_map(|service| own::entries(&context, service)).collect();
+        if context.settings.reads_traefik_labels {
+            entries.extend(traefik::entries(&context, &services));
+        }
+        if context.settings.is_off {
+            entries.iter_mut().for_each(|entry| entry.refuse("the edge is off: rswarm swarm update --edge on"));
+        }
+        refuse_conflicts(&mut entries);
+        let sources = sources(&context, &mut entries);
+        Self { entries, sources }
+    }
+
+    /// Returns the entries that the edge serves.
+    pub fn served(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| entry.refusal.is_none())
+    }
+
+    /// Returns the name and the source of the certificate that serves a host name.
+    pub fn source_of(&self, host: &str) -> Option<(&String, &Source)> {
+        self.sources.get_key_value(host).or_else(|| self.sources.get_key_value(&wildcard_of(host)?))
+    }
+}
+
+impl Source {
+    /// Returns the user's own certificate, as the edge shows it for a name.
+    pub(crate) fn own(&self, name: &str) -> Option<Certificate> {
+        let Self::Secret(_, own) = self else { return None };
+        Some(Certificate { names: vec![name.to_owned()], chain: own.chain.clone(), key: own.key.clone() })
+    }
+}
+
+impl Entry {
+    fn new(name: String, service: &Service) -> Self {
+        Self {
+            name,
+            service: service.id,
+            service_name: service.spec.name.clone(),
+            hosts: Vec::new(),
+            other_names: Vec::new(),
+            tls: Tls::Off,
+            route: None,
+            refusal: None,
+            notes: Vec::new(),
+        }
+    }
+
+    fn refuse(&mut self, reason: impl Into<String>) {
+        self.refusal.get_or_insert(reason.into());
+        if let Some(route) = &mut self.route {
+            (route.backend, route.middlewares) = (None, Vec::new());
+        }
+    }
+}
+
+impl Context<'_> {
+    /// Returns a service as the target of a route. `port` 0 = the default.
+    fn backend(&self, service: &Service, port: u16) -> Result<Backend, String> {
+        let network = |target: &str| self.state.network(target.parse().ok()?);
+        let mut networks = service.spec.task.networks.iter().filter_map(|attachment| network(&attachment.target));
+        if let Some(alone) = networks.find(|network| matches!(network.spec.name.as_str(), "host" | "none")) {
+            return Err(format!("the edge cannot reach tasks on the network {}", alone.spec.name));
+        }
+        let port = if port == 0 { self.default_port(service) } else { port };
+        Ok(Backend { service: service.id, name: service.spec.name.clone(), port, ..Backend::default() })
+    }
+
+    /// Returns the target of the only published TCP port, else the only TCP port that the image exposes, else 80.
+    fn default_port(&self, service: &Service) -> u16 {
+        let mut targets = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
+        let published = targets.next().filter(|first| targets.all(|other| other == *first));
+        let exposed = || {
+            let started = self.state.tasks_of_service(service.id).filter(|task| task.running_since.0 != 0);
+            let newest = started.max_by_key(|task| (task.spec_version, task.running_since))?;
+            Some(newest.status.image_port).filter(|port| *port != 0)
+        };
+        published.or_else(exposed).unwrap_or(80)
+    }
+}
+
+/// Refuses each route that an earlier route of another service already has.
+fn refuse_conflicts(entries: &mut [Entry]) {
+    let mut owners: BTreeMap<(String, bool), (ServiceId, String)> = BTreeMap::new();
+    for entry in entries {
+        let Some(route) = &entry.route else { continue };
+        let ports: &[bool] = match route.entry_points {
+            EntryPoints::Https => &[true],
+            EntryPoints::Http => &[false],
+            EntryPoints::Both => &[true, false],
+        };
+        let keys: Vec<_> = ports.iter().map(|has_tls| (format!("{:?}", route.matcher), *has_tls)).collect();
+        match keys.iter().filter_map(|key| owners.get(key)).find(|(owner, _)| *owner != entry.service) {
+            Some((_, owner)) => {
+                entry.refuse(format!("service \"{owner}\" already has this route"));
+                entry.route = None;
+            }
+            None => owners.extend(keys.into_iter().map(|key| (key, (entry.service, entry.service_name.clone())))),
+        }
+    }
+}
+
+/// Returns the certificates to use. If routes disagree about a name, a secret wins, and otherwise the first route.
+fn sources(context: &Context<'_>, entries: &mut [Entry]) -> BTreeMap<String, Source> {
+    let mut sources = BTreeMap::new();
+    for entry in entries.iter_mut().filter(|entry| entry.refusal.is_none()) {
+        let (Tls::Secret(secret), Some(host)) = (&entry.tls, entry.hosts.first()) else { continue };
+        match own_certificate(context.state, secret, host) {
+            Ok(own) => drop(sources.entry(host.clone()).or_insert(Source::Secret(secret.clone(), own))),
+            Err(problem) => entry.refuse(problem),
+        }
+    }
+    for entry in entries.iter().filter(|entry| entry.refusal.is_none()) {
+        for name in entry.hosts.iter().chain(&entry.other_names) {
+            let source = match entry.tls {
+                Tls::Off | Tls::Secret(_) => continue,
+                Tls::Internal => Source::Internal,
+                Tls::Automatic if is_private(name) => Source::Internal,
+                Tls::Automatic | Tls::Acme => Source::Acme,
+            };
+            sources.entry(name.clone()).or_insert(source);
+        }
+    }
+    // Without a way to set DNS records, the wildcard never arrives, so its names need their own certificates.
+    let can_get_wildcards = !context.settings.acme.dns.is_empty();
+    let is_covered = |name: &str| {
+        let wildcard = wildcard_of(name).and_then(|wildcard| sources.get(&wildcard));
+        can_get_wildcards && wildcard == Some(&Source::Acme) && sources.get(name) == Some(&Source::Acme)
+    };
+    let covered: Vec<String> = sources.keys().filter(|name| is_covered(name)).cloned().collect();
+    covered.iter().for_each(|name| drop(sources.remove(name)));
+    sources
+}
+
+/// Returns the certificate in a secret.
+///
+/// # Errors
+/// Returns the problem if the edge cannot use the certificate for `host`.
+pub fn own_certificate(state: &State, secret: &str, host: &str) -> Result<pki::OwnCertificate, String> {
+    let own = pki::read_own(crate::secret(state, secret)?).map_err(|why| format!("secret \"{secret}\" {why}"))?;
+    if own.names.iter().any(|name| covers(name, host)) {
+        return Ok(own);
+    }
+    Err(format!("the certificate in secret \"{secret}\" is not valid for {host}, only for: {}", own.names.join(", ")))
+}
+
+/// Returns the wildcard that covers a name. `None` for wildcards and for names without a dot.
+fn wildcard_of(name: &str) -> Option<String> {
+    name.split_once('.').filter(|(first, _)| *first != "*").map(|(_, parent)| format!("*.{parent}"))
+}
+
+fn host_matcher(name: &str) -> Matcher {
+    name.strip_prefix("*.").map_or_else(|| Matcher::Host(name.into()), |parent| Matcher::WildcardHost(parent.into()))
+}
+
+#[cfg(test)]
+mod tests;

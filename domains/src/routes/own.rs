@@ -1,0 +1,170 @@
+//! Converts domains and rules in rswarm's own syntax to routes.
+
+use rswarm_store::State;
+use rswarm_types::ServiceId;
+use rswarm_types::edge::domain::{self, Domain, Tls};
+use rswarm_types::edge::rule::{Rule, url_host};
+use rswarm_types::edge::table::{
+    Backend, BasicAuth, Confidential, EntryPoints, ForwardAuth, Matcher, Middleware, Route, StickyCookie,
+};
+use rswarm_types::edge::{REACH_LABEL, has_routes};
+use rswarm_types::service::Service;
+use rswarm_types::spec::STACK_LABEL;
+
+use super::{Context, Entry, PRIORITY_STEP, host_matcher};
+
+/// Prefixes of the password hashes that the edge can check.
+const HASHES: [&str; 5] = ["$2a$", "$2b$", "$2y$", "$apr1$", "{SHA}"];
+
+pub(super) fn entries(context: &Context<'_>, service: &Service) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for (key, text) in domain::labels(&service.spec.labels) {
+        match domain::parse(text) {
+            Ok(domains) => entries.extend(domains.iter().map(|domain| entry(context, service, domain))),
+            // Releases without an edge accepted any value.
+            Err(error) => entries.push(Entry { refusal: Some(error.problem), ..Entry::new(key.clone(), service) }),
+        }
+    }
+    entries
+}
+
+fn entry(context: &Context<'_>, service: &Service, domain: &Domain) -> Entry {
+    let host = host_matcher(&domain.name);
+    let mut route = Route {
+        name: format!("{domain}@{}", service.spec.name),
+        matcher: match domain.path.as_str() {
+            "" => host,
+            path => Matcher::And(vec![host, Matcher::PathBelow(path.into())]),
+        },
+        priority: priority(domain),
+        entry_points: if domain.tls == Tls::Off { EntryPoints::Http } else { EntryPoints::Https },
+        middlewares: Vec::new(),
+        backend: None,
+    };
+    let mut refusal = None;
+    match middlewares(context, service, domain).and_then(|all| Ok((all, backend(context, service, domain)?))) {
+        Ok(parts) => (route.middlewares, route.backend) = parts,
+        Err(problem) => refusal = Some(problem),
+    }
+    let (hosts, tls) = (vec![domain.name.clone()], domain.tls.clone());
+    Entry { hosts, tls, route: Some(route), refusal, ..Entry::new(domain.to_string(), service) }
+}
+
+/// Returns the priority that Traefik gives the equivalent rule, which is its length. The longest path therefore wins,
+/// also between both kinds of routes. Wildcards rank below all names.
+fn priority(domain: &Domain) -> i64 {
+    let length = |text: &str| i64::try_from(text.len()).unwrap_or(i64::MAX);
+    let path = if domain.path.is_empty() { 0 } else { length(" && PathPrefix(``)") + length(&domain.path) };
+    match domain.name.starts_with('*') {
+        true => length("Host(``)") * PRIORITY_STEP + path,
+        false => (length("Host(``)") + length(&domain.name) + path) * PRIORITY_STEP,
+    }
+}
+
+fn backend(context: &Context<'_>, service: &Service, domain: &Domain) -> Result<Option<Backend>, String> {
+    if !domain.redirect_to.is_empty() {
+        return Ok(None);
+    }
+    let cookie = || StickyCookie {
+        name: String::new(),
+        is_secure: domain.tls != Tls::Off,
+        is_http_only: true,
+        same_site: "lax".into(),
+    };
+    let (scheme, drain, sticky) = (domain.scheme, domain.drain, domain.is_sticky.then(cookie));
+    Ok(Some(Backend { scheme, drain, sticky, ..context.backend(service, domain.port)? }))
+}
+
+fn middlewares(context: &Context<'_>, service: &Service, domain: &Domain) -> Result<Vec<Middleware>, String> {
+    let mut all = Vec::new();
+    for name in &domain.rules {
+        let missing = || Err(format!("rule \"{name}\" not found; create it with: rswarm edge rule create {name} …"));
+        all.extend(context.named_rule(name, service).unwrap_or_else(missing)?);
+    }
+    all.extend(context.rule(&domain.own, service)?);
+    if !domain.redirect_to.is_empty() {
+        all.push(Middleware::RedirectToHost { host: domain.redirect_to.clone(), is_permanent: true });
+    }
+    if domain.strips_path {
+        all.push(Middleware::StripPrefix(vec![domain.path.clone()]));
+    }
+    Ok(all)
+}
+
+impl Context<'_> {
+    /// Returns the steps of one of the cluster's rules. `None` if it does not exist.
+    pub(super) fn named_rule(&self, name: &str, user: &Service) -> Option<Result<Vec<Middleware>, String>> {
+        let rules = &self.settings.rules;
+        let any_case = || rules.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, text)| text);
+        let rule = Rule::parse(rules.get(name).or_else(any_case)?).map_err(|error| error.problem);
+        Some(rule.and_then(|rule| self.rule(&rule, user)).map_err(|why| format!("rule \"{name}\": {why}")))
+    }
+
+    /// Returns the steps of a rule. Limits come before logins, so that they also apply to wrong passwords.
+    fn rule(&self, rule: &Rule, user: &Service) -> Result<Vec<Middleware>, String> {
+        let mut all = Vec::new();
+        if !rule.allow.is_empty() {
+            all.push(Middleware::AllowClients(rule.allow.clone()));
+        }
+        all.extend(rule.rate.map(|(average, period)| Middleware::RateLimit { average, period, burst: average }));
+        if !rule.auth.is_empty() {
+            let users = users_in_secret(self.state, &rule.auth)?;
+            all.push(Middleware::BasicAuth(BasicAuth { users, ..BasicAuth::default() }));
+        }
+        if !rule.forward_auth.is_empty() {
+            all.push(Middleware::ForwardAuth(ForwardAuth {
+                address: rule.forward_auth.clone(),
+                service: self.service_of_url(&rule.forward_auth, user)?,
+                request_headers: Vec::new(),
+                response_headers: rule.forward_auth_headers.clone(),
+            }));
+        }
+        if !rule.request_headers.is_empty() || !rule.response_headers.is_empty() {
+            let (request, response) = (rule.request_headers.clone(), rule.response_headers.clone());
+            all.push(Middleware::Headers { request, response });
+        }
+        Ok(all)
+    }
+
+    /// Returns the service that a URL names, by its full name or by its name in the stack of `user`. `None` = the URL
+    /// names a host outside the cluster.
+    pub(super) fn service_of_url(&self, url: &str, user: &Service) -> Result<Option<ServiceId>, String> {
+        let host = url_host(url).unwrap_or_default();
+        let named = |name: &str| self.state.find_service(name).ok().filter(|service| service.spec.name == name);
+        let in_stack = user.spec.labels.get(STACK_LABEL).and_then(|stack| named(&format!("{stack}_{host}")));
+        match in_stack.or_else(|| named(host)) {
+            Some(service) if has_routes(&service.spec, self.settings) => Ok(Some(service.id)),
+            Some(service) => Err(format!(
+                "the edge cannot reach service \"{0}\" for logins: rswarm service update --label-add {REACH_LABEL}=true {0}",
+                service.spec.name
+            )),
+            None if host.contains(['.', ':']) => Ok(None),
+            None => Err(format!("service \"{host}\", which checks logins, not found; use its full name")),
+        }
+    }
+}
+
+/// Checks that the secret of a rule exists and is usable.
+///
+/// # Errors
+/// Returns the problem.
+pub fn check_rule(state: &State, rule: &Rule) -> Result<(), String> {
+    if rule.auth.is_empty() { Ok(()) } else { users_in_secret(state, &rule.auth).map(drop) }
+}
+
+fn users_in_secret(state: &State, name: &str) -> Result<Confidential, String> {
+    let text = String::from_utf8_lossy(crate::secret(state, name)?);
+    users(text.lines()).map_err(|why| format!("secret \"{name}\": {why}"))
+}
+
+/// Returns the lines of an htpasswd file. Errors never contain them.
+pub(super) fn users<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Confidential, String> {
+    let lines: Vec<&str> = lines.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let is_user = |line: &&str| {
+        line.split_once(':').is_some_and(|(user, hash)| !user.is_empty() && HASHES.iter().any(|h| hash.starts_with(h)))
+    };
+    if lines.is_empty() || !lines.iter().all(is_user) {
+        return Err("each user must be NAME:HASH with a bcrypt, apr1 or {SHA} hash, as from htpasswd -nB NAME".into());
+    }
+    Ok(Confidential(lines.join("\n").as_bytes().into()))
+}

@@ -1,0 +1,130 @@
+//! Converts the options of one of Traefik's middlewares.
+
+use std::time::Duration;
+
+use rswarm_types::edge::rule::{check_header, check_url, parse_clients};
+use rswarm_types::edge::table::{BasicAuth, ForwardAuth, Middleware};
+use rswarm_types::parse::parse_duration;
+use rswarm_types::service::Service;
+
+use super::options::Options;
+use crate::routes::{Context, own};
+
+/// Options of `headers` whose value becomes that of a response header.
+const TEXT_HEADERS: [(&str, &str); 6] = [
+    ("contentsecuritypolicy", "Content-Security-Policy"),
+    ("contentsecuritypolicyreportonly", "Content-Security-Policy-Report-Only"),
+    ("custombrowserxssvalue", "X-XSS-Protection"),
+    ("customframeoptionsvalue", "X-Frame-Options"),
+    ("permissionspolicy", "Permissions-Policy"),
+    ("referrerpolicy", "Referrer-Policy"),
+];
+/// Options of `headers` that switch a response header on.
+const FLAG_HEADERS: [(&str, &str, &str); 3] = [
+    ("browserxssfilter", "X-XSS-Protection", "1; mode=block"),
+    ("contenttypenosniff", "X-Content-Type-Options", "nosniff"),
+    ("framedeny", "X-Frame-Options", "DENY"),
+];
+
+/// Returns the steps of a middleware that the labels of `owner` define.
+pub fn convert(
+    context: &Context<'_>,
+    owner: &Service,
+    mut all: Options<'_>,
+    notes: &mut Vec<String>,
+) -> Result<Vec<Middleware>, String> {
+    let kind = all.first_word();
+    let mut options = all.below(&kind);
+    all.finish()?;
+    let steps = match kind.as_str() {
+        "redirectscheme" => vec![redirect(&mut options)?],
+        "basicauth" => vec![Middleware::BasicAuth(BasicAuth {
+            users: own::users(options.list("users").into_iter())?,
+            realm: check_header("realm", options.text("realm").unwrap_or_default())?.1,
+            removes_header: options.flag("removeheader")?.unwrap_or_default(),
+            user_header: header_names(&mut options, "headerfield")?.pop().unwrap_or_default(),
+        })],
+        "forwardauth" => {
+            let address = check_url(options.text("address").unwrap_or_default())?;
+            // The cluster's setting `--edge-trusted` decides whose headers the edge believes.
+            options.flag("trustforwardheader")?;
+            vec![Middleware::ForwardAuth(ForwardAuth {
+                address: address.into(),
+                service: context.service_of_url(address, owner)?,
+                request_headers: header_names(&mut options, "authrequestheaders")?,
+                response_headers: header_names(&mut options, "authresponseheaders")?,
+            })]
+        }
+        "headers" => headers(&mut options, notes)?,
+        "stripprefix" => vec![Middleware::StripPrefix(paths(&mut options, "prefixes")?)],
+        "addprefix" => paths(&mut options, "prefix")?.into_iter().map(Middleware::AddPrefix).collect(),
+        "ipwhitelist" | "ipallowlist" => {
+            let networks = options.list("sourcerange").into_iter().map(parse_clients);
+            vec![Middleware::AllowClients(networks.collect::<Result<_, _>>()?)]
+        }
+        "ratelimit" => vec![Middleware::RateLimit {
+            average: options.number("average")?.unwrap_or(0),
+            period: options.text("period").map_or(Ok(Duration::from_secs(1)), period)?,
+            burst: options.number("burst")?.unwrap_or(1),
+        }],
+        "compress" | "retry" => {
+            notes.push(format!("the middleware {kind} is ignored"));
+            return Ok(Vec::new());
+        }
+        _ => return Err(format!("{kind} is not supported")),
+    };
+    options.finish().map(|()| steps)
+}
+
+fn redirect(options: &mut Options<'_>) -> Result<Middleware, String> {
+    if options.text("scheme") != Some("https") || options.text("port").is_some_and(|port| port != "443") {
+        return Err("redirectscheme supports only https on port 443".into());
+    }
+    Ok(Middleware::RedirectToHttps { is_permanent: options.flag("permanent")?.unwrap_or_default() })
+}
+
+fn headers(options: &mut Options<'_>, notes: &mut Vec<String>) -> Result<Vec<Middleware>, String> {
+    let mut custom = |key: &str| -> Result<Vec<_>, String> {
+        options.below(key).into_pairs().map(|(name, value)| check_header(&name, value)).collect()
+    };
+    let (request, mut response) = (custom("customrequestheaders")?, custom("customresponseheaders")?);
+    for (key, name, value) in FLAG_HEADERS {
+        response.extend(options.flag(key)?.filter(|is_on| *is_on).map(|_| (name.into(), value.into())));
+    }
+    for (key, name) in TEXT_HEADERS {
+        if let Some(value) = options.text(key) {
+            response.retain(|(other, _)| other != name);
+            response.push(check_header(name, value)?);
+        }
+    }
+    let mut word = |key: &str, word: &'static str| options.flag(key).map(|on| if on == Some(true) { word } else { "" });
+    let words = [word("stsincludesubdomains", "; includeSubDomains")?, word("stspreload", "; preload")?].concat();
+    if let Some(seconds @ 1..) = options.number::<u64>("stsseconds")? {
+        response.push(("Strict-Transport-Security".into(), format!("max-age={seconds}{words}")));
+    }
+    if options.flag("forcestsheader")? == Some(true) {
+        notes.push("forceSTSHeader is ignored: browsers accept the header only over HTTPS".into());
+    }
+    let redirects = options.flag("sslredirect")? == Some(true);
+    let redirect = redirects.then_some(Middleware::RedirectToHttps { is_permanent: true });
+    Ok(redirect.into_iter().chain([Middleware::Headers { request, response }]).collect())
+}
+
+fn header_names(options: &mut Options<'_>, key: &str) -> Result<Vec<String>, String> {
+    options.list(key).into_iter().map(|name| Ok(check_header(name, "")?.0)).collect()
+}
+
+fn paths(options: &mut Options<'_>, key: &str) -> Result<Vec<String>, String> {
+    let paths = options.list(key);
+    let is_path = |path: &&str| path.starts_with('/') && path.chars().all(|c| c.is_ascii_graphic());
+    if paths.is_empty() || !paths.iter().all(is_path) {
+        return Err(format!("{key} must contain paths that start with /"));
+    }
+    Ok(paths.into_iter().map(String::from).collect())
+}
+
+/// Parses a duration. As in Traefik, a plain number means seconds.
+fn period(text: &str) -> Result<Duration, String> {
+    let read = text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text).ok());
+    read.filter(|period| !period.is_zero()).ok_or_else(|| format!("period is \"{text}\"; use a duration such as 1m"))
+}

@@ -1,0 +1,106 @@
+//! Computes the table that the edges of a cluster serve. Pure.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ring::digest::{Context, SHA256};
+use rswarm_store::State;
+use rswarm_types::edge::certificate::{ManagedCertificate, Method};
+use rswarm_types::edge::domain::Tls;
+use rswarm_types::edge::table::{Certificate, Challenge, ChallengeKind, EdgeTable, Middleware, PortState};
+use rswarm_types::node::{Node, NodeState};
+
+use crate::probe;
+use crate::routes::{Routing, Source};
+
+/// Everything about the edge that follows from the services, secrets, certificates and settings of a cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Edge {
+    pub routing: Routing,
+    /// The same for all nodes that run an edge.
+    pub table: Arc<EdgeTable>,
+}
+
+impl Edge {
+    pub fn of(state: &State) -> Self {
+        let routing = Routing::of(state);
+        let Some(cluster) = state.cluster().filter(|_| routing.served().next().is_some()) else {
+            return Self { routing, table: Arc::default() };
+        };
+        let proofs = state.certificates().filter(|record| routing.sources.get(&record.name) == Some(&Source::Acme));
+        let probes = probe::names(&routing).into_iter().map(|name| probe::challenge(cluster.id, name));
+        let mut table = EdgeTable {
+            version: 0,
+            routes: routing.entries.iter().filter_map(|entry| entry.route.clone()).collect(),
+            certificates: certificates(state, &routing),
+            challenges: proofs.filter_map(|record| challenge(record)).chain(probes).collect(),
+            trusted: cluster.spec.edge.trusted.clone(),
+        };
+        table.version = version(&table);
+        Self { routing, table: Arc::new(table) }
+    }
+
+    /// Returns the table for a node. Nodes that run no edge get no keys.
+    pub fn table_of(&self, state: &State, node: &Node) -> Arc<EdgeTable> {
+        let is_edge = self.table.is_empty() || state.cluster().is_some_and(|cluster| cluster.spec.edge.selects(node));
+        if is_edge { Arc::clone(&self.table) } else { Arc::default() }
+    }
+
+    /// Returns the nodes that do not serve the current table yet, although they have the ports.
+    pub fn lagging<'a>(&self, state: &'a State) -> Vec<&'a Node> {
+        let is_taken = |port: &PortState| matches!(port, PortState::Taken(_));
+        let lags = |node: &&Node| {
+            let status = &node.description.edge;
+            status.version != self.table.version && !(is_taken(&status.http) && is_taken(&status.https))
+        };
+        edge_nodes(state).filter(lags).collect()
+    }
+}
+
+/// Returns the ready nodes that run an edge.
+pub(crate) fn edge_nodes(state: &State) -> impl Iterator<Item = &Node> {
+    let is_edge = |node: &&Node| state.cluster().is_some_and(|cluster| cluster.spec.edge.selects(node));
+    state.nodes().map(AsRef::as_ref).filter(|node| node.status.state == NodeState::Ready).filter(is_edge)
+}
+
+fn certificates(state: &State, routing: &Routing) -> Vec<Certificate> {
+    let issued = |name: &str| {
+        let issued = state.certificate(name)?.issued.as_ref()?;
+        Some(Certificate { names: vec![name.to_owned()], chain: issued.chain.clone(), key: issued.key.clone() })
+    };
+    let mut all: Vec<Certificate> =
+        routing.sources.iter().filter_map(|(name, source)| source.own(name).or_else(|| issued(name))).collect();
+    // A name keeps its own certificate until the wildcard that replaces it has arrived.
+    let hosts = routing.served().filter(|entry| entry.tls != Tls::Off).flat_map(|entry| &entry.hosts);
+    let awaits_wildcard =
+        |host: &&String| routing.source_of(host).is_some_and(|(name, _)| name != *host && issued(name).is_none());
+    all.extend(hosts.filter(awaits_wildcard).collect::<BTreeSet<_>>().into_iter().filter_map(|host| issued(host)));
+    all
+}
+
+fn challenge(record: &ManagedCertificate) -> Option<Challenge> {
+    let proof = record.order.as_ref()?.proof.as_ref()?;
+    let kind = match proof.method {
+        Method::Http01 => ChallengeKind::Http01,
+        Method::TlsAlpn01 => ChallengeKind::TlsAlpn01,
+        Method::Dns01 => return None,
+    };
+    let (token, key_authorization) = (proof.token.clone(), proof.key_authorization.clone());
+    Some(Challenge { kind, name: record.name.clone(), token, key_authorization })
+}
+
+/// Returns a hash of the table. Nodes report it through the log, so it must change only when the content does.
+fn version(table: &EdgeTable) -> u64 {
+    let mut hash = Context::new(&SHA256);
+    hash.update(format!("{:?}", (&table.routes, &table.challenges, &table.trusted)).as_bytes());
+    for middleware in table.routes.iter().flat_map(|route| &route.middlewares) {
+        if let Middleware::BasicAuth(auth) = middleware {
+            hash.update(&auth.users.0);
+        }
+    }
+    for certificate in &table.certificates {
+        hash.update(certificate.names.join(",").as_bytes());
+        certificate.chain.iter().for_each(|der| hash.update(der));
+    }
+    hash.finish().as_ref().iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte)).max(1)
+}

@@ -1,0 +1,61 @@
+//! Connects the edge's certificate keeper to the replicated state.
+
+use std::sync::Arc;
+
+use rswarm_domains::Edge;
+use rswarm_domains::acme::Acme;
+use rswarm_domains::certificates::{self, Cluster};
+use rswarm_store::State;
+use rswarm_types::TimestampMs;
+use rswarm_types::command::Body;
+use rswarm_types::edge::certificate::EdgeChange;
+
+use crate::consensus::Consensus;
+use crate::feed::Inbox;
+
+/// Obtains and renews certificates until it is dropped. Only the leader calls it.
+pub async fn keep_certificates(consensus: &Consensus) {
+    certificates::keep(&Replicated::new(consensus), &Acme::default()).await;
+}
+
+/// The state of this manager.
+pub struct Replicated<'a> {
+    consensus: &'a Consensus,
+    inbox: Arc<Inbox>,
+}
+
+impl<'a> Replicated<'a> {
+    pub fn new(consensus: &'a Consensus) -> Self {
+        Self { consensus, inbox: consensus.subscribe() }
+    }
+}
+
+#[async_trait::async_trait]
+impl Cluster for Replicated<'_> {
+    fn view(&self) -> (State, Arc<Edge>) {
+        let snapshot = self.consensus.local();
+        let edge = Arc::clone(snapshot.edge());
+        (snapshot.state, edge)
+    }
+
+    async fn changed(&self) {
+        loop {
+            let changed = self.inbox.changed().await;
+            if changed.concerns_edge() || !changed.nodes.is_empty() {
+                return;
+            }
+        }
+    }
+
+    async fn store(&self, change: EdgeChange) -> Result<(), String> {
+        self.consensus.propose_own(Body::Edge(change)).await.map(drop).map_err(|error| error.to_string())
+    }
+
+    fn wall(&self) -> TimestampMs {
+        self.consensus.environment().wall()
+    }
+
+    fn random(&self) -> u128 {
+        self.consensus.environment().random()
+    }
+}

@@ -1,0 +1,98 @@
+//! Commands for the edge's certificates, and the rule that each domain belongs to one service.
+
+use rswarm_types::Refusal;
+use rswarm_types::command::Answer;
+use rswarm_types::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
+use rswarm_types::edge::rule::Rule;
+use rswarm_types::edge::{domain, has_routes};
+use rswarm_types::service::Service;
+use rswarm_types::task::Task;
+
+use super::{Draft, check_version};
+use crate::state::State;
+
+/// Feature level from which labels with domains have a meaning.
+const EDGE_LEVEL: u32 = 3;
+
+impl Draft {
+    pub(super) fn change_edge(&mut self, change: &EdgeChange) -> Result<Answer, Refusal> {
+        let check = |name: &str, from: u64| {
+            check_version("certificate", name, self.state.certificate(name).map_or(0, |known| known.version), from)
+        };
+        match change {
+            EdgeChange::SetCertificate(certificate) => {
+                check(&certificate.name, certificate.version)?;
+                self.state.put_certificate(ManagedCertificate { version: self.index, ..certificate.as_ref().clone() });
+            }
+            EdgeChange::RemoveCertificate { name, version } => {
+                check(name, *version)?;
+                self.state.remove_certificate(name);
+            }
+            EdgeChange::SetKeys(keys) => {
+                check_version("keys", "edge", self.state.edge_keys().map_or(0, |known| known.version), keys.version)?;
+                self.state.put_edge_keys(EdgeKeys { version: self.index, ..keys.as_ref().clone() });
+            }
+        }
+        self.changed.certificates = true;
+        Ok(Answer::Done)
+    }
+
+    /// Refuses domains that this entry gives to a service while another service has them. The check runs after the
+    /// whole entry, so that services of a stack can swap domains.
+    pub(super) fn check_domains(&self, before: &State) -> Result<(), Refusal> {
+        if self.state.level() < EDGE_LEVEL {
+            return Ok(());
+        }
+        let domains = |service: &Service| match service.removing {
+            true => Vec::new(),
+            false => domain::of_labels(&service.spec.labels),
+        };
+        for service in self.changed.services.iter().filter_map(|id| self.state.service(*id)) {
+            let old = before.service(service.id).map(|old| domains(old)).unwrap_or_default();
+            let mut new = domains(service);
+            new.retain(|domain| !old.iter().any(|known| known.meets(domain)));
+            if new.is_empty() {
+                continue;
+            }
+            for other in self.state.services().filter(|other| other.id != service.id) {
+                if let Some(taken) = domains(other).iter().find(|taken| new.iter().any(|domain| domain.meets(taken))) {
+                    let (name, id) = (&other.spec.name, other.id.short());
+                    return Err(Refusal::Conflict(format!(
+                        "domain {taken} already belongs to service \"{name}\" ({id})\n       \
+                         use another name or path, or remove it: rswarm service update --domain-rm {taken} {name}"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a service as changed when the first task of its spec runs, because its routes may use the image's port.
+    pub(super) fn note_image_port(&mut self, task: &Task) {
+        let Some((cluster, service)) = self.state.cluster().zip(self.state.service(task.service)) else { return };
+        let has_run = |other: &Task| other.spec_version == task.spec_version && other.running_since.0 != 0;
+        if has_routes(&service.spec, &cluster.spec.edge)
+            && !self.state.tasks_of_service(service.id).any(|other| has_run(other))
+        {
+            self.changed.services.insert(service.id);
+        }
+    }
+
+    /// Refuses the removal of a secret that the edge needs.
+    pub(super) fn check_edge_secret(&self, name: &str) -> Result<(), Refusal> {
+        let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= EDGE_LEVEL) else { return Ok(()) };
+        let edge = &cluster.spec.edge;
+        let settings = [("--acme-eab", &edge.acme.eab), ("--acme-dns", &edge.acme.dns)];
+        let settings = settings.into_iter().filter(|(_, secret)| *secret == name);
+        let rules = edge.rules.iter().filter(|(_, text)| Rule::parse(text).is_ok_and(|rule| rule.auth == name));
+        let services = self.state.services().filter(|service| !service.removing).filter_map(|service| {
+            let mut domains = domain::of_labels(&service.spec.labels).into_iter();
+            let user = domains.find(|domain| domain.secrets().any(|secret| secret == name))?;
+            Some(format!("domain {user} of service \"{}\"", service.spec.name))
+        });
+        let mut users = (settings.map(|(flag, _)| format!("the cluster's setting {flag}")))
+            .chain(rules.map(|(rule, _)| format!("edge rule \"{rule}\"")))
+            .chain(services);
+        users.next().map_or(Ok(()), |user| Err(Refusal::Conflict(format!("secret \"{name}\" is in use by {user}"))))
+    }
+}

@@ -1,0 +1,135 @@
+//! Certificates that the cluster obtains for its domains, as the replicated state stores them.
+//!
+//! All times are wall times, because certificates and their authorities use them.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::table::Confidential;
+use crate::cluster::RootCa;
+use crate::units::TimestampMs;
+
+/// Value of [`Issued::authority`] for the cluster's own certificate authority.
+pub const INTERNAL: &str = "internal";
+
+/// The certificate for one name, and the progress towards the next one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ManagedCertificate {
+    /// Domain name in lower case. A wildcard starts with `*.`.
+    pub name: String,
+    /// Log index of the last change; 0 = not stored yet.
+    pub version: u64,
+    pub issued: Option<Issued>,
+    pub order: Option<Order>,
+    pub setback: Option<Setback>,
+    /// Times at which the ACME authority issued certificates for this name during the last week, oldest first.
+    pub history: Vec<TimestampMs>,
+}
+
+/// Certificate with its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Issued {
+    /// URL of the ACME directory, or [`INTERNAL`].
+    pub authority: String,
+    /// Certificates as DER, the server's own first.
+    pub chain: Vec<Arc<[u8]>>,
+    /// PKCS #8 as DER.
+    pub key: Confidential,
+    pub not_before: TimestampMs,
+    pub not_after: TimestampMs,
+    pub renew_at: TimestampMs,
+    /// Identifier for renewal information (RFC 9773); empty = the certificate has none.
+    pub renewal_id: String,
+}
+
+/// Order at an ACME authority.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Order {
+    /// URL of the authority's directory.
+    pub directory: String,
+    pub started: TimestampMs,
+    /// Key of the new certificate, PKCS #8 as DER. It is stored before the authority sees it, so that a new leader can
+    /// use the certificate that the previous one requested.
+    pub key: Confidential,
+    /// URL of the order; empty = the authority may not know the order yet.
+    pub url: String,
+    pub proof: Option<Proof>,
+}
+
+/// Answer to a challenge, which proves that the cluster controls the name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Proof {
+    pub method: Method,
+    /// URL of the challenge.
+    pub url: String,
+    pub token: String,
+    /// The token, a dot, and the thumbprint of the account's key.
+    pub key_authorization: String,
+    pub placed: TimestampMs,
+}
+
+/// Type of an ACME challenge.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Method {
+    #[default]
+    Http01,
+    TlsAlpn01,
+    Dns01,
+}
+
+impl Method {
+    /// All methods, the preferred one first.
+    pub const ALL: [Self; 3] = [Self::Http01, Self::TlsAlpn01, Self::Dns01];
+}
+
+/// Prints the names of RFC 8555 and RFC 8737.
+impl fmt::Display for Method {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Http01 => "http-01",
+            Self::TlsAlpn01 => "tls-alpn-01",
+            Self::Dns01 => "dns-01",
+        })
+    }
+}
+
+/// The last failed attempt to get a certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Setback {
+    /// Number of failures in a row.
+    pub count: u32,
+    /// Reason for display.
+    pub reason: String,
+    pub retry_at: TimestampMs,
+}
+
+/// Keys with which the cluster gets certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EdgeKeys {
+    /// Log index of the last change; 0 = not stored yet.
+    pub version: u64,
+    /// Root of the internal authority. It is never the root of the nodes, whose certificates give access to the cluster.
+    pub root: Option<RootCa>,
+    /// One account for each directory that the cluster has used.
+    pub accounts: Vec<Account>,
+}
+
+/// Account at an ACME authority.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Account {
+    pub directory: String,
+    /// PKCS #8 as DER.
+    pub key: Confidential,
+    /// URL of the account; empty = not registered yet.
+    pub url: String,
+    /// Contact address that the authority knows.
+    pub email: String,
+}
+
+/// Change of the stored certificates. It is refused unless its `version` is that of the stored record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EdgeChange {
+    SetCertificate(Box<ManagedCertificate>),
+    RemoveCertificate { name: String, version: u64 },
+    SetKeys(Box<EdgeKeys>),
+}
