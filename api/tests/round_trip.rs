@@ -562,3 +562,66 @@ fn secrets_are_not_printed() {
     let body = Body::CreatePayload(Box::new(new_payload()));
     assert!(format!("{:?}", command(body)).contains("(7 bytes)"));
 }
+
+#[test]
+fn the_edge_survives() {
+    use rswarm_types::edge::certificate::*;
+    use rswarm_types::edge::settings::{AcmeSpec, EdgeSpec};
+    use rswarm_types::edge::table::{self, *};
+
+    let (text, key) = (|| "a".to_owned(), || Confidential([1, 2][..].into()));
+    let acme = AcmeSpec { challenge: Some(Method::Http01), dns: text(), ..AcmeSpec::default() };
+    check(&ClusterSpec {
+        edge: EdgeSpec { trusted: vec![net("fd00::/8")], acme, ..EdgeSpec::default() },
+        ..Default::default()
+    });
+    let edge = EdgeStatus { version: 1, http: PortState::Open, https: PortState::Taken(text()), errors: vec![text()] };
+    check(&NodeDescription { edge, ..NodeDescription::default() });
+
+    let record = Box::new(ManagedCertificate {
+        issued: Some(Issued { chain: vec![key().0], key: key(), ..Issued::default() }),
+        order: Some(Order { proof: Some(Proof { method: Method::Dns01, ..Proof::default() }), ..Order::default() }),
+        setback: Some(Setback::default()),
+        ..ManagedCertificate::default()
+    });
+    let keys =
+        Box::new(EdgeKeys { accounts: vec![Account { key: key(), ..Account::default() }], ..EdgeKeys::default() });
+    check(&Record::Certificate(record.clone()));
+    check(&Record::EdgeKeys(keys.clone()));
+    check(&Body::Edge(EdgeChange::SetCertificate(record)));
+    check(&Body::Edge(EdgeChange::SetKeys(keys)));
+    check(&Body::Edge(EdgeChange::RemoveCertificate { name: text(), version: 2 }));
+
+    let leaves = [Matcher::Host, Matcher::WildcardHost, Matcher::Path, Matcher::PathPrefix, Matcher::PathBelow];
+    let route = Route {
+        name: text(),
+        matcher: Matcher::Not(Box::new(Matcher::And(vec![Matcher::Or(leaves.map(|leaf| leaf(text())).into())]))),
+        priority: -1,
+        entry_points: EntryPoints::Both,
+        middlewares: vec![
+            Middleware::RedirectToHttps { is_permanent: true },
+            Middleware::RedirectToHost { host: text(), is_permanent: false },
+            Middleware::BasicAuth(BasicAuth { users: key(), ..BasicAuth::default() }),
+            Middleware::ForwardAuth(ForwardAuth { service: Some(ServiceId(1)), ..ForwardAuth::default() }),
+            Middleware::Headers { request: vec![(text(), String::new())], response: Vec::new() },
+            Middleware::StripPrefix(vec![text()]),
+            Middleware::AddPrefix(text()),
+            Middleware::AllowClients(vec![net("10.0.0.0/8")]),
+            Middleware::RateLimit { average: 1, period: Duration::from_secs(2), burst: 3 },
+        ],
+        backend: Some(Backend { scheme: Scheme::H2c, sticky: Some(StickyCookie::default()), ..Backend::default() }),
+    };
+    let edge = Arc::new(EdgeTable {
+        routes: vec![route],
+        certificates: vec![table::Certificate { names: vec![text()], chain: vec![key().0], key: key() }],
+        challenges: vec![Challenge { kind: ChallengeKind::TlsAlpn01, ..Challenge::default() }],
+        ..EdgeTable::default()
+    });
+    let (without, with) = (Assignments::default(), Assignments { edge, ..Assignments::default() });
+    for (from, to) in [(&without, &with), (&with, &with), (&with, &without)] {
+        let delta = rswarm_types::delta::Delta::between(from, to);
+        check(&delta);
+        assert_eq!(delta.is_empty(from), from == to);
+        assert_eq!(delta.apply(from.clone()).as_ref(), Some(to));
+    }
+}

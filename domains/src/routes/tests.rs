@@ -1,1 +1,263 @@
+//! Tests of the routes that labels ask for.
 
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rswarm_types::edge::table::{EdgeStatus, Middleware, PortState};
+
+use super::*;
+use crate::Edge;
+use crate::fixture::{Fixture, NODES, START, USER};
+use crate::status::{self, Condition};
+
+const ENABLE: &str = "traefik.enable=true";
+
+fn traefik() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.settings(|edge| edge.reads_traefik_labels = true);
+    fixture
+}
+
+fn only_entry(labels: &[&str]) -> Entry {
+    let mut fixture = traefik();
+    fixture.service("web", &[&[ENABLE, "traefik.http.routers.r.rule=Host(`a.org`)"], labels].concat());
+    Routing::of(&fixture.state).entries.remove(0)
+}
+
+fn route(entry: &Entry) -> &Route {
+    entry.route.as_ref().expect("the entry has a route")
+}
+
+#[test]
+fn the_longest_path_wins_and_names_win_over_wildcards() {
+    let mut fixture = traefik();
+    fixture.service("a", &["rswarm.domain=*.a.test/long/path,www.a.test,*.a.test,www.a.test/api/v1"]);
+    fixture.service("b", &[ENABLE, "traefik.http.routers.b.rule=Host(`www.a.test`) && PathPrefix(`/api`)"]);
+    let mut entries = Routing::of(&fixture.state).entries;
+    entries.sort_by_key(|entry| -route(entry).priority);
+    let names: Vec<_> = entries.iter().map(|entry| route(entry).name.as_str()).collect();
+    assert_eq!(names, ["www.a.test/api/v1@a", "b@b", "www.a.test@a", "*.a.test/long/path@a", "*.a.test@a"]);
+}
+
+#[test]
+fn traefiks_labels_count_only_after_the_cluster_opts_in() {
+    let mut fixture = Fixture::new();
+    fixture.service("web", &[ENABLE, "traefik.http.routers.r.rule=Host(`a.org`)"]);
+    assert!(Edge::of(&fixture.state).table.is_empty());
+    fixture.settings(|edge| edge.reads_traefik_labels = true);
+    assert_eq!(Edge::of(&fixture.state).table.routes.len(), 1);
+    fixture.settings(|edge| edge.is_off = true);
+    assert!(Edge::of(&fixture.state).table.is_empty());
+}
+
+#[test]
+fn a_route_with_an_unknown_middleware_answers_503_until_a_rule_defines_it() {
+    let mut fixture = traefik();
+    let admin = [
+        "traefik.http.routers.b.rule=Host(`a.org`) && PathPrefix(`/admin`)",
+        "traefik.http.routers.b.middlewares=Login@file",
+    ];
+    fixture.service("web", &[&[ENABLE, "traefik.http.routers.a.rule=Host(`a.org`)"], &admin[..]].concat());
+    let routes = Edge::of(&fixture.state).table.routes.clone();
+    assert!(routes[0].backend.is_some() && routes[1].backend.is_none() && routes[1].priority > routes[0].priority);
+
+    fixture.settings(|edge| drop(edge.rules.insert("login".into(), "auth=users".into())));
+    let refusal = Routing::of(&fixture.state).entries.remove(1).refusal.unwrap_or_default();
+    assert!(refusal.contains("secret \"users\" not found"), "{refusal}");
+
+    fixture.secret("users", USER);
+    let admin = Edge::of(&fixture.state).table.routes[1].clone();
+    assert!(admin.backend.is_some());
+    assert!(matches!(&admin.middlewares[..], [Middleware::BasicAuth(auth)] if *auth.users.0 == *USER.as_bytes()));
+}
+
+#[test]
+fn a_protected_router_with_an_unsupported_condition_blocks_what_it_might_match() {
+    let rule = "traefik.http.routers.r.rule=Host(`a.org`) && !ClientIP(`10.0.0.0/8`)";
+    let entry = only_entry(&[rule, "traefik.http.routers.r.middlewares=login"]);
+    let host = Matcher::Host("a.org".into());
+    let always = Matcher::Not(Box::new(Matcher::Or(Vec::new())));
+    assert_eq!(
+        route(&entry).matcher,
+        Matcher::And(vec![Matcher::Or(vec![host.clone()]), Matcher::And(vec![host, always])])
+    );
+    assert!(route(&entry).backend.is_none() && only_entry(&[rule]).route.is_none());
+}
+
+#[test]
+fn unsupported_labels_are_refused_by_name() {
+    let uses = "traefik.http.routers.r.middlewares=m";
+    for (labels, reason) in [
+        (&["traefik.http.routers.r.tls.options=mtls@file"][..], "not supported: tls.options"),
+        (&["traefik.http.routers.r.entrypoints=intranet"], "entry point \"intranet\""),
+        (&["traefik.http.routers.r.service=api@internal"], "part of Traefik"),
+        (&["traefik.http.routers.r.middlewares=auth-redirect"], "\"auth-redirect\" is unknown"),
+        (&["traefik.http.services.s.loadbalancer.server.url=http://x"], "loadbalancer.server.url"),
+        (&["traefik.http.services.s.weighted.x=1"], "weighted.x"),
+        (&[uses, "traefik.http.middlewares.m.digestauth.users=a"], "digestauth is not supported"),
+        (&[uses, "traefik.http.middlewares.m.basicauth.users=a:plain"], "NAME:HASH"),
+        (&[uses, "traefik.http.middlewares.m.ipallowlist.ipstrategy.depth=2"], "ipallowlist.ipstrategy.depth"),
+        (&[uses, "traefik.http.middlewares.m.chain.middlewares=m"], "more than 64 middlewares"),
+        (&[uses, "traefik.http.middlewares.m.forwardauth.address=http://sso:80"], "service \"sso\""),
+    ] {
+        let refusal = only_entry(labels).refusal.unwrap_or_default();
+        assert!(refusal.contains(reason), "{labels:?}: {refusal}");
+    }
+}
+
+#[test]
+fn middlewares_of_other_services_apply_in_order() {
+    let mut fixture = traefik();
+    let sso = fixture.service(
+        "sso",
+        &[
+            ENABLE,
+            "traefik.http.middlewares.all.chain.middlewares=limit, login@swarm",
+            "traefik.http.middlewares.limit.rateLimit.average=5",
+            "traefik.http.middlewares.login.forwardAuth.address=http://sso:4181/check",
+            "traefik.http.middlewares.sts.headers.stsSeconds=60",
+            "traefik.http.middlewares.sts.headers.stsPreload=true",
+            "traefik.http.middlewares.sts.headers.customRequestHeaders.X-A=b",
+        ],
+    );
+    fixture.service(
+        "web",
+        &[
+            ENABLE,
+            "traefik.http.routers.r.rule=Host(`a.org`)",
+            "traefik.http.routers.r.middlewares=redirect-to-https@file,all@docker,sts",
+            "traefik.http.services.s.loadbalancer.server.Port=81",
+            "traefik.http.services.s.loadbalancer.sticky.cookie.name=id",
+        ],
+    );
+    let routing = Routing::of(&fixture.state);
+    let [entry] = &routing.entries[..] else { panic!("{routing:?}") };
+    let [Middleware::RedirectToHttps { .. }, limit, Middleware::ForwardAuth(login), headers] =
+        &route(entry).middlewares[..]
+    else {
+        panic!("{entry:?}")
+    };
+    assert_eq!(*limit, Middleware::RateLimit { average: 5, period: Duration::from_secs(1), burst: 1 });
+    assert_eq!(login.service, Some(sso));
+    let response = vec![("Strict-Transport-Security".into(), "max-age=60; preload".into())];
+    assert_eq!(*headers, Middleware::Headers { request: vec![("x-a".into(), "b".into())], response });
+    let backend = route(entry).backend.clone().expect("the route has a service");
+    assert_eq!((backend.port, backend.sticky.map(|cookie| cookie.name)), (81, Some("id".into())));
+}
+
+#[test]
+fn a_domain_wins_over_traefiks_labels_and_an_older_router_over_a_newer_one() {
+    let mut fixture = traefik();
+    let router = |host: &str| format!("traefik.http.routers.r.rule=Host(`{host}`)");
+    fixture.service("z", &[ENABLE, &router("b.org")]);
+    fixture.service("y", &[ENABLE, &router("b.org")]);
+    fixture.service("x", &[ENABLE, &router("a.org")]);
+    fixture.service("own", &["rswarm.domain=a.org"]);
+    let routing = Routing::of(&fixture.state);
+    assert_eq!(routing.served().map(|entry| entry.service_name.as_str()).collect::<Vec<_>>(), ["own", "z"]);
+    assert_eq!(routing.entries[2].refusal.as_deref(), Some("service \"z\" already has this route"));
+}
+
+#[test]
+fn a_wildcard_covers_its_names_only_if_it_can_be_obtained() {
+    let mut fixture = Fixture::new();
+    fixture.service("web", &["rswarm.domain=*.a.org,www.a.org,a.org,db.internal", "rswarm.domain.2=b.org,tls=off"]);
+    let names = |fixture: &Fixture| Routing::of(&fixture.state).sources.into_keys().collect::<Vec<_>>();
+    assert_eq!(names(&fixture), ["*.a.org", "a.org", "db.internal", "www.a.org"]);
+    fixture.settings(|edge| edge.acme.dns = "dns".into());
+    assert_eq!(names(&fixture), ["*.a.org", "a.org", "db.internal"]);
+    assert_eq!(Routing::of(&fixture.state).sources["db.internal"], Source::Internal);
+}
+
+#[test]
+fn own_certificates_must_fit_their_key_and_name_and_reach_only_edge_nodes() {
+    let made = rcgen::generate_simple_self_signed(["*.a.org".to_owned()]).expect("a certificate");
+    let other = rcgen::KeyPair::generate().expect("a key");
+    let mut fixture = Fixture::new();
+    fixture.secret("good", &(made.signing_key.serialize_pem() + &made.cert.pem()));
+    fixture.secret("mixed", &(made.cert.pem() + &other.serialize_pem()));
+    fixture.service("web", &["rswarm.domain=x.a.org,a.org,tls=good", "rswarm.domain.2=y.a.org,tls=mixed"]);
+    fixture.settings(|edge| edge.constraints = vec!["node.hostname==n2".into()]);
+    let edge = Edge::of(&fixture.state);
+    let refusals: Vec<_> = edge.routing.entries.iter().map(|entry| entry.refusal.clone().unwrap_or_default()).collect();
+    assert!(refusals[0].is_empty() && refusals[1].contains("not valid for a.org"), "{refusals:?}");
+    assert!(refusals[2].contains("does not belong"), "{refusals:?}");
+    let keys =
+        NODES.map(|id| edge.table_of(&fixture.state, fixture.state.node(id).expect("a node")).certificates.len());
+    assert_eq!(keys, [0, 1]);
+}
+
+#[test]
+fn ports_that_a_service_has_are_named_and_no_certificate_is_ordered() {
+    let mut fixture = Fixture::new();
+    fixture.service("web", &["rswarm.domain=a.org"]);
+    let taken = || PortState::Taken("service \"traefik\"".into());
+    NODES
+        .into_iter()
+        .for_each(|node| fixture.report(node, EdgeStatus { http: taken(), https: taken(), ..Default::default() }));
+    let edge = Edge::of(&fixture.state);
+    let (_, domain) = status::domains(&fixture.state, &edge, START).remove(0);
+    assert_eq!((domain.condition, domain.detail.as_str()), (Condition::Failed, "service \"traefik\" has port 443"));
+    let (_, certificate) = status::certificates(&fixture.state, &edge, START).remove(0);
+    assert!(certificate.detail.starts_with("cannot prove the name"), "{certificate:?}");
+}
+
+/// Describes the routes of the stack in a folder.
+fn routes_of(folder: &Path) -> String {
+    let read = |path: &Path| std::fs::read(path);
+    let bytes = read(&folder.join("stack.yml")).expect("a stack file");
+    let files = [rswarm_stack::ComposeFile { path: "stack.yml".into(), dir: folder.into(), bytes }];
+    let variables = std::fs::read_to_string(folder.join("vars.env")).unwrap_or_default();
+    let mut env: BTreeMap<String, String> =
+        variables.lines().filter_map(|line| line.split_once('=')).map(|(k, v)| (k.into(), v.into())).collect();
+    // The made-up values are not hashes.
+    let hash = USER.split_once(':').expect("a user").1;
+    env.iter_mut().filter(|(key, _)| key.contains("HASHED")).for_each(|(_, value)| *value = hash.into());
+    env.entry("USERS".into()).and_modify(|value| *value = USER.into());
+    let input = rswarm_stack::Input {
+        name: "s",
+        files: &files,
+        env_files: &[],
+        profiles: &[],
+        is_strict: false,
+        env: &env,
+        read: &read,
+    };
+    let Ok(stack) = rswarm_stack::load(&input) else { return "  the stack file is refused\n".into() };
+    let mut fixture = traefik();
+    for mut spec in stack.services {
+        spec.task = Default::default();
+        fixture.create(spec).expect("the state accepts the service");
+    }
+    let mut text = String::new();
+    for entry in Routing::of(&fixture.state).entries {
+        let what = entry.refusal.as_ref().map(|reason| format!("refused: {reason}")).unwrap_or_else(|| {
+            let Route { entry_points, middlewares, backend, .. } = route(&entry);
+            let kind = |step| format!("{step:?}").split(['(', ' ']).next().unwrap_or_default().to_owned();
+            let steps: Vec<String> = middlewares.iter().map(kind).collect();
+            let target =
+                backend.as_ref().map(|backend| format!("{}:{}", backend.name, backend.port)).unwrap_or_default();
+            format!("{entry_points:?} [{}] {target}", steps.join(", "))
+        });
+        writeln!(text, "  {} {}: {what}", entry.service_name, entry.name).expect("a string takes all text");
+    }
+    text
+}
+
+#[test]
+#[ignore = "needs a folder with published stack files: cargo xtask accept-stacks"]
+fn published_stack_files_are_served_or_refused_with_the_reason() {
+    let root = std::env::var_os("RSWARM_STACKS").expect("RSWARM_STACKS names the folder");
+    let mut folders: Vec<PathBuf> = std::fs::read_dir(root).expect("a folder").flatten().map(|e| e.path()).collect();
+    folders.retain(|folder| folder.join("stack.yml").is_file());
+    folders.sort();
+    let named =
+        |folder: &PathBuf| format!("{}\n{}", folder.file_name().unwrap_or_default().display(), routes_of(folder));
+    let found: String = folders.iter().map(named).collect();
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/routes/stacks.txt");
+    if std::fs::read_to_string(&golden).unwrap_or_default() != found {
+        std::fs::write(&golden, found).expect("the file can be written");
+        panic!("the routes have changed and were written to {}: review them with git diff", golden.display());
+    }
+}

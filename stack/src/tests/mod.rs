@@ -9,6 +9,7 @@ use rswarm_types::units::{Bytes, NanoCpus, Ratio};
 use super::*;
 
 mod config;
+mod domains;
 mod faults;
 mod field;
 mod files;

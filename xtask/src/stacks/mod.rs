@@ -91,6 +91,11 @@ pub fn run(folder: &Path, client: Client) -> Result<ExitCode> {
         )
         .into());
     }
+    if client == Client::Rswarm {
+        let test = ["test", "--package", "rswarm-domains", "--lib", "--", "--ignored", "published_stack_files"];
+        sh::run(sh::command("cargo", &test).env(VARIABLE, &folder))?;
+    }
+
     let mut up = lab::prepare()?;
     // Remove the lab of a previous run that was interrupted.
     let _ = lab::program()?.args(["--name", LAB, "down"]).stdout(Stdio::null()).stderr(Stdio::null()).status();
