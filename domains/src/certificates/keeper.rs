@@ -173,7 +173,8 @@ impl Keeper<'_> {
                     sleep(PAUSE * 2_u32.pow(retries)).await;
                     retries += 1;
                 }
-                Err(Stop::Failed(trouble)) => {
+                // The internal authority has no backoff, so storing each failure would fill the log.
+                Err(Stop::Failed(trouble)) if step != Step::SignInternal => {
                     self.note_failure(&record, &trouble).await?;
                     return Err(Stop::Failed(trouble));
                 }
@@ -341,6 +342,9 @@ impl Keeper<'_> {
             self.put_account(&state, Account { key: pki::new_key()?, ..known.account }).await?;
             state = self.cluster.view().0;
             known = access(&state)?;
+            if known.account.key.0.is_empty() {
+                return Err(Stop::NotStored("this manager's state does not contain the account's key yet".into()));
+            }
         }
         if known.account.url.is_empty() || known.account.email != known.settings.email {
             known.account.url = self.authority.register(&known).await?;
