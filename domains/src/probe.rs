@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const ADDRESSES_MAX: usize = 16;
 const ANSWER_BYTES_MAX: u64 = 8 * 1_024;
 
-/// What answers on port 80 of an address.
+/// Result of a request to port 80 of an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reach {
     Cluster,

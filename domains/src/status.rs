@@ -31,7 +31,7 @@ pub struct Status {
     pub condition: Condition,
     /// `acme`, `internal`, `off` or `secret NAME`.
     pub certificate: String,
-    /// What the domain waits for, or the last error.
+    /// Current step or last error, for display.
     pub detail: String,
     /// Start and end of the certificate's validity.
     pub validity: Option<(TimestampMs, TimestampMs)>,

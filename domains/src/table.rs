@@ -17,7 +17,7 @@ use crate::routes::{Routing, Source};
 #[derive(Clone, Debug, Default)]
 pub struct Edge {
     pub routing: Routing,
-    /// The same for all nodes that run an edge.
+    /// All nodes that run an edge get this table.
     pub table: Arc<EdgeTable>,
 }
 

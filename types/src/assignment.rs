@@ -162,7 +162,7 @@ pub struct Assignments {
     /// Endpoints, by the ids of their tasks.
     pub endpoints: Table<Endpoint>,
     pub peers: Table<Peer>,
-    /// What the node's edge serves. It contains keys, so the node never writes it to disk.
+    /// Table of the node's edge. It contains keys, so the node never writes it to disk.
     pub edge: Arc<EdgeTable>,
     /// Control addresses of all managers.
     pub managers: Vec<SocketAddr>,

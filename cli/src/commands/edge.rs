@@ -118,7 +118,7 @@ pub async fn converge(
 /// The domains that a command waits for.
 struct Wait<'a> {
     is_awaited: &'a dyn Fn(&pb::DomainView) -> bool,
-    /// Whether a failure of this domain is a failure of the command.
+    /// Selects the domains whose failure makes the command fail.
     is_needed: &'a dyn Fn(&pb::DomainView) -> bool,
     /// Also wait for renewals, during which a domain is served.
     is_retry: bool,

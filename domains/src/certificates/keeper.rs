@@ -115,7 +115,7 @@ struct Keeper<'a> {
     account_lock: Mutex<()>,
 }
 
-/// Why a step did not finish.
+/// Reason for which a step did not finish.
 enum Stop {
     /// The state refused a change or did not confirm it. The next round starts from what the state contains.
     NotStored(String),

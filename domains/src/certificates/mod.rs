@@ -86,7 +86,7 @@ pub struct Offer {
     pub key_authorization: String,
 }
 
-/// Why a step failed.
+/// Failure of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
     pub kind: TroubleKind,
@@ -95,7 +95,7 @@ pub struct Trouble {
     pub retry_after: Duration,
 }
 
-/// What a failure means for the order.
+/// Effect of a failure on the order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TroubleKind {
     /// The step may have worked, or may work in a moment. The order continues.

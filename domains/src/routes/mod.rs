@@ -44,7 +44,7 @@ pub struct Entry {
     /// For a refused entry, this route has no service and answers 503. Otherwise, a wider route without the login
     /// would get its requests.
     pub route: Option<Route>,
-    /// Why the edge does not serve the entry.
+    /// Reason for display if the edge does not serve the entry.
     pub refusal: Option<String>,
     /// Labels that have no effect.
     pub notes: Vec<String>,
@@ -59,7 +59,7 @@ pub enum Source {
     Secret(String, pki::OwnCertificate),
 }
 
-/// What the routes of one service may depend on.
+/// State and settings that a service's routes depend on.
 struct Context<'a> {
     state: &'a State,
     settings: &'a EdgeSpec,
