@@ -37,11 +37,12 @@ mod wait;
 
 fn main() -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
-    // The daemon starts this program as `rswarm shim` and `rswarm netd`. Both fork, so they must start before any other
-    // thread exists.
+    // The daemon starts this program as `rswarm shim`, `rswarm netd` and `rswarm edge --run-dir`. They fork or give up
+    // rights, so they must start before any other thread exists.
     match line.get(1).and_then(|word| word.to_str()) {
         Some("shim") => return rswarm_runtime::shim_main(line.get(2..).unwrap_or_default()),
         Some("netd") => return rswarm_netd::main(line.get(2..).unwrap_or_default()),
+        Some("edge") if line.get(2).is_some_and(|word| word == "--run-dir") => return rswarm_edge::main(&line[3..]),
         _ => {}
     }
     complete::answer();

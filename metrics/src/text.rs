@@ -64,14 +64,26 @@ impl Text {
 
     /// Adds a metric with the distribution of durations, for each of the labels.
     pub fn histogram(&mut self, name: &str, help: &str, all: &[(Labels, Counts)]) {
+        let rows = all.iter().map(|(labels, counts)| (labels, &counts.buckets[..], counts.sum_s));
+        self.histogram_with(name, help, &BOUNDS_S, rows);
+    }
+
+    /// Like [`Text::histogram`], with other bounds. Each row has its labels, its buckets as in [`Counts`], and its sum.
+    pub fn histogram_with<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        bounds_s: &[f64],
+        rows: impl Iterator<Item = (&'a Labels, &'a [u64], f64)>,
+    ) {
         let mut metric = self.metric(name, "histogram", help);
-        for (labels, counts) in all {
+        for (labels, buckets, sum_s) in rows {
             let mut sum = 0;
-            for (bound, count) in BOUNDS_S.iter().map(f64::to_string).chain(["+Inf".to_owned()]).zip(counts.buckets) {
+            for (bound, count) in bounds_s.iter().map(f64::to_string).chain(["+Inf".to_owned()]).zip(buckets) {
                 sum += count;
                 metric.line("_bucket", &labels.clone().with("le", &bound), sum as f64);
             }
-            metric.line("_sum", labels, counts.sum_s);
+            metric.line("_sum", labels, sum_s);
             metric.line("_count", labels, sum as f64);
         }
     }

@@ -27,7 +27,7 @@ use super::protocol::{
     GossipTable, GossipView, Hello, NetdTable, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reached, Reply, Request,
     Response, read_frame, write_frame,
 };
-use super::sys::watch_pidfd;
+use super::sys::watch_readable;
 
 /// Settings for starting netd.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -520,7 +520,7 @@ impl Link {
 fn open_process(stream: &UnixStream) -> io::Result<AsyncFd<OwnedFd>> {
     let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("the kernel does not report netd's process id"))?;
-    watch_pidfd(pidfd_open(pid, PidfdFlags::NONBLOCK)?)
+    watch_readable(pidfd_open(pid, PidfdFlags::NONBLOCK)?)
 }
 
 /// Asks netd to stop, and kills it if it does not. Ignores errors, because they mean that netd has already ended.

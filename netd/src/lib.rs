@@ -11,12 +11,13 @@
 //! with its server, and finally the parts without I/O (names, DNS messages).
 
 pub mod client;
+pub mod descriptors;
+pub mod edge_sockets;
 pub mod limits;
 pub mod protocol;
 pub mod tunnel;
 
 mod change;
-mod descriptors;
 mod dns;
 mod encoding;
 mod examine;
@@ -53,3 +54,4 @@ pub use protocol::{
 pub use published::port_problem;
 pub use published_port::{LOOPBACK_STAND_IN, PublishedPort};
 pub use resolv::dns_servers;
+pub use sys::watch_readable;

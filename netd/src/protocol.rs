@@ -409,6 +409,12 @@ pub enum Request {
     },
     /// Asks for copies of the sockets that netd keeps. The descriptors follow the response.
     GiveSockets,
+    /// Like [`Request::KeepSockets`], for the listening sockets of the edge.
+    KeepEdgeSockets {
+        count: usize,
+    },
+    /// Like [`Request::GiveSockets`], for the listening sockets of the edge.
+    GiveEdgeSockets,
     /// Stops netd. With `forget`, netd also deletes the saved table, because the node leaves the cluster. Otherwise,
     /// the next netd loads it.
     Stop {
@@ -426,6 +432,7 @@ pub enum Response {
     Gossip(GossipView),
     Reached(Reached),
     Sockets(Vec<KeptSocket>),
+    EdgeSockets { count: usize },
     Stopping,
     /// The request was invalid or failed.
     Refused(String),

@@ -64,9 +64,16 @@ pub struct Netd {
     saved_whole: u64,
     /// Copies of the daemon's sockets. They have their own lock, so that a starting daemon gets them at once, even
     /// while netd loads a table.
-    kept: Arc<Mutex<Vec<(KeptSocket, OwnedFd)>>>,
+    kept: Arc<Mutex<Kept>>,
     /// Gossip has its own lock, so that endpoints can be withdrawn at once, even while netd loads a table.
     gossip: Arc<Mutex<Desk>>,
+}
+
+/// Sockets of other processes that netd keeps open.
+#[derive(Debug, Default)]
+struct Kept {
+    of_daemon: Vec<(KeptSocket, OwnedFd)>,
+    of_edge: Vec<OwnedFd>,
 }
 
 impl Netd {
@@ -355,7 +362,7 @@ async fn converse(
     mut stream: UnixStream,
     netd: &Mutex<Netd>,
     gossip: &Mutex<Desk>,
-    kept: &Mutex<Vec<(KeptSocket, OwnedFd)>>,
+    kept: &Mutex<Kept>,
     stop: &CancellationToken,
 ) -> io::Result<()> {
     loop {
@@ -381,15 +388,27 @@ async fn converse(
             Request::KeepSockets { sockets } => {
                 write_frame(&mut stream, &Response::Done).await?;
                 let descriptors = descriptors::receive(&stream, sockets.len()).await?;
-                *kept.lock().await = sockets.into_iter().zip(descriptors).collect();
+                kept.lock().await.of_daemon = sockets.into_iter().zip(descriptors).collect();
                 Response::Done
             }
             Request::GiveSockets => {
-                let kept = kept.lock().await;
+                let kept = &kept.lock().await.of_daemon;
                 let sockets = kept.iter().map(|(socket, _)| socket.clone()).collect();
                 write_frame(&mut stream, &Response::Sockets(sockets)).await?;
                 let copies: Vec<BorrowedFd<'_>> = kept.iter().map(|(_, descriptor)| descriptor.as_fd()).collect();
                 descriptors::send(&stream, &copies).await?;
+                continue;
+            }
+            Request::KeepEdgeSockets { count } => {
+                write_frame(&mut stream, &Response::Done).await?;
+                let descriptors = descriptors::receive(&stream, count).await?;
+                kept.lock().await.of_edge = descriptors;
+                Response::Done
+            }
+            Request::GiveEdgeSockets => {
+                let kept = &kept.lock().await.of_edge;
+                write_frame(&mut stream, &Response::EdgeSockets { count: kept.len() }).await?;
+                descriptors::send(&stream, &kept.iter().map(AsFd::as_fd).collect::<Vec<_>>()).await?;
                 continue;
             }
             Request::Stop { forget } => {

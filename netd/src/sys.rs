@@ -6,13 +6,14 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Returns a pidfd that becomes readable when its process ends. Must be called in a tokio runtime.
+/// Watches a descriptor, such as a pidfd, which becomes readable when its process ends. Must be called in a tokio
+/// runtime.
 ///
 /// # Errors
 /// Returns an error if the runtime cannot watch the descriptor.
-pub fn watch_pidfd(pidfd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` is open and always returns the same descriptor. Nobody else can close or replace it while
     // the `AsyncFd` owns it.
-    let watched = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) };
+    let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
     Ok(watched?)
 }

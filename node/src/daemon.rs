@@ -33,7 +33,7 @@ use crate::requests::{Membership, Message};
 use crate::{open_files, resume, serve, shutdown};
 
 /// Log targets of this program's crates.
-const OUR_CRATES: &str = "rswarm_node=LEVEL,rswarm_manager=LEVEL,rswarm_worker=LEVEL,rswarm_overlay=LEVEL,\
+const OUR_CRATES: &str = "rswarm_node=LEVEL,rswarm_manager=LEVEL,rswarm_worker=LEVEL,rswarm_overlay=LEVEL,rswarm_edge=LEVEL,\
                           rswarm_netd=LEVEL,rswarm_runtime=LEVEL,rswarm_raft=LEVEL,rswarm_api=LEVEL,rswarm_docker_api=LEVEL,\
                           rswarm_metrics=LEVEL";
 /// Maximum time to wait for open streams when the daemon stops.

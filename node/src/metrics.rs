@@ -23,6 +23,8 @@ struct Scene {
     member: Option<Member>,
     manager: Option<Core>,
     containers: Vec<ContainerView>,
+    /// Metrics of the edge process, as text.
+    edge: String,
 }
 
 impl Daemon {
@@ -68,6 +70,7 @@ impl Daemon {
             && let Some(worker) = view.worker()
         {
             scene.containers = worker.containers().await;
+            scene.edge = worker.edge_metrics().await;
         }
         scene
     }
@@ -104,7 +107,7 @@ impl Daemon {
         let measured = running.iter().map(|view| self.measured(view, host_network.as_ref()));
         let containers: Vec<Container> = measured.chain([host]).collect();
         write_containers(&mut text, &containers);
-        text.finish()
+        text.finish() + &scene.edge
     }
 
     fn measured(&self, view: &ContainerView, host_network: Option<&PathBuf>) -> Container {

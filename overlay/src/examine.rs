@@ -167,7 +167,7 @@ pub fn questions(assignments: &Assignments, tasks: &[&AssignedTask], pin: impl F
             (!expected.is_empty()).then(|| (service.name.clone(), expected))
         });
         let own = || {
-            let expected = task.attachments.iter().filter_map(|a| a.addresses.iter().next()).collect();
+            let expected = task.chosen_attachments().filter_map(|a| a.addresses.iter().next()).collect();
             (task.id.to_string(), expected)
         };
         let (name, expected) = virtual_addresses.next().unwrap_or_else(own);

@@ -104,11 +104,11 @@ fn sandbox(assignments: &Assignments, task: &AssignedTask, (netns, number): (Pat
         number,
         udp_port: None,
         tcp_port: None,
-        networks: task.attachments.iter().map(|a| a.network).collect(),
+        networks: task.chosen_attachments().map(|a| a.network).collect(),
         internal_only: is_internal(task, &assignments.networks),
         servers: container.dns.nameservers.clone(),
         names,
-        addresses: task.attachments.iter().flat_map(|a| a.addresses.iter()).collect(),
+        addresses: task.chosen_attachments().flat_map(|a| a.addresses.iter()).collect(),
         links: links(task),
     }
 }

@@ -2,20 +2,26 @@
 //! pure.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 /// Connections to the container's listening ports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Callers {
     /// Whether a process listens on a port.
     pub is_served: bool,
     /// Number of connections that are being opened, used or closed with unsent data.
     pub open: usize,
+    /// IPv4 addresses of the clients that have not closed their side of these connections.
+    pub waiting: BTreeSet<IpAddr>,
 }
 
 /// Connection states in the tables (`include/net/tcp_states.h`).
 const LISTEN: &str = "0A";
 /// Open states: established, being opened, or closed by one or both sides with unsent data.
 const OPEN: [&str; 6] = ["01", "03", "04", "08", "09", "0B"];
+
+/// States in which the client has closed its side.
+const LEFT: [&str; 3] = ["08", "09", "0B"];
 
 /// A line of `/proc/PID/net/tcp` or `tcp6`: slot, local address, remote address, state, and more.
 struct Line<'a> {
@@ -31,11 +37,16 @@ impl<'a> Line<'a> {
         Some(Self { port, caller, state: words.next()? })
     }
 
-    /// Returns whether the client is in the container. Addresses are in the machine's byte order, so 127.0.0.1 is
+    /// Returns the client's address if it uses IPv4. Addresses are in the machine's byte order, so 127.0.0.1 is
     /// `0100007F`.
+    fn ipv4(&self) -> Option<IpAddr> {
+        let digits = self.caller.strip_prefix("0000000000000000FFFF0000").unwrap_or(self.caller);
+        u32::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 8).map(|word| word.to_ne_bytes().into())
+    }
+
+    /// Returns whether the client is in the container.
     fn is_from_inside(&self) -> bool {
-        let is_v4 = self.caller.len() == 8 || self.caller.starts_with("0000000000000000FFFF0000");
-        is_v4 && self.caller.ends_with("7F") || self.caller == "00000000000000000000000001000000"
+        self.ipv4().is_some_and(|address| address.is_loopback()) || self.caller == "00000000000000000000000001000000"
     }
 }
 
@@ -45,7 +56,8 @@ impl Callers {
         let served: BTreeSet<&str> = lines().filter(|line| line.state == LISTEN).map(|line| line.port).collect();
         let is_open =
             |line: &Line<'_>| OPEN.contains(&line.state) && served.contains(line.port) && !line.is_from_inside();
-        Self { is_served: !served.is_empty(), open: lines().filter(is_open).count() }
+        let waiting = lines().filter(is_open).filter(|line| !LEFT.contains(&line.state)).filter_map(|line| line.ipv4());
+        Self { is_served: !served.is_empty(), open: lines().filter(is_open).count(), waiting: waiting.collect() }
     }
 }
 
@@ -67,7 +79,7 @@ mod tests {
             let of_table = lines.iter().filter(|line| (line.len() > 40) == is_v6);
             of_table.fold(HEAD.to_owned(), |text, line| format!("{text}   0: {line} 00000000:00000000 00:0 0 0 0 9\n"))
         };
-        let Callers { is_served, open } = Callers::in_tables(&[table(false), table(true)]);
+        let Callers { is_served, open, .. } = Callers::in_tables(&[table(false), table(true)]);
         (is_served, open)
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{PortConfig, Protocol, share_address};
 use rswarm_types::task::Task;
@@ -116,7 +117,7 @@ impl State {
     /// Finds attachments of standalone containers whose node or network does not exist.
     fn misplaced(&self) -> Audit {
         let is_placed = |task: &Task| {
-            let is_there = |id: NetworkId| self.network(id).is_some_and(|network| network.spec.attachable);
+            let is_there = |id: NetworkId| self.network(id).is_some_and(|n| n.spec.attachable || id == EDGE_NETWORK);
             task.node.is_some_and(|node| self.node(node).is_some())
                 && task.status.state == TaskState::Running
                 && !task.attachments.is_empty()

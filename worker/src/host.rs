@@ -13,6 +13,7 @@ use ipnet::Ipv4Net;
 use rswarm_api::pb;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
+use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::examination::{Examination, ExamineRequest};
 use rswarm_types::host_access::ProcessorChange;
 use rswarm_types::node::{GenericResource, PortProblem};
@@ -191,6 +192,19 @@ pub trait Host: Send + Sync + 'static {
     /// Updates the container networks to match the orders, with exactly these sandboxes. May do only a part of the
     /// work, which the result then shows.
     async fn converge(&self, assignments: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String>;
+
+    /// Takes the edge's table from orders that a manager has just sent. The ledger's orders have none.
+    fn set_edge_table(&self, _table: &Arc<EdgeTable>) {}
+
+    /// Returns whether this node's edge has something to serve.
+    fn has_edge(&self) -> bool {
+        false
+    }
+
+    /// Returns the edge's metrics in Prometheus' text format.
+    async fn edge_metrics(&self) -> String {
+        String::new()
+    }
 
     /// Reverts changes that another program has made to the networks. Returns whether there were any.
     async fn repair(&self) -> Result<bool, String>;

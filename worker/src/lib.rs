@@ -20,6 +20,7 @@ mod agent;
 mod claims;
 mod departure;
 mod enter;
+mod edge;
 mod examine;
 #[cfg(test)]
 mod fake;

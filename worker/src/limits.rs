@@ -21,6 +21,12 @@ pub const STRAY_GRACE: Duration = Duration::from_millis(STOP_GRACE_MS);
 /// Maximum time that a stopping container may take to answer open requests before it gets the stop signal. After that,
 /// its own shutdown has to handle them. Idle connections that clients keep open delay the stop by this time.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(1);
+
+/// Maximum time that a task waits for the end of the edges' requests, unless its domain sets a longer `drain`.
+pub const EDGE_ANSWER_WAIT: Duration = Duration::from_secs(30);
+
+/// Longest time between two checks for such requests. Each check makes the kernel search all connections of the host.
+pub const EDGE_ANSWER_PERIOD: Duration = Duration::from_secs(1);
 /// Interval for checking the connections of a stopping container. The container counts as idle after two checks in a
 /// row without an open request.
 pub const ANSWER_PERIOD: Duration = Duration::from_millis(20);

@@ -11,8 +11,9 @@ use rswarm_types::TaskId;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
+use crate::edge::Edge;
 use crate::enter::{Caller, tell};
-use crate::limits::ANSWER_PERIOD;
+use crate::limits::{ANSWER_PERIOD, EDGE_ANSWER_PERIOD};
 
 /// Interval between two samples, as in Docker.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
@@ -89,6 +90,22 @@ fn of_processes(text: &str, processes: &[u32]) -> Result<String, String> {
     Ok(rows.iter().map(line).collect())
 }
 
+/// Waits until no edge has a connection to the container, or the time is over. An edge closes each connection to a
+/// draining task as soon as it carries no request.
+pub async fn await_edges(runtime: &Runtime, id: TaskId, edge: &Edge) {
+    let Some(patience) = edge.patience(id) else { return };
+    let began = Instant::now();
+    while began.elapsed() < patience {
+        let (runtime, name) = (runtime.clone(), id.to_string());
+        let found = rswarm_runtime::blocking(move || runtime.callers(&name)).await.ok().flatten();
+        if !found.is_some_and(|callers| edge.is_among(&callers.waiting)) {
+            return;
+        }
+        sleep((began.elapsed() / 4).clamp(ANSWER_PERIOD, EDGE_ANSWER_PERIOD)).await;
+    }
+    tracing::info!(task.id = %id, "the task stops although an edge still has requests for it");
+}
+
 /// Waits until the container has answered all open requests, or the time is over.
 pub async fn await_silence(runtime: &Runtime, id: TaskId, patience: Duration) {
     let began = Instant::now();
@@ -96,7 +113,7 @@ pub async fn await_silence(runtime: &Runtime, id: TaskId, patience: Duration) {
     loop {
         let (runtime, name) = (runtime.clone(), id.to_string());
         let found = rswarm_runtime::blocking(move || runtime.callers(&name)).await.ok().flatten();
-        let Some(Callers { is_served: true, open }) = found else { return };
+        let Some(Callers { is_served: true, open, .. }) = found else { return };
         if open == 0 && was_quiet || began.elapsed() >= patience {
             return;
         }

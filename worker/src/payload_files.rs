@@ -32,6 +32,25 @@ impl PayloadFiles {
         self.0.join(task.to_string())
     }
 
+    /// Returns the path of a file of the node itself.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    /// Replaces or removes a file of the node itself.
+    ///
+    /// # Errors
+    ///
+    /// If the tmpfs cannot be mounted or written.
+    pub fn set(&self, name: &str, content: Option<&[u8]>) -> io::Result<()> {
+        let (path, new) = (self.path(name), self.path(name).with_extension("new"));
+        match content {
+            Some(content) => self.mounted().and_then(|()| fs::write(&new, content)).and_then(|()| fs::rename(&new, path)),
+            None if path.exists() => fs::remove_file(path),
+            None => Ok(()),
+        }
+    }
+
     /// Writes the files of a container, and replaces existing ones.
     ///
     /// # Errors

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::agent::{Agent, Event, Standalones};
+use crate::edge::Edge;
 use crate::examine::Disk;
 use crate::host::Host;
 use crate::host_network::tell_host_network;
@@ -153,6 +154,10 @@ impl WorkerConfig {
 
     fn host(&self, overlay: Overlay, netd_cgroups: Vec<PathBuf>) -> RealHost {
         let (node, _) = self.identity();
+        let payloads = PayloadFiles::new(self.run_dir.join(PAYLOADS));
+        let cgroups: Vec<PathBuf> = netd_cgroups.iter().map(|of_netd| of_netd.with_file_name("edge")).collect();
+        let own_cgroups = [&cgroups[..], &netd_cgroups].concat();
+        let launch = rswarm_edge::Launch { run_dir: self.run_dir.clone(), exe: self.exe.clone(), cgroups };
         RealHost {
             node,
             runtime: self.runtime.clone(),
@@ -160,11 +165,12 @@ impl WorkerConfig {
             images: self.images.clone(),
             volumes: self.volumes.clone(),
             held: Mutex::default(),
+            edge: Arc::new(Edge::new(launch, overlay.clone(), payloads.clone())),
             overlay,
             disk: Disk::new(self.data_dir.clone()),
             events: self.events.clone(),
             credentials: self.place.as_ref().map(|place| place.credentials.clone()),
-            netd_cgroups,
+            own_cgroups,
             generic_resources: self.description.generic_resources.clone(),
             device_specs: Default::default(),
             claiming: Default::default(),
@@ -173,7 +179,7 @@ impl WorkerConfig {
             standalone: Arc::default(),
             restarting: Arc::default(),
             gateway: Mutex::default(),
-            payloads: PayloadFiles::new(self.run_dir.join(PAYLOADS)),
+            payloads,
             facts: NodeFacts {
                 id: node,
                 hostname: self.description.hostname.clone(),
@@ -214,6 +220,7 @@ impl Worker {
             None => tracing::info!("worker starts without a cluster"),
         }
         let (link, managers, raft_lost) = config.link();
+        let edge = Arc::clone(&host.edge);
         let parts = Parts {
             node,
             host: Arc::new(host),
@@ -229,14 +236,15 @@ impl Worker {
         let records = open_records(parts.standalone.clone(), config.is_first).await?;
         let records = name_volumes(records, config.images.clone()).await?;
         let (worker, events) = Self::begin(parts, opened, remembered, records);
-        worker.follow_surroundings(config, keeper, overlay);
+        worker.follow_surroundings(config, keeper, overlay, edge);
         Ok((worker, events))
     }
 
-    /// Starts the tasks that connect a real node with its surroundings: they replace tunnel keys, find managers, and
+    /// Starts the tasks that connect a real node with its surroundings: they run the edge, replace tunnel keys, find managers, and
     /// exchange images and path MTUs with other nodes.
-    fn follow_surroundings(&self, config: WorkerConfig, keeper: KeyKeeper, overlay: Overlay) {
+    fn follow_surroundings(&self, config: WorkerConfig, keeper: KeyKeeper, overlay: Overlay, edge: Arc<Edge>) {
         let Inner { shared, stop, tasks, .. } = &*self.inner;
+        tasks.spawn(stop.clone().run_until_cancelled_owned(edge.keep(Arc::clone(shared))).boxed());
         tasks.spawn(keeper.keep(Arc::clone(shared), stop.clone()).boxed());
         if let Some(ClusterPlace { credentials, .. }) = config.place {
             let at = SocketAddr::new(config.data_path_address, GOSSIP_PORT);

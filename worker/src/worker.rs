@@ -180,8 +180,13 @@ impl Worker {
         self.inner.host.is_dead(node)
     }
 
-    /// Returns whether this node has a running container.
+    /// Returns the edge's metrics in Prometheus' text format, or nothing if no edge runs.
+    pub async fn edge_metrics(&self) -> String {
+        self.inner.host.edge_metrics().await
+    }
+
+    /// Returns whether this node has a running container or an edge.
     pub async fn has_running(&self) -> bool {
-        self.inner.host.containers().values().any(Container::is_running)
+        self.inner.host.has_edge() || self.inner.host.containers().values().any(Container::is_running)
     }
 }

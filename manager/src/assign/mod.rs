@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 
 use rswarm_store::{Changed, State};
 use rswarm_types::assignment::*;
+use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::node::Node;
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table, TaskId};
 
@@ -33,7 +34,7 @@ impl SentTable {
         let own = state.tasks_on_node(node.id).filter_map(|task| rows::task(state, task, node.id));
         told.assignments.tasks = own.collect();
         told.assignments.payloads = rows::payloads(state, &told.assignments.tasks);
-        told.assignments.networks = rows::networks(state, &told.assignments.tasks);
+        told.assignments.networks = rows::networks(state, node.id, &told.assignments.tasks);
         told.look_at_all_services(state);
         for peer in state.nodes() {
             told.look_at_node(state, peer.id);
@@ -46,7 +47,7 @@ impl SentTable {
     /// the previous one.
     pub fn follow(&mut self, snapshot: &Snapshot, node: &Node, changed: &Changed) {
         let state = &snapshot.state;
-        let mut must_look_at_networks = !changed.networks.is_empty();
+        let mut must_look_at_networks = !changed.networks.is_empty() || changed.tasks.contains(&edge_of(node.id));
         let mut must_look_at_payloads = changed.payloads;
         for task in &changed.tasks {
             must_look_at_payloads |= self.has_files(*task);
@@ -64,7 +65,7 @@ impl SentTable {
         if must_look_at_payloads {
             self.assignments.payloads = rows::payloads(state, &self.assignments.tasks);
         }
-        let is_near_others = must_look_at_networks && self.look_at_networks(state);
+        let is_near_others = must_look_at_networks && self.look_at_networks(state, node.id);
         if is_near_others {
             self.look_at_all_services(state);
         } else {
@@ -113,8 +114,8 @@ impl SentTable {
     }
 
     /// Updates the node's networks. Returns whether the set of networks that it shares with other nodes has changed.
-    fn look_at_networks(&mut self, state: &State) -> bool {
-        let new = rows::networks(state, &self.assignments.tasks);
+    fn look_at_networks(&mut self, state: &State, node: NodeId) -> bool {
+        let new = rows::networks(state, node, &self.assignments.tasks);
         let shared = |networks: &Table<AssignedNetwork>| -> Vec<NetworkId> {
             networks.iter().filter(|network| rows::is_shared(network)).map(|network| network.id).collect()
         };
@@ -131,6 +132,9 @@ impl SentTable {
         }
         for task in state.tasks_of_service(ServiceId::NONE) {
             self.look_at_endpoint(state, task.id);
+        }
+        if self.assignments.networks.contains(EDGE_NETWORK) {
+            state.tasks().for_each(|task| self.look_at_endpoint(state, task.id));
         }
     }
 
@@ -159,7 +163,7 @@ impl SentTable {
             Some(task) if task.is_attachment() => {
                 rows::endpoint(state, task, alone, networks).filter(|endpoint| !endpoint.addresses.is_empty())
             }
-            Some(task) if services.contains(task.service) => rows::endpoint(state, task, task.service, networks),
+            Some(task) if services.contains(task.service) || rows::is_behind_edge(task, networks) => rows::endpoint(state, task, task.service, networks),
             _ => None,
         };
         match (task, &new) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rswarm_store::State;
 use rswarm_types::assignment::*;
+use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::limits::OVERLAY_MTU;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
@@ -34,7 +35,8 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
 /// worker keeps their logs.
 pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
     let is_told = task.status.state >= TaskState::Assigned && task.status.state != TaskState::Orphaned;
-    if task.node != Some(node) || !is_told {
+    // The worker finds the attachment of its edge among the endpoints.
+    if task.node != Some(node) || !is_told || task.id == edge_of(node) {
         return None;
     }
     let service = state.service(task.service);
@@ -89,10 +91,11 @@ pub fn networks_of(task: &AssignedTask) -> impl Iterator<Item = NetworkId> {
     task.attachments.iter().map(|attachment| attachment.network).chain(named)
 }
 
-/// Returns the networks of the node's tasks, and the ingress network, which every node has.
-pub fn networks(state: &State, tasks: &Table<AssignedTask>) -> Table<AssignedNetwork> {
+/// Returns the networks of the node's tasks and of its edge, and the ingress network, which every node has.
+pub fn networks(state: &State, node: NodeId, tasks: &Table<AssignedTask>) -> Table<AssignedNetwork> {
     let mut wanted: BTreeSet<NetworkId> = tasks.iter().flat_map(networks_of).collect();
     wanted.extend(state.networks().filter(|n| n.spec.ingress).map(|n| n.id));
+    wanted.extend(state.task(edge_of(node)).map(|_| EDGE_NETWORK));
     wanted.into_iter().filter_map(|id| state.network(id)).map(|n| network(n)).collect()
 }
 
@@ -116,6 +119,11 @@ fn network(network: &Network) -> AssignedNetwork {
 /// Returns whether tasks on several nodes can reach each other directly on this network.
 pub fn is_shared(network: &AssignedNetwork) -> bool {
     !network.ingress && network.driver == NetworkDriver::Overlay
+}
+
+/// Returns whether a task and this node are both on the edge's network.
+pub fn is_behind_edge(task: &Task, networks: &Table<AssignedNetwork>) -> bool {
+    task.attachments.iter().any(|attachment| attachment.network == EDGE_NETWORK) && networks.contains(EDGE_NETWORK)
 }
 
 fn is_near(networks: &Table<AssignedNetwork>, id: NetworkId) -> bool {

@@ -32,6 +32,7 @@ use ipnet::IpNet;
 use order::Slots;
 use reach::Reach;
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, AssignedTask, Assignments, Endpoint, Peer};
+use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::Addresses;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::spec::{MacvlanParent, NetworkAttachment, NetworkDriver, PortConfig, Protocol};
@@ -464,7 +465,7 @@ fn draw_of(service: &AssignedService) -> Draw {
 /// communicate with its host over a bridge network. Tasks that are only on macvlan networks are part of the LAN and do
 /// not need one.
 pub fn has_gateway(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> bool {
-    let is_in_lan = !task.attachments.is_empty() && behind_host(task, networks).next().is_none();
+    let is_in_lan = has_networks(task) && behind_host(task, networks).next().is_none();
     isolation(task, networks) == Isolation::Networked
         && !is_in_lan
         && (has_way_out(task, networks) || is_on_bridge(task, networks))
@@ -476,6 +477,12 @@ fn has_way_out(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> bool {
     !may_only_answer(task, networks) || !task.ports.is_empty()
 }
 
+/// Returns whether the user has put the task on a network. The edge's network changes nothing else about a task, because
+/// a running task can join it.
+fn has_networks(task: &AssignedTask) -> bool {
+    task.chosen_attachments().next().is_some()
+}
+
 fn is_on_bridge(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> bool {
     behind_host(task, networks).flatten().any(|network| network.driver == NetworkDriver::Bridge)
 }
@@ -483,7 +490,7 @@ fn is_on_bridge(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> bool {
 /// Returns whether the task cannot open connections through its host: all its networks are internal, not counting
 /// macvlan networks.
 fn may_only_answer(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> bool {
-    !task.attachments.is_empty() && behind_host(task, networks).all(|network| network.is_some_and(|n| n.internal))
+    has_networks(task) && behind_host(task, networks).all(|network| network.is_some_and(|n| n.internal))
 }
 
 /// Returns the task's networks, except for macvlan networks. `None` stands for an unknown network.
@@ -491,20 +498,20 @@ fn behind_host<'a>(
     task: &AssignedTask,
     networks: &'a Rows<AssignedNetwork>,
 ) -> impl Iterator<Item = Option<&'a AssignedNetwork>> {
-    let all = task.attachments.iter().map(|a| networks.get(a.network));
+    let all = task.chosen_attachments().map(|a| networks.get(a.network));
     all.filter(|network| network.is_none_or(|n| n.driver != NetworkDriver::Macvlan))
 }
 
 /// Returns whether all networks of the task are internal.
 pub fn is_internal(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> bool {
     let is_internal = |id: NetworkId| networks.get(id).is_some_and(|n| n.internal);
-    !task.attachments.is_empty() && task.attachments.iter().all(|a| is_internal(a.network))
+    has_networks(task) && task.chosen_attachments().all(|a| is_internal(a.network))
 }
 
 /// Returns the name of the gateway interface, which comes after those of the networks. The networks of a standalone
 /// container can change while it runs, so its gateway interface has a fixed name.
 pub fn gateway_interface(task: &AssignedTask) -> String {
-    if task.is_standalone() { names::STANDALONE_GATEWAY.into() } else { names::inner(task.attachments.len()) }
+    if task.is_standalone() { names::STANDALONE_GATEWAY.into() } else { names::inner(task.chosen_attachments().count()) }
 }
 
 fn hardware_address(task: &AssignedTask, network: &AssignedNetwork, addresses: Addresses) -> Mac {
@@ -521,7 +528,11 @@ pub fn mac_on(network: &NetworkAttachment, addresses: Addresses) -> Mac {
 }
 
 /// Returns the name of the task's interface on a network.
-fn interface(task: &AssignedTask, index: usize, network: NetworkId) -> String {
+fn interface(task: &AssignedTask, network: NetworkId) -> String {
+    if network == EDGE_NETWORK {
+        return names::EDGE.into();
+    }
+    let index = task.chosen_attachments().take_while(|attachment| attachment.network != network).count();
     let id = network.to_string();
     let wanted = task.spec.task.networks.iter().find(|wanted| wanted.target == id);
     let named = wanted.and_then(|wanted| wanted.driver_opts.get(INTERFACE_OPTION));

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use rswarm_types::assignment::AssignedNetwork;
+use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::spec::NetworkDriver;
 
 use super::reach::Reach;
@@ -37,7 +38,7 @@ pub(super) fn add(view: &View<'_>, networks: Made<'_>, sandboxes: &Sandboxes, de
         match made {
             Ok(None) => {}
             Ok(Some(mut namespace)) => {
-                add_ports(network, &mut namespace, sandboxes);
+                add_ports(view, network, &mut namespace, sandboxes);
                 desired.world.namespaces.insert(NamespaceKey::Network(network.id), namespace.into());
             }
             // The network only exists on this node, so report the problem for its tasks and not for the network.
@@ -116,11 +117,16 @@ fn carrier(view: &View<'_>, network: &AssignedNetwork) -> Result<(&'static str, 
 }
 
 /// Adds the host's side of the interfaces of local tasks, and the filter for their packets.
-fn add_ports(network: &AssignedNetwork, namespace: &mut Namespace, sandboxes: &Sandboxes) {
+fn add_ports(view: &View<'_>, network: &AssignedNetwork, namespace: &mut Namespace, sandboxes: &Sandboxes) {
     let carrier = [names::VXLAN, names::TAP].into_iter().find(|name| namespace.links.contains_key(*name));
     let ports = sandboxes.bridges.get(&network.id);
     let senders = ports.map(|ports| ports.senders.elements()).unwrap_or_default();
-    namespace.tables.insert(names::guard_table(), Arc::new(rules::guard(carrier, &senders)));
+    let mut guard = rules::guard(carrier, &senders);
+    if network.id == EDGE_NETWORK {
+        let edges = view.assignments.peers.iter().filter_map(|peer| view.assignments.endpoints.get(edge_of(peer.id)));
+        rules::only_with_edges(&mut guard, edges.filter_map(|edge| edge.addresses.first()?.1.v4));
+    }
+    namespace.tables.insert(names::guard_table(), Arc::new(guard));
     let own = std::mem::take(&mut namespace.links);
     namespace.links = ports.map(|ports| ports.links.map.clone()).unwrap_or_default();
     namespace.links.extend(own);

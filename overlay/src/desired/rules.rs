@@ -231,6 +231,15 @@ pub fn guard(carrier: Option<&str>, senders: &BTreeMap<Version, Elements>) -> Ta
     table
 }
 
+/// Extends the guard of the edge's network, so that tasks cannot reach each other on it. The network has no IPv6.
+pub fn only_with_edges(guard: &mut Table, edges: impl Iterator<Item = Ipv4Addr>) {
+    let elements = edges.map(|address| (address.octets().to_vec(), Value::None)).collect();
+    guard.sets.insert("edges".into(), set(kind::IPV4, 4, elements));
+    let between_tasks = rule().holds(ETHERTYPE_IPV4).neither_end_in_set(Version::V4, "edges").count().drop().rule();
+    let chain = base(ChainKind::Filter, HOOK_BRIDGE_PREROUTING, PRIORITY_FILTER, vec![between_tasks]);
+    guard.chains.insert("edges".into(), chain);
+}
+
 /// Returns the host's table, including the pools of published ports.
 pub fn host(sets: &HostSets, ports: &Table, gateway: Gateway, data_path_port: u16) -> Table {
     let mut table = ports.clone();

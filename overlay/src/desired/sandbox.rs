@@ -56,11 +56,11 @@ pub(super) fn sandbox(
         Isolation::Alone => return Ok(namespace),
         Isolation::Networked => {}
     }
-    for (index, attachment) in task.attachments.iter().enumerate() {
+    for attachment in &task.attachments {
         let network = view.assignments.networks.get(attachment.network);
         let network =
             network.ok_or_else(|| format!("this node's orders do not contain network {}", attachment.network))?;
-        let device = interface(task, index, network.id);
+        let device = interface(task, network.id);
         add_interface(view, task, network, (&device, attachment.addresses), &mut namespace, veths);
         let mut own = BTreeSet::new();
         for address in attachment.addresses.iter() {
@@ -99,7 +99,7 @@ fn is_preferred(view: &View<'_>, task: &AssignedTask, network: &AssignedNetwork)
         let wanted = task.spec.task.networks.iter().find(|wanted| wanted.target == id);
         wanted.map_or(0, |wanted| gateway_priority(&wanted.driver_opts))
     };
-    let all = task.attachments.iter().filter_map(|place| view.assignments.networks.get(place.network));
+    let all = task.chosen_attachments().filter_map(|place| view.assignments.networks.get(place.network));
     all.filter(|other| !other.internal).all(|other| priority(other) <= priority(network))
 }
 

@@ -28,6 +28,8 @@ pub const WIREGUARD: &str = "wg0";
 pub const LOOPBACK: &str = "lo";
 /// Interface of a standalone container to the gateway.
 pub const STANDALONE_GATEWAY: &str = "gw0";
+/// Interface of a container on the edge's network.
+pub const EDGE: &str = "edge0";
 /// Alias that marks interfaces of the host which we created, but whose names do not have our prefix.
 pub const OURS: &str = "rswarm";
 /// Temporary name of a new device in a namespace other than the host's.

@@ -331,6 +331,11 @@ impl Expressions {
         self.is_version(version).source(version, 0).look_up(set, None)
     }
 
+    /// Matches if the set contains neither the source nor the destination address, for bridges.
+    pub fn neither_end_in_set(self, version: Version, set: &str) -> Self {
+        self.source(version, 0).look_up_missing(set).destination(version, 0).look_up_missing(set)
+    }
+
     /// Matches if the combination of source MAC and IP address is not in the set.
     pub fn sender_not_in_set(self, version: Version, set: &str) -> Self {
         self.is_version(version).payload(BASE_LINK, 6, 6, 0).source(version, 2).look_up_missing(set)

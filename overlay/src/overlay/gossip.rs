@@ -1,6 +1,9 @@
 //! Configures the gossip in netd, and applies the information from it.
 
+use std::collections::BTreeSet;
+
 use rswarm_types::TaskId;
+use rswarm_types::assignment::Assignments;
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::examination::GossipState;
 use tokio::sync::watch;
@@ -27,6 +30,11 @@ impl Overlay {
     /// Returns the dead nodes and withdrawn endpoints known from gossip.
     pub fn gossip(&self) -> watch::Receiver<GossipView> {
         self.inner.gossip.clone()
+    }
+
+    /// Returns the ready tasks in these orders that are dead or withdrawn according to gossip.
+    pub fn muted(&self, assignments: &Assignments) -> BTreeSet<TaskId> {
+        mute::muted(assignments, &self.inner.gossip.borrow())
     }
 
     /// Sends the list of members to netd, if it has changed. After an error, the next orders try again.

@@ -114,6 +114,7 @@ impl Draft {
             let addresses = self.next_addresses(id)?;
             attachments.push(Attachment { network: id, addresses, aliases: wanted.aliases.clone() });
         }
+        attachments.extend(self.edge_attachment(task)?);
         let publishes = task.spec.endpoint.ports.iter().any(|port| port.mode == PublishMode::Ingress);
         let ingress = match self.state.ingress_network().map(|network| network.id) {
             _ if !publishes => Addresses::default(),

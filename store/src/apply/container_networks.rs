@@ -11,7 +11,7 @@ use rswarm_types::standalone::{ContainerNetworks, wanted_addresses};
 use rswarm_types::task::{Attachment, Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::validate::container_name;
-use rswarm_types::{NetworkId, Refusal, ServiceId};
+use rswarm_types::{NetworkId, NodeId, Refusal, ServiceId, TaskId};
 
 use super::Draft;
 
@@ -49,12 +49,19 @@ impl Draft {
         if known.as_ref().is_some_and(is_so) {
             return Ok(Answer::Place(networks));
         }
-        let task = known.unwrap_or_else(|| Task {
-            id: place.task,
+        let task = known.unwrap_or_else(|| self.new_place(place.task, place.node));
+        self.put_task(Task { spec: Arc::new(spec), attachments, ..task });
+        Ok(Answer::Place(networks))
+    }
+
+    /// Returns the record for a container's attachments, without any.
+    pub(super) fn new_place(&self, id: TaskId, node: NodeId) -> Task {
+        Task {
+            id,
             meta: self.made(),
             service: ServiceId::NONE,
             slot: Slot::Number(0),
-            node: Some(place.node),
+            node: Some(node),
             status: TaskStatus {
                 state: TaskState::Running,
                 message: "attached".into(),
@@ -67,9 +74,7 @@ impl Draft {
             created: self.at,
             running_since: self.at,
             ..Task::default()
-        });
-        self.put_task(Task { spec: Arc::new(spec), attachments, ..task });
-        Ok(Answer::Place(networks))
+        }
     }
 
     /// Removes all attachments of a container and releases their addresses.

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod container_networks;
+mod edge_network;
 mod network;
 mod node;
 mod payload;
@@ -105,6 +106,7 @@ impl State {
         let result = draft.run(&command.body);
         if never_refused || result.is_ok() {
             draft.drop_unused_versions();
+            draft.follow_edge_network();
             *self = draft.state;
             Applied { result, changed: draft.changed }
         } else {

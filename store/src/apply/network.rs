@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use rswarm_types::conflict::{NameInUse, NetworkInUse};
+use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::{Addresses, Network};
 use rswarm_types::spec::{NetworkDriver, NetworkSpec, PublishMode};
 use rswarm_types::task::Task;
@@ -71,6 +72,9 @@ impl Draft {
         let name = &network.spec.name;
         if matches!(network.spec.driver, NetworkDriver::Host | NetworkDriver::Null) {
             return Err(Refusal::Conflict(format!("network \"{name}\" is predefined and can't be removed")));
+        }
+        if id == EDGE_NETWORK {
+            return Err(super::edge_network::is_not_for_users(name));
         }
         if let Some((service, why)) = self.user_of_network(&network) {
             return Err(Refusal::Conflict(format!(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
+use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::service::{Rebalance, RegistryAuth, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceSpec, TaskSpec};
@@ -294,6 +295,9 @@ impl Draft {
                 continue;
             }
             let network = self.state.find_network(&wanted.target)?;
+            if network.id == EDGE_NETWORK {
+                return Err(super::edge_network::is_not_for_users(&network.spec.name));
+            }
             if network.spec.ingress {
                 return Err(Refusal::invalid(
                     "network",

@@ -34,6 +34,7 @@ impl Agent {
         }
         self.shared.seen.send_replace(orders.log_id);
         self.trust = Orders::Fresh;
+        self.host.set_edge_table(&orders.edge);
         self.adopt(orders, was_fresh);
         if is_first {
             self.say_again(was_fresh);

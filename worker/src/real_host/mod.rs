@@ -27,6 +27,7 @@ use rswarm_runtime::{
 };
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
+use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::errors::chain;
 use rswarm_types::examination::{Examination, ExamineRequest};
 use rswarm_types::host_access::ProcessorChange;
@@ -41,6 +42,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
 use crate::claims::{self, Claim};
+use crate::edge::Edge;
 use crate::enter::{self, Caller, Ending};
 use crate::examine::{self, Disk};
 use crate::files;
@@ -79,12 +81,13 @@ pub struct RealHost {
     /// Mounted volumes of containers that are about to start.
     pub held: Mutex<BTreeMap<TaskId, Held>>,
     pub overlay: Overlay,
+    pub edge: Arc<Edge>,
     pub disk: Disk,
     pub events: EventLog,
     /// `None` if this node is in no cluster.
     pub credentials: Option<Credentials>,
-    /// Cgroups that were created for netd, to be removed with the networks.
-    pub netd_cgroups: Vec<PathBuf>,
+    /// Cgroups that were created for netd and the edge, to be removed with the networks.
+    pub own_cgroups: Vec<PathBuf>,
     /// User-defined resources of this node.
     pub generic_resources: Vec<GenericResource>,
     pub device_specs: DeviceSpecs,
@@ -282,6 +285,7 @@ impl Host for RealHost {
     }
 
     async fn let_answer(&self, id: TaskId, patience: Duration) {
+        look::await_edges(&self.runtime, id, &self.edge).await;
         look::await_silence(&self.runtime, id, patience).await;
     }
 
@@ -397,6 +401,18 @@ impl Host for RealHost {
         self.converge_networks(assignments, sandboxes).await
     }
 
+    fn set_edge_table(&self, table: &Arc<EdgeTable>) {
+        self.edge.set_table(table);
+    }
+
+    fn has_edge(&self) -> bool {
+        self.edge.is_serving()
+    }
+
+    async fn edge_metrics(&self) -> String {
+        self.edge.metrics().await
+    }
+
     async fn repair(&self) -> Result<bool, String> {
         let repaired = self.overlay.repair().await.map_err(|error| chain(&error));
         self.follow_gateway().await;
@@ -489,18 +505,22 @@ impl Host for RealHost {
     }
 
     async fn leave_cluster(&self) -> Result<(), String> {
-        self.overlay.end_netd().await.map_err(|error| chain(&error))
+        let edge = self.edge.stop().await.map_err(|error| format!("the edge's files: {error}"));
+        self.overlay.end_netd().await.map_err(|error| chain(&error)).and(edge)
     }
 
     async fn teardown(&self) -> Vec<String> {
         let mut left = Vec::new();
+        if let Err(error) = self.edge.stop().await {
+            left.push(format!("the edge's files: {error}"));
+        }
         if let Err(errors) = self.overlay.teardown().await {
             left.extend(errors.iter().map(|error| chain(error)));
         }
         if let Err(error) = self.payloads.close() {
             left.push(format!("the folder of secrets: {error}"));
         }
-        for cgroup in &self.netd_cgroups {
+        for cgroup in &self.own_cgroups {
             if let Err(error) = cgroups::remove(cgroup) {
                 left.push(format!("cgroup {}: {error}", cgroup.display()));
             }

@@ -8,12 +8,13 @@ use ipnet::Ipv4Net;
 use rswarm_overlay::Subject;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::Assignments;
+use rswarm_types::edge::network::edge_of;
 use rswarm_types::errors::chain;
 use rswarm_types::node::PortProblem;
 use rswarm_types::spec::PublishMode;
 
 use super::{RealHost, lock};
-use crate::files;
+use crate::{edge, files};
 use crate::host::{Host, Networks};
 
 impl RealHost {
@@ -46,7 +47,14 @@ impl RealHost {
         sandboxes: &BTreeSet<TaskId>,
     ) -> Result<Networks, String> {
         *lock(&self.standalone) = assignments.tasks.iter().filter(|t| t.is_standalone()).map(|t| t.id).collect();
-        let converged = self.overlay.converge_new_first(assignments, sandboxes).await.map_err(|error| chain(&error))?;
+        self.edge.yield_ports(assignments).await;
+        let with_edge = edge::with_sandbox(assignments, sandboxes);
+        let (orders, all) = with_edge.as_ref().map_or((assignments, sandboxes), |(orders, all)| (orders, all));
+        let mut converged = self.overlay.converge_new_first(orders, all).await.map_err(|error| chain(&error))?;
+        // The node confirms the orders after this call. Other nodes then know that its edge has them too.
+        self.edge.follow(assignments).await;
+        let of_edge = edge_of(assignments.node.id);
+        converged.sandboxes.remove(&of_edge);
         let gateway = self.follow_gateway().await;
         let mut networks = Networks {
             is_whole: converged.left.is_none(),
@@ -57,6 +65,7 @@ impl RealHost {
         };
         for (subject, reason) in converged.failures {
             match subject {
+                Subject::Task(task) if task == of_edge => networks.problems.push(format!("the edge's network: {reason}")),
                 Subject::Task(task) => {
                     networks.failures.insert(task, (format!("container network: {reason}"), false));
                 }

@@ -78,7 +78,11 @@ impl RealHost {
             };
         }
         let hostname = if spec.hostname.is_empty() { task.id.short() } else { spec.hostname.clone() };
-        let mut addresses: Vec<IpAddr> = task.attachments.iter().flat_map(|a| a.addresses.iter()).collect();
+        let mut addresses: Vec<IpAddr> = task.chosen_attachments().flat_map(|a| a.addresses.iter()).collect();
+        // Some programs only listen on the address of their hostname. Use the one at which their clients arrive.
+        if addresses.is_empty() && task.ports.is_empty() {
+            addresses.extend(task.attachments.iter().flat_map(|a| a.addresses.iter()));
+        }
         if addresses.is_empty() {
             addresses.extend(self.overlay.address_on_gateway(task.id).await.map(IpAddr::V4));
         }

@@ -20,6 +20,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-client", 3),
     ("rswarm-netd", 3),
     ("rswarm-runtime", 3),
+    ("rswarm-edge", 4),
     ("rswarm-overlay", 4),
     ("rswarm-manager", 5),
     ("rswarm-worker", 5),

@@ -1,0 +1,66 @@
+//! Messages between the daemon and an edge process, in netd's frames on a Unix socket.
+//!
+//! A replaced process runs for up to a day, so a daemon must be able to talk to the edge of the previous release.
+
+use std::path::{Path, PathBuf};
+
+use prost::Message as _;
+use rswarm_api::pb;
+use rswarm_api::wire::Wire as _;
+use rswarm_types::edge::table::EdgeTable;
+use serde::{Deserialize, Serialize};
+
+use crate::endpoints::Endpoints;
+use crate::proxy::Port;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Request {
+    Hello,
+    /// The result of [`encode_table`] in Base64.
+    Table(String),
+    Endpoints(Endpoints),
+    /// Replaces the listening sockets. The edge answers, receives the descriptors, and answers again.
+    Listen(Vec<Port>),
+    /// Asks for copies of the listening sockets. The descriptors follow the response.
+    GiveSockets,
+    Metrics,
+    /// Makes the process stop accepting connections, and end after its last one.
+    Retire,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Response {
+    Hello { identity: String, is_retired: bool },
+    /// The table is in use, with these problems.
+    Loaded(Vec<String>),
+    Sockets(usize),
+    Metrics(String),
+    Done,
+    Refused(String),
+}
+
+/// Returns the folder with the control sockets and the log, below the daemon's run folder.
+pub fn folder(run_dir: &Path) -> PathBuf {
+    run_dir.join("edge")
+}
+
+/// Returns the control socket of a process. Each process has a higher number than those before it.
+pub fn socket(run_dir: &Path, number: u64) -> PathBuf {
+    folder(run_dir).join(format!("{number}.sock"))
+}
+
+/// Returns a table in the format in which managers send it. The result contains private keys.
+pub fn encode_table(table: &EdgeTable) -> Vec<u8> {
+    table.to_pb().unwrap_or_default().encode_to_vec()
+}
+
+/// Reads the result of [`encode_table`].
+///
+/// # Errors
+/// Describes why the bytes are not a table that this version understands.
+pub fn decode_table(bytes: &[u8]) -> Result<EdgeTable, String> {
+    let table = pb::EdgeTable::decode(bytes).map_err(|error| error.to_string())?;
+    EdgeTable::from_pb(Some(table)).map_err(|error| error.to_string())
+}

@@ -1,0 +1,39 @@
+//! The edge: a process on each node that ends TLS and forwards HTTP requests to the tasks of services.
+//!
+//! ```text
+//! client ─▶ proxy::connection ─▶ proxy::request ─▶ middleware ─▶ upstream ─▶ task
+//!                  tls               routes
+//! ```
+//!
+//! The daemon's [`Supervisor`] opens the ports, starts the process and sends it the table and the endpoints.
+
+pub mod endpoints;
+pub mod limits;
+
+mod body;
+mod headers;
+mod metrics;
+mod middleware;
+mod path;
+mod proxy;
+mod routes;
+mod tls;
+mod upstream;
+
+mod confine;
+mod control;
+mod ports;
+mod process;
+mod supervisor;
+mod sys;
+
+pub use control::{decode_table, encode_table};
+pub use ports::Published;
+pub use process::main;
+pub use proxy::{Port, Proxy};
+pub use supervisor::{Launch, Supervisor, Wanted};
+
+/// Locks a mutex. The data stays usable after a panic, because no holder leaves it half changed.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

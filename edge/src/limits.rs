@@ -1,0 +1,70 @@
+//! Limits and timeouts of the edge.
+
+use std::time::Duration;
+
+/// Maximum size of a request's line and headers.
+pub const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of concurrent requests on one HTTP/2 connection, from a client or to a task.
+pub const STREAMS_MAX: u32 = 100;
+/// Maximum number of idle connections to one port of a task.
+pub const IDLE_CONNECTIONS_MAX: usize = 1_024;
+/// Time for which a task gets no requests after a connection to it failed, if other tasks are ready.
+pub const AVOID_PERIOD: Duration = Duration::from_secs(2);
+/// Time between two attempts while a request waits for a task.
+pub const HOLD_PAUSE: Duration = Duration::from_millis(50);
+/// Pause after `accept` failed, for example because no descriptor is free.
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Idle time after which the kernel checks whether the other end of a connection still exists.
+pub const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Time after which the kernel gives up on a client that accepts no data.
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time for the answer of a forward-auth server.
+pub const FORWARD_AUTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a correct password is not checked again. A check with bcrypt takes 50 ms or more.
+pub const PASSWORD_KEPT: Duration = Duration::from_secs(300);
+/// Maximum time that a password waits for its check. Only one check runs at a time.
+pub const PASSWORD_WAIT: Duration = Duration::from_secs(5);
+/// Maximum number of remembered passwords per route.
+pub const PASSWORDS_MAX: usize = 4_096;
+/// Maximum number of clients that one rate limit counts separately. Further clients share one count.
+pub const RATED_CLIENTS_MAX: usize = 65_536;
+/// Time after which a replaced edge ends, even if it still has connections.
+pub const RETIRED_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Maximum number of threads for requests.
+pub const THREADS_MAX: usize = 16;
+/// Maximum time for the edge to start, or to answer the daemon.
+pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time for which a port of another program must be free before the edge takes it. The program may only be restarting.
+pub const PORT_REST: Duration = Duration::from_secs(10);
+
+/// Timeouts for clients and tasks. A response has none.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// For the TLS handshake, and for the line and headers of a request.
+    pub head: Duration,
+    /// Between two parts of a request's body.
+    pub body: Duration,
+    /// For a client's connection without requests. Longer than the 60 s of common load balancers, so that they close
+    /// first.
+    pub idle: Duration,
+    /// For a connection to a task.
+    pub connect: Duration,
+    /// For an unused connection to a task. Node.js servers close theirs after 5 s.
+    pub pooled: Duration,
+    /// For a request that waits for a task to start.
+    pub hold: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        let seconds = Duration::from_secs;
+        Self {
+            head: seconds(10),
+            body: seconds(60),
+            idle: seconds(180),
+            connect: seconds(3),
+            pooled: seconds(4),
+            hold: seconds(15),
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! The daemon's side: opens the ports, and finds, starts and replaces the edge process.
+
+mod link;
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Instant;
+
+use link::Link;
+use rswarm_netd::edge_sockets;
+use rswarm_netd::limits::{LOG_BYTES_MAX, POLL_PERIOD, RESTART_PAUSE};
+use rswarm_types::edge::table::{EdgeStatus, EdgeTable, PortState};
+use rustix::net::{RecvFlags, recv};
+use tokio::io::Interest;
+use tokio::net::UnixStream;
+use tokio::time::sleep;
+
+use crate::confine::Context as _;
+use crate::control::{self, Request, Response};
+use crate::endpoints::Endpoints;
+use crate::limits::CONTROL_TIMEOUT;
+use crate::ports::{Ports, Published};
+use crate::proxy::Port;
+
+/// Settings for starting the edge.
+#[derive(Clone, Debug)]
+pub struct Launch {
+    pub run_dir: PathBuf,
+    /// Binary to run as `EXE edge --run-dir …`.
+    pub exe: PathBuf,
+    /// Cgroups for the edge, one folder per hierarchy.
+    pub cgroups: Vec<PathBuf>,
+}
+
+/// Desired state of the edge.
+pub struct Wanted {
+    /// Empty = the edge opens no port, and ends after its last connection.
+    pub table: Arc<EdgeTable>,
+    pub endpoints: Arc<Endpoints>,
+    pub published: Published,
+    /// Mount of the network namespace from which the edge connects to tasks.
+    pub netns: PathBuf,
+}
+
+/// See the module comment.
+pub struct Supervisor {
+    launch: Launch,
+    /// Identifies the daemon's binary, as it was when the daemon started.
+    binary: String,
+    ports: Ports,
+    has_adopted: bool,
+    /// Connections to the processes, oldest first. Only the last one may accept connections.
+    links: Vec<Link>,
+    /// Processes that this daemon has started and must reap.
+    children: Vec<Child>,
+    started_at: Option<Instant>,
+    /// Connection that ends with netd, and the generation of the sockets that this netd keeps.
+    netd: Option<(UnixStream, u64)>,
+}
+
+impl Supervisor {
+    pub fn new(launch: Launch) -> Self {
+        let binary = fs::metadata(&launch.exe).map(|file| format!("{}-{}-{}", file.ino(), file.len(), file.mtime()));
+        Self {
+            launch,
+            binary: binary.unwrap_or_default(),
+            ports: Ports::default(),
+            has_adopted: false,
+            links: Vec::new(),
+            children: Vec::new(),
+            started_at: None,
+            netd: None,
+        }
+    }
+
+    /// Returns whether the edge is known to have no process and no claim to a port.
+    pub fn is_idle(&self) -> bool {
+        let is_closed = |port| self.ports.state(port) == PortState::Closed;
+        self.has_adopted && self.links.is_empty() && self.children.is_empty() && Port::BOTH.into_iter().all(is_closed)
+    }
+
+    /// Frees the ports that services or containers publish. Call this before netd binds them.
+    pub async fn yield_ports(&mut self, published: &Published) {
+        self.connect().await;
+        self.ports.yield_to(published);
+    }
+
+    /// Brings the edge to the desired state. When this returns, no edge process sends new requests to a draining task.
+    ///
+    /// # Cancel safety
+    /// The next call continues.
+    pub async fn apply(&mut self, wanted: &Wanted) -> EdgeStatus {
+        self.connect().await;
+        let mut errors = Vec::new();
+        match wanted.table.is_empty() {
+            true => Port::BOTH.into_iter().for_each(|port| self.ports.close(port)),
+            false => errors = self.ports.open(&wanted.published),
+        }
+        self.give_netd_the_sockets().await;
+        let is_needed = !self.ports.sockets().0.is_empty();
+        let mut status = EdgeStatus {
+            version: wanted.table.version,
+            http: self.ports.state(Port::Http),
+            https: self.ports.state(Port::Https),
+            errors,
+        };
+        // After a failure, an outdated process is better than none.
+        let mut kept = self.links.last().map(|link| link.number).filter(|_| is_needed);
+        if is_needed {
+            match self.serve(wanted).await {
+                Ok(link) => {
+                    kept = Some(link.number);
+                    status.errors.extend(link.errors.clone());
+                }
+                Err(error) => {
+                    status = EdgeStatus { version: 0, http: PortState::Closed, https: PortState::Closed, ..status };
+                    status.errors.push(format!("the edge does not run: {error}"));
+                }
+            }
+        }
+        for link in &mut self.links {
+            if Some(link.number) != kept {
+                link.retire().await;
+            }
+            if let Err(error) = link.update(&wanted.table, &wanted.endpoints).await {
+                tracing::debug!(%error, "cannot update an edge process");
+            }
+        }
+        // At most two processes run at a time, because each has its own memory.
+        while self.links.len() > 2 {
+            self.links.remove(0).kill().await;
+        }
+        status
+    }
+
+    /// Returns the process that accepts connections, with the desired table. Starts one if necessary.
+    async fn serve(&mut self, wanted: &Wanted) -> io::Result<&Link> {
+        let netns = fs::metadata(&wanted.netns).context("its network is not set up")?;
+        let identity = format!("{}-{}", self.binary, netns.ino());
+        if !self.links.last().is_some_and(|link| link.identity == identity && !link.is_retired) {
+            let link = self.start(&identity, wanted).await?;
+            self.links.push(link);
+        }
+        let link = self.links.last_mut().ok_or(io::ErrorKind::NotFound)?;
+        link.update(&wanted.table, &wanted.endpoints).await?;
+        link.listen(&self.ports).await?;
+        Ok(link)
+    }
+
+    /// Connects to all processes that run without a usable connection, and takes over their sockets the first time.
+    async fn connect(&mut self) {
+        self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        self.links.retain(Link::is_usable);
+        let run_dir = &self.launch.run_dir;
+        for file in fs::read_dir(control::folder(run_dir)).into_iter().flatten().flatten() {
+            let number = file.file_name().to_str().and_then(|name| name.strip_suffix(".sock")?.parse().ok());
+            let Some(number) = number.filter(|n| self.links.iter().all(|link| link.number != *n)) else { continue };
+            match Link::open(run_dir, number).await {
+                Ok(link) => self.links.push(link),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => drop(fs::remove_file(file.path())),
+                Err(error) => tracing::debug!(%error, "cannot connect to an edge process"),
+            }
+        }
+        self.links.sort_by_key(|link| link.number);
+        if !self.has_adopted {
+            self.ports.adopt(edge_sockets::take(run_dir).await.unwrap_or_default());
+            for link in &mut self.links {
+                self.ports.adopt(link.sockets().await.unwrap_or_default());
+            }
+            self.has_adopted = true;
+        }
+    }
+
+    async fn give_netd_the_sockets(&mut self) {
+        let generation = self.ports.generation;
+        if generation == 0 || self.netd.as_ref().is_some_and(|(netd, kept)| *kept == generation && is_open(netd)) {
+            return;
+        }
+        let kept = edge_sockets::keep(&self.launch.run_dir, &self.ports.sockets().1).await;
+        let kept = kept.inspect_err(|error| tracing::debug!(%error, "netd does not keep the edge's sockets"));
+        self.netd = kept.ok().map(|netd| (netd, generation));
+    }
+
+    async fn start(&mut self, identity: &str, wanted: &Wanted) -> io::Result<Link> {
+        if let Some(pause) = self.started_at.and_then(|at| RESTART_PAUSE.checked_sub(at.elapsed())) {
+            sleep(pause).await;
+        }
+        let began = *self.started_at.insert(Instant::now());
+        let Launch { run_dir, exe, cgroups } = &self.launch;
+        let (folder, number) = (control::folder(run_dir), self.links.last().map_or(1, |link| link.number + 1));
+        DirBuilder::new().recursive(true).mode(0o700).create(&folder).context("cannot create its folder")?;
+        let path = folder.join("edge.log");
+        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+            fs::rename(&path, path.with_extension("log.1"))?;
+        }
+        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
+        let mut command = Command::new(exe);
+        command.args(["edge", "--run-dir"]).arg(run_dir).args([&number.to_string(), identity]).arg(&wanted.netns);
+        // The daemon's environment may contain secrets.
+        let passed = ["RUST_LOG", "SSL_CERT_FILE", "SSL_CERT_DIR"];
+        command.env_clear().envs(passed.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        command.args(cgroups).current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        self.children.push(command.spawn().context("cannot start it")?);
+        loop {
+            if let Ok(link) = Link::open(run_dir, number).await {
+                tracing::info!(number, "started the edge");
+                return Ok(link);
+            }
+            let child = self.children.last_mut().ok_or(io::ErrorKind::NotFound)?;
+            if began.elapsed() > CONTROL_TIMEOUT {
+                child.kill()?;
+            }
+            if let Some(status) = child.try_wait()? {
+                let log = fs::read_to_string(&path).unwrap_or_default();
+                return Err(io::Error::other(format!("{status}: {}", log.lines().last().unwrap_or_default())));
+            }
+            sleep(POLL_PERIOD).await;
+        }
+    }
+
+    /// Returns a future that completes when the current process may have ended or retired.
+    pub fn disturbed(&self) -> impl Future<Output = ()> + use<> {
+        let current = self.links.last().filter(|link| !link.is_retired && link.is_usable());
+        let watched = current.map(Link::watch);
+        async move {
+            if readable(watched.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))).await.is_err() {
+                std::future::pending().await
+            }
+        }
+    }
+
+    /// Returns the metrics of the current process in Prometheus' text format, or nothing if there is none.
+    pub async fn metrics(&mut self) -> String {
+        let Some(link) = self.links.last_mut().filter(|link| link.is_usable()) else { return String::new() };
+        match link.ask(&Request::Metrics).await {
+            Ok(Response::Metrics(text)) => text,
+            _ => String::new(),
+        }
+    }
+
+    /// Closes the ports, ends all processes and removes their files.
+    ///
+    /// # Errors
+    /// If the files cannot be removed.
+    pub async fn stop(&mut self) -> io::Result<()> {
+        self.connect().await;
+        Port::BOTH.into_iter().for_each(|port| self.ports.close(port));
+        for link in std::mem::take(&mut self.links) {
+            link.kill().await;
+        }
+        self.connect().await;
+        match fs::remove_dir_all(control::folder(&self.launch.run_dir)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+/// Returns whether the other side has neither closed a connection nor sent anything.
+fn is_open(stream: &UnixStream) -> bool {
+    recv(stream, &mut [0], RecvFlags::PEEK | RecvFlags::DONTWAIT) == Err(rustix::io::Errno::AGAIN)
+}
+
+/// Waits until a connection has data or has ended, or until the process of a pidfd has ended.
+async fn readable(descriptor: io::Result<OwnedFd>) -> io::Result<()> {
+    rswarm_netd::watch_readable(descriptor?)?.ready(Interest::READABLE).await.map(drop)
+}

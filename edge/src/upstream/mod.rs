@@ -1,0 +1,203 @@
+//! Selects a task for each request, and retries on another one if that is safe.
+
+pub mod sticky;
+mod target;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use arc_swap::ArcSwap;
+use http::{Method, Request, Response, StatusCode};
+use hyper::body::{Body as _, Incoming};
+use rswarm_types::ServiceId;
+use rswarm_types::edge::table::Scheme;
+use tokio::time::{Instant, sleep};
+
+pub use target::{Connector, Lease, Target};
+use target::{Failure, Location};
+
+use crate::body::{Download, Upload, text};
+use crate::endpoints::{Endpoint, Endpoints};
+use crate::limits::HOLD_PAUSE;
+use crate::lock;
+
+/// All servers that routes or open requests use.
+pub struct Upstreams {
+    connector: Arc<Connector>,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    endpoints: Endpoints,
+    of_services: HashMap<(ServiceId, u16, Scheme), Weak<Upstream>>,
+    outside: Vec<Weak<Upstream>>,
+}
+
+/// One port of a service, with its tasks.
+pub struct Upstream {
+    connector: Arc<Connector>,
+    targets: ArcSwap<Vec<Arc<Target>>>,
+    turn: AtomicUsize,
+    /// Time at which the tasks last changed. Soon after that, requests wait for a task instead of failing.
+    changed_at: Mutex<Option<Instant>>,
+}
+
+/// Response of a task.
+pub struct Answer {
+    pub response: Response<Incoming>,
+    pub lease: Lease,
+}
+
+/// Why a request got no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unanswered {
+    NoTask,
+    Unreachable,
+    Broken,
+    /// The client's body was invalid, or stalled.
+    Upload(StatusCode),
+}
+
+impl Unanswered {
+    pub fn response(self) -> Response<Download> {
+        match self {
+            Self::NoTask => text(StatusCode::SERVICE_UNAVAILABLE, "the service has no running task\n"),
+            Self::Unreachable => text(StatusCode::BAD_GATEWAY, "the service does not accept connections\n"),
+            Self::Broken => text(StatusCode::BAD_GATEWAY, "the service did not send a valid response\n"),
+            Self::Upload(status) => text(status, "the body of the request is invalid or incomplete\n"),
+        }
+    }
+}
+
+impl Upstreams {
+    pub fn new(connector: Connector) -> Self {
+        Self { connector: Arc::new(connector), known: Mutex::default() }
+    }
+
+    pub fn of_service(&self, service: ServiceId, port: u16, scheme: Scheme) -> Arc<Upstream> {
+        let mut known = lock(&self.known);
+        known.of_services.get(&(service, port, scheme)).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let upstream = self.upstream(Vec::new());
+            upstream.follow(known.endpoints.of_service(service), port, scheme);
+            known.of_services.insert((service, port, scheme), Arc::downgrade(&upstream));
+            upstream
+        })
+    }
+
+    /// Returns a server outside the cluster.
+    pub fn outside(&self, host: &str, port: u16, scheme: Scheme) -> Arc<Upstream> {
+        let upstream = self.upstream(vec![Arc::new(Target::new("", Location::Named(host.into(), port), scheme))]);
+        lock(&self.known).outside.push(Arc::downgrade(&upstream));
+        upstream
+    }
+
+    fn upstream(&self, targets: Vec<Arc<Target>>) -> Arc<Upstream> {
+        Arc::new(Upstream {
+            connector: Arc::clone(&self.connector),
+            targets: ArcSwap::from_pointee(targets),
+            turn: AtomicUsize::new(0),
+            changed_at: Mutex::new(None),
+        })
+    }
+
+    /// Applies new endpoints. When this returns, only ready tasks get new requests.
+    pub fn set_endpoints(&self, endpoints: Endpoints) {
+        let mut known = lock(&self.known);
+        for (&(service, port, scheme), upstream) in &known.of_services {
+            let now = endpoints.of_service(service);
+            if let Some(upstream) = upstream.upgrade().filter(|_| now != known.endpoints.of_service(service)) {
+                upstream.follow(now, port, scheme);
+            }
+        }
+        known.endpoints = endpoints;
+    }
+
+    /// Closes connections that have been idle for too long.
+    pub fn close_idle(&self) {
+        let mut known = lock(&self.known);
+        known.of_services.retain(|_, upstream| upstream.strong_count() > 0);
+        known.outside.retain(|upstream| upstream.strong_count() > 0);
+        for upstream in known.of_services.values().chain(&known.outside).filter_map(Weak::upgrade) {
+            upstream.targets.load().iter().for_each(|target| target.close_idle(self.connector.timeouts.pooled));
+        }
+    }
+}
+
+impl Upstream {
+    fn follow(&self, endpoints: &[Endpoint], port: u16, scheme: Scheme) {
+        let last = self.targets.load_full();
+        let mut left: HashMap<&str, &Arc<Target>> = last.iter().map(|target| (&*target.task, target)).collect();
+        let mut targets = Vec::new();
+        for endpoint in endpoints {
+            let location = Location::Task((endpoint.address, port).into());
+            let known = left.remove(&*endpoint.task).cloned();
+            let target = known.unwrap_or_else(|| Arc::new(Target::new(&endpoint.task, location, scheme)));
+            target.set_state(endpoint.state);
+            targets.push(target);
+        }
+        if !(last.is_empty() && targets.is_empty()) {
+            *lock(&self.changed_at) = Some(Instant::now());
+        }
+        self.targets.store(Arc::new(targets));
+        left.values().for_each(|target| target.remove());
+    }
+
+    /// Selects a ready task that is not in `tried`: the one with the mark `wanted`, or else the next in turn.
+    fn pick(&self, wanted: Option<u64>, tried: &[u64]) -> Option<Arc<Target>> {
+        let targets = self.targets.load();
+        let usable = || targets.iter().filter(|target| target.is_ready() && !tried.contains(&target.mark));
+        if let Some(target) = wanted.and_then(|mark| usable().find(|target| target.mark == mark)) {
+            return Some(Arc::clone(target));
+        }
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let good = || usable().filter(|target| !target.has_failed_lately());
+        let next = turn.checked_rem(good().count()).and_then(|position| good().nth(position));
+        next.or_else(|| usable().next()).cloned()
+    }
+
+    /// Sends a request, preferably to the task with the mark `wanted`.
+    ///
+    /// A request that has not left the edge goes to the next task. One that got no response is sent once more if its
+    /// method is safe and it has no body. While tasks start or stop, a request waits for one that accepts it.
+    pub async fn send(&self, mut request: Request<Upload>, wanted: Option<u64>) -> Result<Answer, Unanswered> {
+        let hold = self.connector.timeouts.hold;
+        let began = Instant::now();
+        let is_safe = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
+        let mut spare = (is_safe && request.body().is_end_stream()).then(|| without_body(&request));
+        let (mut tried, mut problem) = (Vec::new(), Unanswered::NoTask);
+        loop {
+            let Some(target) = self.pick(wanted, &tried) else {
+                let is_changing = lock(&self.changed_at).is_some_and(|at| at.elapsed() < hold);
+                if !is_changing || began.elapsed() >= hold {
+                    return Err(problem);
+                }
+                tried.clear();
+                sleep(HOLD_PAUSE).await;
+                continue;
+            };
+            request = match target.send(&self.connector, request).await {
+                Ok(answer) => return Ok(answer),
+                Err(Failure::Unsent(request)) => {
+                    tried.push(target.mark);
+                    problem = Unanswered::Unreachable;
+                    *request
+                }
+                Err(Failure::Upload(status)) => return Err(Unanswered::Upload(status)),
+                Err(Failure::Unanswered) => spare.take().ok_or(Unanswered::Broken)?,
+            };
+            if !tried.is_empty() && began.elapsed() >= hold {
+                return Err(problem);
+            }
+        }
+    }
+}
+
+fn without_body(request: &Request<Upload>) -> Request<Upload> {
+    let mut copy = Request::new(Upload::default());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.headers_mut() = request.headers().clone();
+    copy
+}

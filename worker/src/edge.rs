@@ -1,0 +1,183 @@
+//! Keeps this node's edge in step with the orders, and tells when the edges have drained a task.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use rswarm_edge::endpoints::Endpoints;
+use rswarm_edge::{Launch, Published, Supervisor, Wanted, decode_table, encode_table};
+use rswarm_overlay::Overlay;
+use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
+use rswarm_types::edge::network::{EDGE_NETWORK, EDGE_NETWORK_NAME, edge_of};
+use rswarm_types::edge::table::{EdgeStatus, EdgeTable};
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::task::Attachment;
+use rswarm_types::task_state::DesiredState;
+use rswarm_types::{NodeId, Table, TaskId, edge};
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
+
+use crate::limits::{EDGE_ANSWER_WAIT, REPAIR_PERIOD};
+use crate::payload_files::PayloadFiles;
+use crate::shared::Shared;
+
+/// Name of the file with the table, on the tmpfs for secrets.
+const TABLE_FILE: &str = "edge";
+
+/// See the module comment.
+pub struct Edge {
+    overlay: Overlay,
+    payloads: PayloadFiles,
+    /// The latest table from the managers, or else the one that the last daemon saved.
+    table: watch::Sender<Arc<EdgeTable>>,
+    /// The orders for which the networks were last updated.
+    orders: watch::Sender<Option<Arc<Assignments>>>,
+    status: watch::Sender<EdgeStatus>,
+    state: Mutex<State>,
+}
+
+struct State {
+    supervisor: Supervisor,
+    endpoints: Arc<Endpoints>,
+    /// Input of `endpoints`.
+    basis: (Table<Endpoint>, BTreeSet<TaskId>),
+}
+
+/// Returns the address of a node's edge, if it has one and is not down.
+fn address_of(orders: &Assignments, node: NodeId) -> Option<Attachment> {
+    let (network, addresses) = *orders.endpoints.get(edge_of(node))?.addresses.first()?;
+    Some(Attachment { network, addresses, aliases: Vec::new() })
+}
+
+/// Returns the orders and the sandboxes with an additional task for this node's edge, if the node has one. The edge
+/// then gets its network like any container.
+pub fn with_sandbox(orders: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Option<(Arc<Assignments>, BTreeSet<TaskId>)> {
+    let (id, attachment) = (edge_of(orders.node.id), address_of(orders, orders.node.id)?);
+    let spec = Arc::new(ServiceSpec { name: EDGE_NETWORK_NAME.into(), ..ServiceSpec::default() });
+    let (mut orders, mut sandboxes) = (Assignments::clone(orders), sandboxes.clone());
+    let attachments = vec![attachment];
+    orders.tasks.insert(AssignedTask { id, spec, desired: DesiredState::Running, attachments, ..Default::default() });
+    sandboxes.insert(id);
+    Some((Arc::new(orders), sandboxes))
+}
+
+impl Edge {
+    pub fn new(launch: Launch, overlay: Overlay, payloads: PayloadFiles) -> Self {
+        let saved = fs::read(payloads.path(TABLE_FILE)).ok().and_then(|bytes| decode_table(&bytes).ok());
+        Self {
+            overlay,
+            payloads,
+            table: watch::Sender::new(Arc::new(saved.unwrap_or_default())),
+            orders: watch::Sender::default(),
+            status: watch::Sender::default(),
+            state: Mutex::new(State {
+                supervisor: Supervisor::new(launch),
+                endpoints: Arc::default(),
+                basis: Default::default(),
+            }),
+        }
+    }
+
+    /// Takes a table from the managers. Saves it, so that the next daemon can start an edge without them.
+    pub fn set_table(&self, table: &Arc<EdgeTable>) {
+        if self.table.send_replace(Arc::clone(table)) == *table {
+            return;
+        }
+        let content = (!table.is_empty()).then(|| encode_table(table));
+        if let Err(error) = self.payloads.set(TABLE_FILE, content.as_deref()) {
+            tracing::warn!(%error, "cannot save the edge's table");
+        }
+    }
+
+    pub fn is_serving(&self) -> bool {
+        !self.table.borrow().is_empty()
+    }
+
+    /// Frees ports 80 and 443 if the orders publish them. Call this before the networks are updated.
+    pub async fn yield_ports(&self, orders: &Assignments) {
+        let supervisor = &mut self.state.lock().await.supervisor;
+        if !supervisor.is_idle() {
+            supervisor.yield_ports(&Published::of(orders)).await;
+        }
+    }
+
+    /// Applies orders after the networks were updated. When this returns, the edge sends no new requests to tasks that
+    /// drain.
+    pub async fn follow(&self, orders: &Arc<Assignments>) {
+        self.orders.send_replace(Some(Arc::clone(orders)));
+        self.apply().await;
+    }
+
+    async fn apply(&self) {
+        let mut state = self.state.lock().await;
+        let Some(orders) = self.orders.borrow().clone() else { return };
+        let mut table = Arc::clone(&self.table.borrow());
+        if address_of(&orders, orders.node.id).is_none() {
+            table = Arc::default();
+        }
+        if table.is_empty() && state.supervisor.is_idle() {
+            return;
+        }
+        let basis = (orders.endpoints.clone(), self.overlay.muted(&orders));
+        if basis != state.basis {
+            state.endpoints = Arc::new(Endpoints::of(&orders, &basis.1));
+        }
+        state.basis = basis;
+        let netns = self.overlay.sandbox_path(edge_of(orders.node.id));
+        let wanted = Wanted { table, endpoints: Arc::clone(&state.endpoints), published: Published::of(&orders), netns };
+        self.status.send_replace(state.supervisor.apply(&wanted).await);
+    }
+
+    /// Restarts the process if it ends, takes ports that become free, applies gossip, and reports the status. Runs
+    /// until the future is dropped.
+    pub async fn keep(self: Arc<Self>, shared: Arc<Shared>) {
+        let (mut status, mut gossip) = (self.status.subscribe(), self.overlay.gossip());
+        loop {
+            let disturbed = self.state.lock().await.supervisor.disturbed();
+            let now = status.borrow_and_update().clone();
+            shared.description.send_if_modified(|known| {
+                for reason in now.errors.iter().filter(|error| !known.edge.errors.contains(error)) {
+                    tracing::warn!(reason, "the edge does not match the orders");
+                }
+                std::mem::replace(&mut known.edge, now.clone()) != now
+            });
+            // Cancel safe: all branches only wait.
+            tokio::select! {
+                _ = status.changed() => continue,
+                Ok(()) = gossip.changed() => {}
+                () = disturbed => {}
+                () = sleep(REPAIR_PERIOD) => {}
+            }
+            self.apply().await;
+        }
+    }
+
+    /// Returns how long a task waits for the edges to close their connections, or `None` if no edge can reach it.
+    pub fn patience(&self, id: TaskId) -> Option<Duration> {
+        let orders = self.orders.borrow().clone()?;
+        let task = orders.tasks.get(id).filter(|task| task.attachments.iter().any(|a| a.network == EDGE_NETWORK))?;
+        // The table has the service's current setting, but only nodes with an edge have a table.
+        let backends = orders.edge.routes.iter().filter_map(|route| route.backend.as_ref());
+        let current = backends.filter(|backend| backend.service == task.service).map(|backend| backend.drain).max();
+        Some(current.unwrap_or_else(|| edge::drain(&task.spec)).max(EDGE_ANSWER_WAIT))
+    }
+
+    /// Returns whether one of these clients is the edge of a node that is not down.
+    pub fn is_among(&self, clients: &BTreeSet<IpAddr>) -> bool {
+        let Some(orders) = self.orders.borrow().clone() else { return false };
+        let mut edges = orders.peers.iter().filter_map(|peer| address_of(&orders, peer.id));
+        edges.any(|edge| edge.addresses.iter().any(|address| clients.contains(&address)))
+    }
+
+    pub async fn metrics(&self) -> String {
+        self.state.lock().await.supervisor.metrics().await
+    }
+
+    /// Ends the edge with all its connections, and removes its keys.
+    pub async fn stop(&self) -> io::Result<()> {
+        self.set_table(&Arc::default());
+        self.state.lock().await.supervisor.stop().await
+    }
+}
