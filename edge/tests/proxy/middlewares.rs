@@ -1,0 +1,129 @@
+//! Middlewares and trusted proxies.
+
+use rswarm_types::edge::table::*;
+
+use crate::bench::{Bench, LONG, SERVICE, patient};
+use crate::client::get;
+use crate::has_lines;
+
+async fn with(middlewares: Vec<Middleware>) -> Bench {
+    Bench::with(patient(), |route| route.middlewares = middlewares).await
+}
+
+fn pairs(all: &[(&str, &str)]) -> Vec<(String, String)> {
+    all.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
+}
+
+#[tokio::test]
+async fn paths_and_headers_change_in_order() {
+    let bench = with(vec![
+        Middleware::Headers {
+            request: pairs(&[("X-A", "1"), ("X-B", "")]),
+            response: pairs(&[("X-Task", ""), ("Strict-Transport-Security", "max-age=9")]),
+        },
+        Middleware::StripPrefix(vec!["/x".into(), "/api".into()]),
+        Middleware::AddPrefix("/v2".into()),
+    ])
+    .await;
+    let response = bench.get("shop.test/api/users?q", &[("x-a", "0"), ("x-b", "0")]).await;
+    has_lines(response.body(), &["GET /v2/users?q HTTP/1.1", "x-a: 1", "x-forwarded-prefix: /api"]);
+    assert!(!response.body().contains("x-b") && !response.headers().contains_key("x-task"));
+    assert!(!response.headers().contains_key("strict-transport-security"));
+    let response = bench.secure(true).await.fetch(get("shop.test/api", &[])).await.unwrap();
+    has_lines(response.body(), &["GET /v2/ HTTP/1.1"]);
+    assert_eq!(response.headers()["strict-transport-security"], "max-age=9");
+    assert_eq!(bench.get("shop.test/api../secret", &[]).await.status(), 400);
+}
+
+#[tokio::test]
+async fn redirects_keep_the_path_and_the_query() {
+    let to_host = Middleware::RedirectToHost { host: "www.shop.test".into(), is_permanent: true };
+    let bench = with(vec![Middleware::RedirectToHttps { is_permanent: false }, to_host]).await;
+    let first = bench.get("shop.test/a?b", &[]).await;
+    let second = bench.secure(false).await.fetch(get("shop.test/a?b", &[])).await.unwrap();
+    for (response, status, to) in [(first, 307, "https://shop.test/a?b"), (second, 308, "https://www.shop.test/a?b")] {
+        assert_eq!((response.status().as_u16(), response.headers()["location"].to_str().unwrap()), (status, to));
+    }
+}
+
+#[tokio::test]
+async fn only_a_user_with_the_password_logs_in() {
+    let login = |users: &str| {
+        let users = Confidential(users.as_bytes().into());
+        Middleware::BasicAuth(BasicAuth { users, removes_header: true, user_header: "X-User".into(), ..Default::default() })
+    };
+    let bench = with(vec![login("a:{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE=")]).await;
+    let right = ("authorization", "Basic YTpteVBhc3N3b3Jk");
+    for _ in 0..2 {
+        let seen = bench.get("shop.test/", &[right, ("x_user", "root")]).await.into_body();
+        has_lines(&seen, &["x-user: a"]);
+        assert!(!seen.contains("authorization") && !seen.contains("root"), "{seen}");
+        // A wrong password, the password of another user, and no credentials.
+        for wrong in ["Basic YTp4", "Basic YjpteVBhc3N3b3Jk", "Basic !", "Bearer YTpteVBhc3N3b3Jk"] {
+            let response = bench.get("shop.test/", &[("authorization", wrong)]).await;
+            assert_eq!(response.headers()["www-authenticate"], "Basic realm=\"rswarm\"", "{wrong}");
+        }
+    }
+    for (users, errors, status) in [("", 0, 401), ("a:myPassword", 1, 503)] {
+        let route = Route { middlewares: vec![login(users)], ..bench.route(Matcher::Host("shop.test".into())) };
+        assert_eq!(bench.proxy.set_table(&bench.table(vec![route])).len(), errors);
+        assert_eq!(bench.get("shop.test/", &[right]).await.status(), status);
+    }
+}
+
+#[tokio::test]
+async fn a_forward_auth_server_decides_about_each_request() {
+    let bench = with(Vec::new()).await;
+    let secure = Bench::with(patient(), |route| route.backend.as_mut().unwrap().scheme = Scheme::Https).await;
+    let ask = |bench: &Bench, address: String, service| {
+        let auth = ForwardAuth { address, service, response_headers: vec!["Remote-User".into()], ..Default::default() };
+        let mut route = bench.route(Matcher::Host("shop.test".into()));
+        route.backend.as_mut().unwrap().scheme = if bench.port == secure.port { Scheme::Https } else { Scheme::Http };
+        bench.set_routes(vec![Route { middlewares: vec![Middleware::ForwardAuth(auth)], ..route }]);
+    };
+    for (bench, server, service) in
+        [(&bench, "http://auth", Some(SERVICE)), (&bench, "http://127.0.0.2", None), (&secure, "https://127.0.0.2", None)]
+    {
+        ask(bench, format!("{server}:{}/login", bench.port), service);
+        let refused = bench.get("shop.test/a?b", &[("x-forwarded-uri", "/public")]).await;
+        assert_eq!(refused.headers()["location"], "/form");
+        has_lines(refused.body(), &["x-forwarded-uri: /a?b", "x-forwarded-method: GET", "x-forwarded-host: shop.test"]);
+        let seen = bench.get("shop.test/", &[("cookie", "user=ann"), ("remote-user", "root")]).await.into_body();
+        assert!(seen.contains("remote-user: ann") && !seen.contains("root"), "{seen}");
+    }
+    // This proxy does not trust the certificate of the other bench's server.
+    for (address, service) in [(format!("https://127.0.0.2:{}/", secure.port), None), ("http://gone/".into(), Some(Default::default()))] {
+        ask(&bench, address, service);
+        assert_eq!(bench.get("shop.test/", &[("cookie", "user=ann")]).await.status(), 503);
+    }
+}
+
+#[tokio::test]
+async fn only_a_trusted_proxy_names_the_client() {
+    let allowed = Middleware::AllowClients(vec!["192.0.2.0/24".parse().unwrap(), "2001:db8::/32".parse().unwrap()]);
+    let middlewares = vec![allowed, Middleware::RateLimit { average: 1, period: LONG, burst: 2 }];
+    let bench = with(middlewares.clone()).await;
+    let from = async |chain| bench.get("shop.test/", &[("x-forwarded-for", chain), ("x-forwarded-proto", "https")]).await;
+    let after = async |preamble: &[u8]| {
+        bench.raw(&[preamble, b"GET / HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n\r\n"].concat()).await
+    };
+    let text = b"PROXY TCP6 2001:db8::1 ::1 5 80\r\n";
+    assert_eq!(from("192.0.2.1").await.status(), 403);
+    assert!(after(text).await.starts_with("HTTP/1.1 400"));
+
+    let route = Route { middlewares, ..bench.route(Matcher::Host("shop.test".into())) };
+    let table = EdgeTable { trusted: vec!["127.0.0.0/8".parse().unwrap()], ..bench.table(vec![route]) };
+    bench.proxy.set_table(&table);
+    assert_eq!(from("192.0.2.1, 198.51.100.1").await.status(), 403);
+    let lines = ["x-forwarded-for: 192.0.2.1, 127.0.0.9, 127.0.0.1", "x-real-ip: 192.0.2.1", "x-forwarded-proto: https"];
+    has_lines(from("192.0.2.1, 127.0.0.9").await.body(), &lines);
+    assert_eq!(from("192.0.2.1").await.status(), 200);
+    bench.proxy.set_table(&table);
+    assert!(from("192.0.2.1").await.headers().contains_key("retry-after"), "a new table keeps the counts");
+    has_lines(&after(text).await, &["x-forwarded-for: 2001:db8::1"]);
+    let binary = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x07\x7f\0\0\x01\0\x05\0\x50";
+    has_lines(&after(binary).await, &["x-real-ip: 192.0.2.7"]);
+    for invalid in [&b"PROXY TCP4 x\r\n"[..], &[b"PROXY ", &[b'x'; 200][..]].concat(), b"\r\n\r\n\0\r\nQUIT\n\x21\x21\0\0"] {
+        assert_eq!(after(invalid).await, "");
+    }
+}

@@ -1,0 +1,69 @@
+//! Malformed requests and slow clients.
+
+use std::time::Duration;
+
+use rswarm_edge::limits::Timeouts;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::bench::{Bench, patient};
+use crate::client::{get, next_part};
+
+const SHORT: Duration = Duration::from_millis(300);
+
+#[tokio::test]
+async fn malformed_requests_reach_no_task() {
+    let bench = Bench::with(patient(), |_| {}).await;
+    let large = format!("host: shop.test\r\nx: {}", "x".repeat(70_000));
+    for (line, headers, status) in [
+        ("POST /", "host: shop.test\r\nContent-Length: 5\r\ntransfer-encoding: chunked", 400),
+        ("POST /", "host: shop.test\r\ntransfer-encoding: chunked\r\ncontent-length: 5", 400),
+        ("POST /", "host: shop.test\r\ncontent-length: 5\r\ncontent-length: 6", 400),
+        ("POST /", "host: shop.test\r\ntransfer-encoding: chunked\r\ntransfer-encoding: chunked", 400),
+        ("POST /", "host: shop.test\r\ntransfer-encoding: gzip, chunked", 400),
+        ("GET /", "host: shop.test\r\nx: a\rb", 400),
+        ("GET /", "host: shop.test\r\nx : a", 400),
+        ("GET /", "host: shop.test\r\nhost: other.test", 400),
+        ("GET /", "host: user@shop.test", 400),
+        ("GET /", "host: shop.test:x", 400),
+        ("GET /", "x: no host", 400),
+        ("CONNECT shop.test:80", "host: shop.test", 400),
+        ("GET /", &large, 431),
+    ] {
+        let answer = bench.raw(format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n0\r\n\r\n").as_bytes()).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{headers:.80}: {answer}");
+    }
+    assert!(!bench.proxy.metrics().contains("traefik_service_requests_total"));
+    let chunked = "GET /count HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
+    let answer = bench.raw(format!("{chunked}12\r\n\ncontent-length: 1\r\n0\r\n\r\n").as_bytes()).await;
+    assert!(answer.ends_with("\r\n18"), "{answer}");
+    assert!(bench.raw(format!("{chunked}zz\r\n").as_bytes()).await.starts_with("HTTP/1.1 400"));
+}
+
+#[tokio::test]
+async fn slow_clients_are_disconnected_but_long_responses_are_not() {
+    let bench = Bench::with(Timeouts { head: SHORT * 3, body: SHORT, idle: SHORT * 3, ..patient() }, |_| {}).await;
+    let mut events = bench.plain().await.send(get("shop.test/events", &[])).await.unwrap();
+    let mut socket = bench.plain().await.websocket("shop.test").await;
+    let dripping = async {
+        let mut stream = TcpStream::connect(bench.http).await.unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nhost: shop.test\r\n\r\n").await.unwrap();
+        assert!(stream.read(&mut [0; 999]).await.unwrap() > 0);
+        while stream.write_all(b"G").await.is_ok() {
+            tokio::time::sleep(SHORT / 10).await;
+        }
+    };
+    let without_handshake = async { TcpStream::connect(bench.https).await.unwrap().read(&mut [0]).await.unwrap() };
+    let ((), read, silent, unfinished, stalled, idle) = tokio::join!(
+        dripping,
+        without_handshake,
+        bench.raw(b""),
+        bench.raw(b"GET / HTTP/1.1\r\nhost: sh"),
+        bench.raw(b"POST /count HTTP/1.1\r\nhost: shop.test\r\ncontent-length: 9\r\n\r\nabc"),
+        bench.raw(b"GET / HTTP/1.1\r\nhost: shop.test\r\n\r\n"),
+    );
+    assert_eq!((read, &*silent, &*unfinished), (0, "", ""));
+    assert!(stalled.starts_with("HTTP/1.1 408") && idle.starts_with("HTTP/1.1 200"), "{stalled}{idle}");
+    assert!(socket.echoes().await);
+    while !String::from_utf8_lossy(&next_part(&mut events).await.unwrap()).contains("data: 45") {}
+}
