@@ -158,6 +158,12 @@ impl Client {
     /// After a cancellation, netd may or may not have applied the table. The next call sends the complete table.
     pub async fn load(&self, table: &NetdTable) -> Result<Reply, ClientError> {
         let mut state = self.state.lock().await;
+        let names_device = table.tunnels.iter().flat_map(|plan| &plan.networks).any(|n| n.device.is_some());
+        if let Some(link) = state.link.take_if(|link| names_device && link.hello.protocol == PROTOCOL_VERSION_MIN) {
+            tracing::info!("replacing netd, because it is too old to encrypt the ingress network");
+            state.is_in_force = false;
+            end(link, false).await;
+        }
         let last = state.table.replace(table.clone());
         let is_in_force = std::mem::take(&mut state.is_in_force);
         if let Some(last) = last.filter(|last| is_in_force && last.version != table.version) {

@@ -85,6 +85,9 @@ pub struct EncryptedNetwork {
     pub vni: u32,
     /// Mount of the network namespace that contains the TAP device.
     pub netns: PathBuf,
+    /// Name of the TAP device; `None` = `tap0`. A netd with the oldest protocol version ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<String>,
     /// MAC address of each endpoint on another node, with that node's address inside the tunnels.
     pub remotes: Vec<([u8; 6], Ipv4Addr)>,
 }
@@ -536,6 +539,7 @@ mod tests {
                     keys: vec![TunnelKey([2; 32])],
                 }],
                 networks: vec![EncryptedNetwork {
+                    device: None,
                     id: NetworkId(2),
                     vni: 4097,
                     netns: "/run/netns/y".into(),

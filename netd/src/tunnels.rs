@@ -106,7 +106,7 @@ impl Running {
                     self.attached.insert(network.id, (network.vni, identity));
                 }
                 Err(error) => {
-                    let problem = format!("cannot attach {}: {error}", tap::NAME);
+                    let problem = format!("cannot attach {}: {error}", device(network));
                     failures.push(NetworkFailure { network: network.id, problem });
                 }
             }
@@ -126,11 +126,16 @@ impl Running {
             if let Some((vni, _)) = known {
                 self.tunnels.detach(vni);
             }
-            let tap = doorman.within(&namespace, || Tap::attach(tap::NAME)).await?;
+            let name = device(network).to_owned();
+            let tap = doorman.within(&namespace, move || Tap::attach(&name)).await?;
             self.tunnels.attach(network.vni, tap)?;
         }
         Ok(identity)
     }
+}
+
+fn device(network: &EncryptedNetwork) -> &str {
+    network.device.as_deref().unwrap_or(tap::NAME)
 }
 
 fn read_key(file: &KeyFile) -> Result<SecretKey, String> {

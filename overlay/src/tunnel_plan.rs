@@ -9,11 +9,11 @@ use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
 use rswarm_types::limits::ENCRYPTED_PORT;
 use rswarm_types::task::EndpointState;
 
-use crate::model::Mac;
+use crate::model::{Mac, names};
 use rswarm_netd::tunnel::address::inner_address;
 use rswarm_netd::{EncryptedNetwork, KeyFile, PlannedPeer, TunnelPlan};
 
-/// Returns the tunnels for the networks of these tasks, or `None` if none is encrypted. `made` returns the namespace of
+/// Returns the tunnels for the networks of these tasks and for the ingress network, or `None` if none is encrypted. `made` returns the namespace of
 /// an existing network.
 pub fn plan(
     assignments: &Assignments,
@@ -23,7 +23,7 @@ pub fn plan(
     made: impl Fn(NetworkId) -> Option<PathBuf>,
 ) -> Option<TunnelPlan> {
     let used: BTreeSet<NetworkId> = tasks.iter().flat_map(|t| t.attachments.iter().map(|a| a.network)).collect();
-    let encrypted: Vec<_> = assignments.networks.iter().filter(|n| n.encrypted && used.contains(&n.id)).collect();
+    let encrypted: Vec<_> = assignments.networks.iter().filter(|n| n.encrypted && (n.ingress || used.contains(&n.id))).collect();
     if encrypted.is_empty() {
         return None;
     }
@@ -34,7 +34,8 @@ pub fn plan(
         let remotes = remotes(assignments, network, &peers);
         nodes.extend(remotes.iter().map(|(_, inner)| *inner));
         let netns = made(network.id);
-        networks.extend(netns.map(|netns| EncryptedNetwork { id: network.id, vni: network.vni, netns, remotes }));
+        let device = network.ingress.then(|| names::INGRESS.to_owned());
+        networks.extend(netns.map(|netns| EncryptedNetwork { id: network.id, vni: network.vni, netns, device, remotes }));
     }
     Some(TunnelPlan {
         local: SocketAddr::new(data_path, port(assignments)),
@@ -64,12 +65,15 @@ fn peers(assignments: &Assignments, data_path: IpAddr) -> BTreeMap<u16, PlannedP
     planned.collect()
 }
 
-/// Returns the node of each remote endpoint.
+/// Returns the node of each remote endpoint. On the ingress network, the nodes themselves send and receive the frames.
 fn remotes(
     assignments: &Assignments,
     network: &AssignedNetwork,
     peers: &BTreeMap<u16, PlannedPeer>,
 ) -> Vec<([u8; 6], Ipv4Addr)> {
+    if network.ingress {
+        return peers.iter().map(|(number, peer)| (Mac::of_node(*number).0, peer.inner)).collect();
+    }
     let endpoints = assignments.endpoints.iter();
     let elsewhere = endpoints.filter(|e| e.node != assignments.node.id && e.state != EndpointState::Dead);
     let found = elsewhere.filter_map(|endpoint| {

@@ -118,7 +118,7 @@ impl Body {
             Self::DeployStack(stack) => stack.needs_level(),
             Self::CreatePayload(_) | Self::UpdatePayload { .. } | Self::RemovePayload { .. } => 2,
             Self::ChangeRoot { .. } | Self::AdoptRoot { .. } => 2,
-            Self::CreateNetwork { spec, .. } if spec.is_clusterwide => 3,
+            Self::CreateNetwork { spec, .. } if spec.is_clusterwide || spec.ingress && spec.is_encrypted() => 3,
             // Version 0.2.0 ignores `driver_opts`, which contain the requested addresses.
             Self::SetPlace(place) if place.networks.iter().any(|network| !network.driver_opts.is_empty()) => 3,
             // `RaiseLevel` must be applied at the previous level. The leader proposes it only after all managers

@@ -11,15 +11,17 @@ use rswarm_types::network::Addresses;
 use rswarm_types::spec::PublishMode;
 
 use super::bridges::host_address;
+use super::network::carrier;
 use super::pools::{Backend, Frontend, translated};
 use super::reach::Reach;
 use super::rules::{self, HostSets};
 use super::sandbox::GATEWAY_MTU;
 use super::sandboxes::Sandboxes;
 use super::way_back::Priorities;
-use super::{Desired, View, may_only_answer, neighbours, uplinks, way_back};
+use super::{Desired, Subject, View, may_only_answer, neighbours, uplinks, way_back};
 use crate::model::{Link, LinkKind, Mac, Namespace, NamespaceKey, Route, RoutingRule, Version, closed, names};
 use rswarm_netd::PublishedPort;
+use rswarm_netd::tunnel::address::inner_address;
 
 pub const TABLE_MAIN: u32 = 254;
 /// Routing table for the gateway's subnets. Its routing rules come after those that route replies by their marks.
@@ -44,6 +46,7 @@ pub(super) fn add(view: &View<'_>, reach: &mut Reach, sandboxes: &Sandboxes, des
     if let Some((network, addresses)) = ingress {
         host.routes.clone_from(&reach.routes.set);
         add_ingress(view, network, addresses, &mut host);
+        desired.failures.extend(carrier(view, network).err().map(|reason| (Subject::Network(network.id), reason)));
     }
     keep_way_to_containers(view, ingress.map(|(network, _)| network), &mut host);
     let sets = host_sets(view, sandboxes, ingress.is_some());
@@ -142,9 +145,10 @@ fn silence(host: &mut Namespace, interface: &str) {
 
 fn add_ingress(view: &View<'_>, network: &AssignedNetwork, own: Addresses, host: &mut Namespace) {
     let device = names::INGRESS.to_owned();
-    let kind = LinkKind::Vxlan { vni: network.vni, local: view.facts.data_path, port: view.data_path_port() };
+    // If this node cannot encrypt, frames end in a TAP device that nobody reads. Its own tasks stay reachable.
+    let kind = carrier(view, network).map_or(LinkKind::Tap, |(_, kind)| kind);
     let mac = Some(Mac::of_node(view.assignments.node.number));
-    host.links.insert(device.clone(), Link::new(kind, mac, view.mtu(network)));
+    host.links.insert(device.clone(), Link::new(kind.clone(), mac, view.mtu(network)));
     let own = reachable(view, own);
     host.addresses.extend(own.iter().map(|address| (device.clone(), IpNet::from(address))));
     set(host, "net/ipv4/conf/rswarm_vxi/src_valid_mark", "1");
@@ -157,7 +161,12 @@ fn add_ingress(view: &View<'_>, network: &AssignedNetwork, own: Addresses, host:
 
     for peer in view.others().filter(|peer| view.is_on_mesh(peer)) {
         let mac = Mac::of_node(peer.number);
-        host.forwarding.insert((device.clone(), mac), peer.address);
+        let to = match kind {
+            LinkKind::SealedVxlan { .. } => Some(inner_address(peer.number).into()),
+            LinkKind::Tap => None,
+            _ => Some(peer.address),
+        };
+        host.forwarding.extend(to.map(|to| ((device.clone(), mac), to)));
         for address in reachable(view, peer.ingress).iter() {
             host.neighbours.insert((device.clone(), address), mac);
             host.routes.insert(ingress_route(address, None));

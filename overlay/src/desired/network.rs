@@ -104,7 +104,7 @@ fn check_parent(view: &View<'_>, network: &AssignedNetwork) -> Result<(), String
 
 /// Returns the device that connects the bridge to other nodes. Encrypted networks do not have a VXLAN device that could
 /// send unencrypted frames.
-fn carrier(view: &View<'_>, network: &AssignedNetwork) -> Result<(&'static str, LinkKind), String> {
+pub(super) fn carrier(view: &View<'_>, network: &AssignedNetwork) -> Result<(&'static str, LinkKind), String> {
     if !network.encrypted {
         let kind = LinkKind::Vxlan { vni: network.vni, local: view.facts.data_path, port: view.data_path_port() };
         return Ok((names::VXLAN, kind));

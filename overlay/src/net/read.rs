@@ -235,7 +235,7 @@ fn is_ours(key: NamespaceKey, name: &str, link: &Link, links: &Links) -> bool {
             LinkKind::Loopback => true,
             LinkKind::Veth | LinkKind::Macvlan { .. } => {
                 let is_inner = name.strip_prefix("eth").is_some_and(|n| n.parse::<u8>().is_ok());
-                is_inner || name == names::STANDALONE_GATEWAY
+                is_inner || name == names::STANDALONE_GATEWAY || name == names::EDGE
             }
             _ => false,
         },
@@ -247,6 +247,7 @@ fn normal(name: &str, link: &Link) -> Link {
     let mut link = link.clone();
     match link.kind {
         LinkKind::Loopback => (link.mac, link.mtu) = (None, 65_536),
+        _ if name == names::INGRESS => {}
         LinkKind::Vxlan { .. } if name == names::VXLAN => link.mac = None,
         LinkKind::SealedVxlan { .. } | LinkKind::Tap | LinkKind::Vlan { .. } => link.mac = None,
         // The interface has the MAC address of its parent.

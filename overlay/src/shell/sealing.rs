@@ -15,6 +15,9 @@ use rswarm_netd::PublishedPort;
 use rswarm_netd::tunnel::address::inner_address;
 use rswarm_netd::{TunnelPlan, port_problem};
 
+/// Path at which netd finds the host's network namespace.
+const NETDS_NAMESPACE: &str = "/proc/self/ns/net";
+
 impl Shell {
     /// Returns the tunnels that the tasks need, for either implementation.
     fn tunnel_plan(&self) -> Option<TunnelPlan> {
@@ -22,6 +25,10 @@ impl Shell {
             return None;
         }
         let made = |network| {
+            if self.assignments.networks.get(network).is_some_and(|network| network.ingress) {
+                let device = self.mirror.host().links.get(names::INGRESS);
+                return device.filter(|link| link.kind == LinkKind::Tap).map(|_| NETDS_NAMESPACE.into());
+            }
             let key = NamespaceKey::Network(network);
             let has_tap = self.mirror.namespaces.get(&key).is_some_and(|n| n.links.contains_key(names::TAP));
             has_tap.then(|| self.kernel.pin(key))

@@ -210,10 +210,8 @@ fn driver_option(found: &mut Found, spec: &NetworkSpec, key: &str, value: &str) 
             found.check(matches!(value, "" | "true" | "false"), "opt", || {
                 format!("{ENCRYPTED_OPTION} is \"{value}\"; allowed are true, false, or no value for true")
             });
-            let can_be = spec.driver == NetworkDriver::Overlay && !spec.ingress;
-            found.check(can_be || !spec.is_encrypted(), "opt", || match spec.ingress {
-                true => "an encrypted ingress network is not built yet".into(),
-                false => format!("a {} network cannot be encrypted; use --driver overlay", spec.driver),
+            found.check(spec.driver == NetworkDriver::Overlay || !spec.is_encrypted(), "opt", || {
+                format!("a {} network cannot be encrypted; use --driver overlay", spec.driver)
             });
         }
         _ => {}
@@ -327,13 +325,6 @@ mod tests {
                     n.driver_opts.insert("encrypted".into(), "maybe".into());
                 },
                 "encrypted is \"maybe\"; allowed are true, false, or no value for true",
-            ),
-            (
-                |n| {
-                    n.ingress = true;
-                    n.driver_opts.insert("encrypted".into(), String::new());
-                },
-                "an encrypted ingress network is not built yet",
             ),
             (
                 |n| {
