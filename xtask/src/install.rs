@@ -68,14 +68,17 @@ pub const MACHINE: &[Package] =
 pub const VM: &[Package] = &[package("wireguard-tools", "wg")];
 
 /// Additional packages for the benchmark.
-pub const BENCH: &[Package] = &[BUSYBOX];
+pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
 
-/// Programs that the benchmark compares rswarm with.
+/// Programs that the benchmark compares rswarm with. Debian has no Traefik; it must be in `PATH`.
 pub const PEERS: &[Package] = &[
     package("crun", "crun"),
     package("dnsmasq-base", "dnsmasq"),
     package("docker.io", "dockerd"),
     package("etcd-server", "etcd"),
+    package("haproxy", "haproxy"),
+    package("nginx", "nginx"),
+    package("openssl", "openssl"),
     package("runc", "runc"),
 ];
 
@@ -98,6 +101,8 @@ const SERVICES: &[(&str, &[&str])] = &[
     ("docker.io", &["docker.service", "docker.socket", "containerd"]),
     ("etcd-server", &["etcd"]),
     ("firewalld", &["firewalld"]),
+    ("haproxy", &["haproxy"]),
+    ("nginx", &["nginx"]),
     ("prometheus", &["prometheus"]),
 ];
 

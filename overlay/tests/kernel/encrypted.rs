@@ -10,11 +10,12 @@ use nix::sched::{CloneFlags, setns};
 use rswarm_netd::tunnel::KeyRing;
 use rswarm_overlay::Subject;
 use rswarm_types::examination::ExamineRequest;
+use rswarm_types::spec::PublishMode;
 use rswarm_types::{NetworkId, TaskId};
 
-use crate::fixture::Cluster;
+use crate::fixture::{Cluster, tcp};
 use crate::hosts;
-use crate::lab::{BIG, Host, Server, alone, alone_for, converge_all, eventually, get, sh, sh_in, try_in, within};
+use crate::lab::{BIG, CLIENT, Host, Server, alone, alone_for, converge_all, eventually, get, sh, sh_in, try_in, within};
 use crate::sniffer::Sniffer;
 
 /// Repeated content of `/big`.
@@ -322,4 +323,35 @@ fn change_keys(hosts: &[Host], cluster: &mut Cluster) {
             }
         }
     }
+}
+
+#[test]
+fn an_encrypted_ingress_network_carries_published_ports_and_shows_nothing() {
+    alone_for(PATIENCE, "encrypted::an_encrypted_ingress_network_carries_published_ports_and_shows_nothing", || {
+        let (hosts, mut cluster) = hosts_with(&[false, true]);
+        publish_keys(&hosts, &mut cluster);
+        let web = cluster.service("web", &[], &[tcp(PublishMode::Ingress, 8080, 80)]);
+        let task = cluster.task(web, 0);
+        let other = cluster.service("other", &[], &[tcp(PublishMode::Ingress, 8081, 80)]);
+        let other = cluster.task(other, 1);
+        converge_all(&hosts, &cluster);
+        let _servers =
+            [Server::start(&hosts[0].sandbox(task), "one", 80), Server::start(&hosts[1].sandbox(other), "two", 80)];
+        for is_encrypted in [true, false, true] {
+            cluster.networks[0].encrypted = is_encrypted;
+            converge_all(&hosts, &cluster);
+            for (url, name) in [("10.99.0.2:8080", "one"), ("10.99.0.1:8081", "two")] {
+                eventually("the other node's task sees the client", || get(None, url) == format!("{name} {CLIENT}"));
+            }
+            // The nodes are the clients here, so that only the mesh's packets cross the wire.
+            let sniffer = Sniffer::start(CANARY);
+            for (host, port) in hosts.iter().zip([8081, 8080]) {
+                let part = format!("curl -s --max-time 60 http://127.0.0.1:{port}/big | head -c {PART} | wc -c");
+                assert_eq!(sh_in(&host.namespace, &part).trim(), PART.to_string());
+            }
+            let seen = sniffer.finish();
+            assert_eq!(seen.with_canary == 0, is_encrypted, "{seen:?}");
+            assert!(hosts.iter().all(|host| !host.repair()));
+        }
+    });
 }

@@ -26,6 +26,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("node", &["docker"]),
     ("writes", &["etcd"]),
     ("dns", &["dnsmasq"]),
+    ("edge", &["nginx", "haproxy", "traefik"]),
     ("scheduler", &[]),
 ];
 

@@ -82,4 +82,8 @@ pub const ROWS: &[Row] = &[
     row("dns-outside-1-rate", "dns: a name outside, 1 client", "", &[]),
     row("dns-outside-8", "dns: a name outside, 8 clients", "", &[]),
     row("dns-outside-8-rate", "dns: a name outside, 8 clients", ">= 10,000 /s", &[]),
+    row("edge-http1", "edge: HTTP/1.1, TLS, 1 KiB, per CPU second", ">= 0.8 x nginx, 1.5 x traefik", &[]),
+    row("edge-http2", "the same with HTTP/2", ">= 0.8 x nginx, 1.5 x traefik", &[]),
+    row("edge-hop", "edge: added to the median request, 1 client", "<= 100 us", &[]),
+    row("edge-memory", "edge: idle memory", "<= 25 MB", &[]),
 ];

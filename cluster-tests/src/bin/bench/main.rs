@@ -11,6 +11,7 @@ mod density;
 mod disk;
 mod dns;
 mod docker;
+mod edge;
 mod etcd;
 mod exec;
 mod failover;
@@ -39,9 +40,9 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, density, leader, node, writes, containers, dns or disk
+    /// Group: create, update, stack, exec, lists, density, leader, node, writes, containers, dns, edge or disk
     row: String,
-    /// System: rswarm, docker, etcd, runc, crun or dnsmasq, if the group supports it
+    /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
     /// Number of containers for the group density
     #[arg(long, default_value_t = 500)]
@@ -93,6 +94,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("containers", "runc" | "crun") => containers::theirs(who),
         ("dns", "rswarm") => dns::ours(),
         ("dns", "dnsmasq") => dns::dnsmasq(),
+        ("edge", _) => edge::run(who),
         ("disk", _) => disk::run(),
         _ => bail!("nothing is measured for row {row:?} of {who:?}"),
     }
