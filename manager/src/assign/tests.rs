@@ -45,6 +45,7 @@ impl Sessions {
 enum Step {
     Known(random::Step),
     Publish(bool),
+    Domain(bool),
     Join(Vec<&'static str>),
     /// Creates or removes a second service.
     Shop(bool),
@@ -71,6 +72,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         20 => random::step().prop_map(Step::Known),
         1 => any::<bool>().prop_map(Step::Publish),
+        1 => any::<bool>().prop_map(Step::Domain),
         1 => networks().prop_map(Step::Join),
         1 => any::<bool>().prop_map(Step::Shop),
         2 => (90..93u128, node(), networks()).prop_map(|(id, node, networks)| Step::Place(id, node, networks)),
@@ -112,6 +114,9 @@ fn take(lab: &mut Lab, step: Step) {
         Step::Publish(is_on) => {
             lab.update(WEB, |spec| spec.endpoint.ports = if is_on { published() } else { Vec::new() });
         }
+        Step::Domain(is_on) => lab.update(WEB, |spec| {
+            spec.labels = is_on.then(|| ("rswarm.domain".to_owned(), "web.test".to_owned())).into_iter().collect();
+        }),
         Step::Join(names) => lab.update(WEB, |spec| spec.task.networks = names.into_iter().map(attachment).collect()),
         Step::Shop(true) if lab.state.service(SHOP).is_none() => {
             let mut spec = replicated("shop", 2);
