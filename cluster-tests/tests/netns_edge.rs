@@ -124,7 +124,8 @@ fn the_edge_serves_through_updates_and_replacements() {
     cluster.until("w1 takes the free port", || curl(&cluster, &w1.address(), "https://secure.test/").is_some());
 
     cluster.create(&format!("--name own --publish 80:80 {BUSYBOX} {HTTPD}"));
-    cluster.until("the service has port 80", || cluster.visit("w1", 80, "/").is_some_and(|page| page.contains("works")));
+    cluster
+        .until("the service has port 80", || cluster.visit("w1", 80, "/").is_some_and(|page| page.contains("works")));
     assert!(curl(&cluster, &w1.address(), "https://secure.test/").is_some());
 
     cluster.run("service rm own web plain");
@@ -277,7 +278,8 @@ fn no_request_of_a_million_fails_during_twenty_updates() {
     let total = under_load(&cluster, Duration::ZERO, |count| {
         for round in 0..20 {
             update(&cluster, round);
-            until("enough requests are sent", 10 * DEADLINE, || count.load(SeqCst) >= (round + 1) * PER_UPDATE).unwrap();
+            until("enough requests are sent", 10 * DEADLINE, || count.load(SeqCst) >= (round + 1) * PER_UPDATE)
+                .unwrap();
         }
     });
     println!("{total} requests, none failed");

@@ -93,7 +93,9 @@ pub fn give_up_rights(netns: &Path, root: &Path) -> io::Result<()> {
     let namespace = File::open(netns).context("cannot open the edge's network namespace")?;
     setns(namespace, CloneFlags::CLONE_NEWNET).context("cannot enter the edge's network namespace")?;
     create_root(root).context("cannot create the edge's root folder")?;
-    rustix::process::chroot(root).and_then(|()| rustix::process::chdir("/")).context("cannot change the root folder")?;
+    rustix::process::chroot(root)
+        .and_then(|()| rustix::process::chdir("/"))
+        .context("cannot change the root folder")?;
     let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
     let changed = setgroups(&[]).and_then(|()| setresgid(group, group, group));
     changed.and_then(|()| setresuid(user, user, user)).context("cannot change the user")?;

@@ -32,7 +32,10 @@ pub enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
-    Hello { identity: String, is_retired: bool },
+    Hello {
+        identity: String,
+        is_retired: bool,
+    },
     /// The table is in use, with these problems.
     Loaded(Vec<String>),
     Sockets(usize),

@@ -46,7 +46,9 @@ impl Certificates {
                 Ok(served) => certificate.names.iter().for_each(|name| {
                     all.by_name.entry(name.clone()).or_insert_with(|| Arc::clone(&served));
                 }),
-                Err(why) => errors.push(format!("cannot use the certificate for {}: {why}", certificate.names.join(", "))),
+                Err(why) => {
+                    errors.push(format!("cannot use the certificate for {}: {why}", certificate.names.join(", ")))
+                }
             }
         }
         for challenge in table.challenges.iter().filter(|challenge| challenge.kind == ChallengeKind::TlsAlpn01) {

@@ -435,7 +435,9 @@ pub enum Response {
     Gossip(GossipView),
     Reached(Reached),
     Sockets(Vec<KeptSocket>),
-    EdgeSockets { count: usize },
+    EdgeSockets {
+        count: usize,
+    },
     Stopping,
     /// The request was invalid or failed.
     Refused(String),

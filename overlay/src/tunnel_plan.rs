@@ -23,7 +23,8 @@ pub fn plan(
     made: impl Fn(NetworkId) -> Option<PathBuf>,
 ) -> Option<TunnelPlan> {
     let used: BTreeSet<NetworkId> = tasks.iter().flat_map(|t| t.attachments.iter().map(|a| a.network)).collect();
-    let encrypted: Vec<_> = assignments.networks.iter().filter(|n| n.encrypted && (n.ingress || used.contains(&n.id))).collect();
+    let encrypted: Vec<_> =
+        assignments.networks.iter().filter(|n| n.encrypted && (n.ingress || used.contains(&n.id))).collect();
     if encrypted.is_empty() {
         return None;
     }
@@ -35,7 +36,13 @@ pub fn plan(
         nodes.extend(remotes.iter().map(|(_, inner)| *inner));
         let netns = made(network.id);
         let device = network.ingress.then(|| names::INGRESS.to_owned());
-        networks.extend(netns.map(|netns| EncryptedNetwork { id: network.id, vni: network.vni, netns, device, remotes }));
+        networks.extend(netns.map(|netns| EncryptedNetwork {
+            id: network.id,
+            vni: network.vni,
+            netns,
+            device,
+            remotes,
+        }));
     }
     Some(TunnelPlan {
         local: SocketAddr::new(data_path, port(assignments)),

@@ -53,7 +53,10 @@ fn address_of(orders: &Assignments, node: NodeId) -> Option<Attachment> {
 
 /// Returns the orders and the sandboxes with an additional task for this node's edge, if the node has one. The edge
 /// then gets its network like any container.
-pub fn with_sandbox(orders: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Option<(Arc<Assignments>, BTreeSet<TaskId>)> {
+pub fn with_sandbox(
+    orders: &Arc<Assignments>,
+    sandboxes: &BTreeSet<TaskId>,
+) -> Option<(Arc<Assignments>, BTreeSet<TaskId>)> {
     let (id, attachment) = (edge_of(orders.node.id), address_of(orders, orders.node.id)?);
     let spec = Arc::new(ServiceSpec { name: EDGE_NETWORK_NAME.into(), ..ServiceSpec::default() });
     let (mut orders, mut sandboxes) = (Assignments::clone(orders), sandboxes.clone());
@@ -126,7 +129,8 @@ impl Edge {
         }
         state.basis = basis;
         let netns = self.overlay.sandbox_path(edge_of(orders.node.id));
-        let wanted = Wanted { table, endpoints: Arc::clone(&state.endpoints), published: Published::of(&orders), netns };
+        let wanted =
+            Wanted { table, endpoints: Arc::clone(&state.endpoints), published: Published::of(&orders), netns };
         self.status.send_replace(state.supervisor.apply(&wanted).await);
     }
 

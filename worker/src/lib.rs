@@ -19,8 +19,8 @@ pub mod plan;
 mod agent;
 mod claims;
 mod departure;
-mod enter;
 mod edge;
+mod enter;
 mod examine;
 #[cfg(test)]
 mod fake;

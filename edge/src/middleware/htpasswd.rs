@@ -25,7 +25,9 @@ pub fn parse(file: &[u8]) -> Result<Vec<(String, Hash)>, String> {
         let mut fields = line.split(':');
         let user = fields.next().map(str::to_owned).zip(fields.next().and_then(Hash::parse));
         user.ok_or_else(|| {
-            format!("line {number} of the users is not NAME:HASH with bcrypt, apr1 or SHA-1; create it: htpasswd -nB NAME")
+            format!(
+                "line {number} of the users is not NAME:HASH with bcrypt, apr1 or SHA-1; create it: htpasswd -nB NAME"
+            )
         })
     };
     lines.map(user).collect()

@@ -76,7 +76,9 @@ impl Step {
     /// Checks or changes a request. Returns a response if the request must not go on.
     pub async fn on_request(&self, request: &mut Parts, visit: &Visit) -> Option<Response<Download>> {
         match self {
-            Self::RedirectToHttps { is_permanent } => (!visit.is_secure).then(|| visit.redirect_to_https(*is_permanent)),
+            Self::RedirectToHttps { is_permanent } => {
+                (!visit.is_secure).then(|| visit.redirect_to_https(*is_permanent))
+            }
             Self::RedirectToHost { host, is_permanent } => {
                 let scheme = if visit.is_secure { "https" } else { "http" };
                 Some(redirect(format!("{scheme}://{host}{}", visit.target), *is_permanent))

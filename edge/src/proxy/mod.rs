@@ -106,7 +106,9 @@ impl Proxy {
     async fn accept(self: Arc<Self>, port: Port, listener: TcpListener) {
         loop {
             match listener.accept().await {
-                Ok((stream, peer)) => drop(self.clients.spawn(connection::serve(Arc::clone(&self), port, stream, peer))),
+                Ok((stream, peer)) => {
+                    drop(self.clients.spawn(connection::serve(Arc::clone(&self), port, stream, peer)))
+                }
                 // The daemon has given the port to a service.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
                 Err(error) => {

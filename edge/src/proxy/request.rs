@@ -201,7 +201,12 @@ async fn follow(client: &Client, route: &Route, mut call: Call) -> Response<Down
     response
 }
 
-async fn forward(client: &Client, backend: &Backend, drain: Duration, mut request: Request<Upload>) -> Response<Download> {
+async fn forward(
+    client: &Client,
+    backend: &Backend,
+    drain: Duration,
+    mut request: Request<Upload>,
+) -> Response<Download> {
     let open = backend.requests.open.open();
     let switching = request.extensions_mut().remove::<OnUpgrade>().filter(|_| request.headers().contains_key(UPGRADE));
     let wanted = backend.sticky.as_ref().and_then(|sticky| sticky.wanted(request.headers()));

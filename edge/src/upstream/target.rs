@@ -150,7 +150,11 @@ impl Target {
     }
 
     /// Sends a request. Without a `Host` header, it gets the task's address.
-    pub async fn send(self: &Arc<Self>, connector: &Connector, mut request: Request<Upload>) -> Result<Answer, Failure> {
+    pub async fn send(
+        self: &Arc<Self>,
+        connector: &Connector,
+        mut request: Request<Upload>,
+    ) -> Result<Answer, Failure> {
         let needs_http1 = request.headers().contains_key(UPGRADE);
         let has_host = request.headers().contains_key(HOST);
         loop {

@@ -42,7 +42,11 @@ pub fn patient() -> Timeouts {
 pub fn certificate(names: &[&str]) -> Certificate {
     let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
     let made = rcgen::generate_simple_self_signed(names.clone()).unwrap();
-    Certificate { names, chain: vec![made.cert.der().to_vec().into()], key: Confidential(made.signing_key.serialize_der().into()) }
+    Certificate {
+        names,
+        chain: vec![made.cert.der().to_vec().into()],
+        key: Confidential(made.signing_key.serialize_der().into()),
+    }
 }
 
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
@@ -147,7 +151,8 @@ impl Bench {
     }
 
     pub async fn secure(&self, is_http2: bool) -> Client {
-        Client::new(self.handshake("shop.test", if is_http2 { "h2" } else { "http/1.1" }).await.unwrap(), is_http2).await
+        Client::new(self.handshake("shop.test", if is_http2 { "h2" } else { "http/1.1" }).await.unwrap(), is_http2)
+            .await
     }
 
     pub async fn plain(&self) -> Client {

@@ -23,7 +23,8 @@ pub enum Client {
 
 /// Returns a GET request for a URL without a scheme.
 pub fn get(url: &str, headers: &[(&str, &str)]) -> Request<Body> {
-    let request = headers.iter().fold(Request::get(format!("https://{url}")), |r, (name, value)| r.header(*name, *value));
+    let request =
+        headers.iter().fold(Request::get(format!("https://{url}")), |r, (name, value)| r.header(*name, *value));
     request.body(Full::default().boxed_unsync()).unwrap()
 }
 
@@ -68,7 +69,8 @@ impl Client {
     }
 
     pub async fn websocket(mut self, host: &str) -> Socket {
-        let request = get(&format!("{host}/socket"), &[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]);
+        let request =
+            get(&format!("{host}/socket"), &[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]);
         Socket(TokioIo::new(hyper::upgrade::on(self.send(request).await.unwrap()).await.unwrap()))
     }
 }

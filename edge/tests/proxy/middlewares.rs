@@ -50,7 +50,12 @@ async fn redirects_keep_the_path_and_the_query() {
 async fn only_a_user_with_the_password_logs_in() {
     let login = |users: &str| {
         let users = Confidential(users.as_bytes().into());
-        Middleware::BasicAuth(BasicAuth { users, removes_header: true, user_header: "X-User".into(), ..Default::default() })
+        Middleware::BasicAuth(BasicAuth {
+            users,
+            removes_header: true,
+            user_header: "X-User".into(),
+            ..Default::default()
+        })
     };
     let bench = with(vec![login("a:{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE=")]).await;
     let right = ("authorization", "Basic YTpteVBhc3N3b3Jk");
@@ -81,9 +86,11 @@ async fn a_forward_auth_server_decides_about_each_request() {
         route.backend.as_mut().unwrap().scheme = if bench.port == secure.port { Scheme::Https } else { Scheme::Http };
         bench.set_routes(vec![Route { middlewares: vec![Middleware::ForwardAuth(auth)], ..route }]);
     };
-    for (bench, server, service) in
-        [(&bench, "http://auth", Some(SERVICE)), (&bench, "http://127.0.0.2", None), (&secure, "https://127.0.0.2", None)]
-    {
+    for (bench, server, service) in [
+        (&bench, "http://auth", Some(SERVICE)),
+        (&bench, "http://127.0.0.2", None),
+        (&secure, "https://127.0.0.2", None),
+    ] {
         ask(bench, format!("{server}:{}/login", bench.port), service);
         let refused = bench.get("shop.test/a?b", &[("x-forwarded-uri", "/public")]).await;
         assert_eq!(refused.headers()["location"], "/form");
@@ -92,7 +99,9 @@ async fn a_forward_auth_server_decides_about_each_request() {
         assert!(seen.contains("remote-user: ann") && !seen.contains("root"), "{seen}");
     }
     // This proxy does not trust the certificate of the other bench's server.
-    for (address, service) in [(format!("https://127.0.0.2:{}/", secure.port), None), ("http://gone/".into(), Some(Default::default()))] {
+    for (address, service) in
+        [(format!("https://127.0.0.2:{}/", secure.port), None), ("http://gone/".into(), Some(Default::default()))]
+    {
         ask(&bench, address, service);
         assert_eq!(bench.get("shop.test/", &[("cookie", "user=ann")]).await.status(), 503);
     }
@@ -103,7 +112,8 @@ async fn only_a_trusted_proxy_names_the_client() {
     let allowed = Middleware::AllowClients(vec!["192.0.2.0/24".parse().unwrap(), "2001:db8::/32".parse().unwrap()]);
     let middlewares = vec![allowed, Middleware::RateLimit { average: 1, period: LONG, burst: 2 }];
     let bench = with(middlewares.clone()).await;
-    let from = async |chain| bench.get("shop.test/", &[("x-forwarded-for", chain), ("x-forwarded-proto", "https")]).await;
+    let from =
+        async |chain| bench.get("shop.test/", &[("x-forwarded-for", chain), ("x-forwarded-proto", "https")]).await;
     let after = async |preamble: &[u8]| {
         bench.raw(&[preamble, b"GET / HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n\r\n"].concat()).await
     };
@@ -115,7 +125,8 @@ async fn only_a_trusted_proxy_names_the_client() {
     let table = EdgeTable { trusted: vec!["127.0.0.0/8".parse().unwrap()], ..bench.table(vec![route]) };
     bench.proxy.set_table(&table);
     assert_eq!(from("192.0.2.1, 198.51.100.1").await.status(), 403);
-    let lines = ["x-forwarded-for: 192.0.2.1, 127.0.0.9, 127.0.0.1", "x-real-ip: 192.0.2.1", "x-forwarded-proto: https"];
+    let lines =
+        ["x-forwarded-for: 192.0.2.1, 127.0.0.9, 127.0.0.1", "x-real-ip: 192.0.2.1", "x-forwarded-proto: https"];
     has_lines(from("192.0.2.1, 127.0.0.9").await.body(), &lines);
     assert_eq!(from("192.0.2.1").await.status(), 200);
     bench.proxy.set_table(&table);
@@ -123,7 +134,9 @@ async fn only_a_trusted_proxy_names_the_client() {
     has_lines(&after(text).await, &["x-forwarded-for: 2001:db8::1"]);
     let binary = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x07\x7f\0\0\x01\0\x05\0\x50";
     has_lines(&after(binary).await, &["x-real-ip: 192.0.2.7"]);
-    for invalid in [&b"PROXY TCP4 x\r\n"[..], &[b"PROXY ", &[b'x'; 200][..]].concat(), b"\r\n\r\n\0\r\nQUIT\n\x21\x21\0\0"] {
+    for invalid in
+        [&b"PROXY TCP4 x\r\n"[..], &[b"PROXY ", &[b'x'; 200][..]].concat(), b"\r\n\r\n\0\r\nQUIT\n\x21\x21\0\0"]
+    {
         assert_eq!(after(invalid).await, "");
     }
 }

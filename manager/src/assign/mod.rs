@@ -92,6 +92,7 @@ impl SentTable {
         self.assignments.now = snapshot.state.now();
         self.assignments.node = rows::orders(&snapshot.state, node);
         self.assignments.managers = self.managers.values().copied().collect();
+        self.assignments.edge = snapshot.edge().table_of(&snapshot.state, node);
     }
 
     /// Returns whether the task runs on this node and uses secrets or configs.
@@ -163,7 +164,9 @@ impl SentTable {
             Some(task) if task.is_attachment() => {
                 rows::endpoint(state, task, alone, networks).filter(|endpoint| !endpoint.addresses.is_empty())
             }
-            Some(task) if services.contains(task.service) || rows::is_behind_edge(task, networks) => rows::endpoint(state, task, task.service, networks),
+            Some(task) if services.contains(task.service) || rows::is_behind_edge(task, networks) => {
+                rows::endpoint(state, task, task.service, networks)
+            }
             _ => None,
         };
         match (task, &new) {

@@ -511,7 +511,11 @@ pub fn is_internal(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> boo
 /// Returns the name of the gateway interface, which comes after those of the networks. The networks of a standalone
 /// container can change while it runs, so its gateway interface has a fixed name.
 pub fn gateway_interface(task: &AssignedTask) -> String {
-    if task.is_standalone() { names::STANDALONE_GATEWAY.into() } else { names::inner(task.chosen_attachments().count()) }
+    if task.is_standalone() {
+        names::STANDALONE_GATEWAY.into()
+    } else {
+        names::inner(task.chosen_attachments().count())
+    }
 }
 
 fn hardware_address(task: &AssignedTask, network: &AssignedNetwork, addresses: Addresses) -> Mac {

@@ -15,7 +15,9 @@ use rswarm_types::{NetworkId, TaskId};
 
 use crate::fixture::{Cluster, tcp};
 use crate::hosts;
-use crate::lab::{BIG, CLIENT, Host, Server, alone, alone_for, converge_all, eventually, get, sh, sh_in, try_in, within};
+use crate::lab::{
+    BIG, CLIENT, Host, Server, alone, alone_for, converge_all, eventually, get, sh, sh_in, try_in, within,
+};
 use crate::sniffer::Sniffer;
 
 /// Repeated content of `/big`.

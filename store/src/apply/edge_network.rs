@@ -44,10 +44,11 @@ impl Draft {
             return;
         }
         let is_unused = (self.changed.cluster || !services.is_empty()) && self.is_edge_network_unused();
-        let nodes: Vec<NodeId> = match is_unused || self.changed.cluster || self.changed.networks.contains(&EDGE_NETWORK) {
-            true => self.state.nodes().map(|node| node.id).collect(),
-            false => self.changed.nodes.iter().copied().collect(),
-        };
+        let nodes: Vec<NodeId> =
+            match is_unused || self.changed.cluster || self.changed.networks.contains(&EDGE_NETWORK) {
+                true => self.state.nodes().map(|node| node.id).collect(),
+                false => self.changed.nodes.iter().copied().collect(),
+            };
         nodes.into_iter().for_each(|node| self.follow_edge_of(node, !is_unused));
         if is_unused && let Ok(network) = self.network(EDGE_NETWORK) {
             self.drop_network(network);
@@ -91,7 +92,8 @@ impl Draft {
         let is_unattached = |task: &&Arc<Task>| {
             task.allocated && task.is_live() && task.attachments.iter().all(|a| a.network != EDGE_NETWORK)
         };
-        let tasks: Vec<Task> = self.state.tasks_of_service(service).filter(is_unattached).map(|t| Task::clone(t)).collect();
+        let tasks: Vec<Task> =
+            self.state.tasks_of_service(service).filter(is_unattached).map(|t| Task::clone(t)).collect();
         for mut task in tasks {
             if let Ok(Some(attachment)) = self.edge_attachment(&task) {
                 task.attachments.push(attachment);

@@ -14,8 +14,8 @@ use rswarm_types::node::PortProblem;
 use rswarm_types::spec::PublishMode;
 
 use super::{RealHost, lock};
-use crate::{edge, files};
 use crate::host::{Host, Networks};
+use crate::{edge, files};
 
 impl RealHost {
     /// Updates the names in `/etc/hosts` that refer to the gateway after its address has changed: those of the node,
@@ -65,7 +65,9 @@ impl RealHost {
         };
         for (subject, reason) in converged.failures {
             match subject {
-                Subject::Task(task) if task == of_edge => networks.problems.push(format!("the edge's network: {reason}")),
+                Subject::Task(task) if task == of_edge => {
+                    networks.problems.push(format!("the edge's network: {reason}"))
+                }
                 Subject::Task(task) => {
                     networks.failures.insert(task, (format!("container network: {reason}"), false));
                 }

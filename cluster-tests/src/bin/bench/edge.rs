@@ -72,7 +72,9 @@ pub fn run(who: &str) -> Result<()> {
     let added = (0..WINDOWS).map(|_| Ok(median_us(&[&proxy, "https://bench.test/page"])? - median_us(&[&direct])?));
     values("edge-hop", who, "us", added.collect::<Result<Vec<_>>>()?.into_iter());
     if who == OURS {
-        note("edge: other proxies run on the node and reach the task through a port in host mode; nginx has one worker");
+        note(
+            "edge: other proxies run on the node and reach the task through a port in host mode; nginx has one worker",
+        );
     }
     Ok(())
 }
@@ -103,7 +105,8 @@ fn start_peer(host: &Host, who: &str) -> Result<()> {
 fn proxy_pid(host: &Host, who: &str) -> Result<u32> {
     let sockets = host.exec(&["ss", "-Hltnp", "sport = :443"])?.text()?;
     let mut pids = sockets.split("pid=").skip(1).filter_map(|rest| rest.split(',').next()?.parse().ok());
-    let is_edge = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|l| l.contains("\0edge\0"));
+    let is_edge =
+        |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|l| l.contains("\0edge\0"));
     pids.find(|pid| who != OURS || is_edge(pid)).context("no proxy listens on port 443")
 }
 
