@@ -59,6 +59,8 @@ pub struct Supervisor {
     /// Processes that this daemon has started and must reap.
     children: Vec<Child>,
     started_at: Option<Instant>,
+    /// Highest number that a process has had.
+    last_number: u64,
     /// Connection that ends with netd, and the generation of the sockets that this netd keeps.
     netd: Option<(UnixStream, u64)>,
 }
@@ -74,6 +76,7 @@ impl Supervisor {
             links: Vec::new(),
             children: Vec::new(),
             started_at: None,
+            last_number: 0,
             netd: None,
         }
     }
@@ -160,6 +163,7 @@ impl Supervisor {
         for file in fs::read_dir(control::folder(run_dir)).into_iter().flatten().flatten() {
             let number = file.file_name().to_str().and_then(|name| name.strip_suffix(".sock")?.parse().ok());
             let Some(number) = number.filter(|n| self.links.iter().all(|link| link.number != *n)) else { continue };
+            self.last_number = self.last_number.max(number);
             match Link::open(run_dir, number).await {
                 Ok(link) => self.links.push(link),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => drop(fs::remove_file(file.path())),
@@ -191,8 +195,9 @@ impl Supervisor {
             sleep(pause).await;
         }
         let began = *self.started_at.insert(Instant::now());
+        self.last_number += 1;
         let Launch { run_dir, exe, cgroups } = &self.launch;
-        let (folder, number) = (control::folder(run_dir), self.links.last().map_or(1, |link| link.number + 1));
+        let (folder, number) = (control::folder(run_dir), self.last_number);
         DirBuilder::new().recursive(true).mode(0o700).create(&folder).context("cannot create its folder")?;
         let path = folder.join("edge.log");
         if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
