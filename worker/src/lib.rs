@@ -19,6 +19,7 @@ pub mod plan;
 mod agent;
 mod claims;
 mod departure;
+mod edge;
 mod enter;
 mod examine;
 #[cfg(test)]

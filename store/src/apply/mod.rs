@@ -3,6 +3,7 @@
 mod cluster;
 mod container_networks;
 mod edge;
+mod edge_network;
 mod network;
 mod node;
 mod payload;
@@ -109,6 +110,7 @@ impl State {
         }
         if never_refused || result.is_ok() {
             draft.drop_unused_versions();
+            draft.follow_edge_network();
             *self = draft.state;
             Applied { result, changed: draft.changed }
         } else {

@@ -2,6 +2,7 @@
 
 pub mod certificate;
 pub mod domain;
+pub mod network;
 pub mod rule;
 pub mod settings;
 pub mod table;
