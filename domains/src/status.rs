@@ -63,7 +63,7 @@ pub fn domains<'a>(state: &State, edge: &'a Edge, now: TimestampMs) -> Vec<(&'a 
             (None, Some(error)) => (Condition::Failed, error.clone()),
             (None, None) => (Condition::Pending, "waiting for the edge to start".into()),
         };
-        Status { condition, detail, ..status }
+        Status { condition, detail, next_attempt: None, ..status }
     };
     edge.routing.entries.iter().map(|entry| (entry, status(entry))).collect()
 }

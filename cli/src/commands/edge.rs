@@ -196,6 +196,8 @@ fn terms(directory: &str) -> String {
 fn served(view: &pb::DomainView) -> String {
     let name = view.name.trim_start_matches("http://");
     match view.certificate.as_str() {
+        // Rules from Traefik's labels are not URLs.
+        _ if name.contains('(') => format!("{name} is served"),
         "off" => format!("http://{name} is served"),
         "internal" => format!("https://{name} is served; clients must trust the root from: rswarm edge ca"),
         _ => format!("https://{name} is served"),

@@ -6,6 +6,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_client::new_service_name;
 use rswarm_types::ServiceId;
 use rswarm_types::conflict::NameInUse;
+use rswarm_types::edge::domain::{self, Domain};
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::parse::parse_network;
 use rswarm_types::spec::{PublishMode, ServiceMode, ServiceSpec};
@@ -202,6 +203,9 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         let version = send(client, &view, &spec, auth).await?;
         // A domain that had a problem before must not make other updates fail.
         let has_new_labels = spec.labels != view.service.spec.labels || !args.domain_add.is_empty();
+        let known = domain::of_labels(&view.service.spec.labels);
+        let named: Vec<Domain> = args.domain_add.iter().filter_map(|text| domain::parse(text).ok()).flatten().collect();
+        domain::remove(&mut spec.labels, |domain| known.contains(domain) && !named.contains(domain));
         Ok((view.service.id, version, has_new_labels.then_some(spec)))
     })
     .await?;

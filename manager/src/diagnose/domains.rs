@@ -75,6 +75,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     for (name, status) in certificates {
         let advice = match status.certificate.strip_prefix("secret ") {
             Some(secret) => format!("replace the certificate: rswarm secret update {secret} FILE"),
+            None if status.next_attempt.is_none() => "remove the cause; the order then starts by itself".into(),
             None => format!("remove the cause, then: rswarm edge retry {name}"),
         };
         let left = status.validity.map(|(start, end)| (end.since(observed.now), end.since(start)));
