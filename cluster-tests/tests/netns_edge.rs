@@ -15,7 +15,7 @@ use std::time::Duration;
 use client::{Client, get, next_part, post};
 use http_body_util::BodyExt as _;
 use nix::sys::signal::Signal;
-use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster, HTTPD, refused};
+use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster, HTTPD, refused, rswarm};
 use rswarm_cluster_tests::lab::{Host, Process, binary, until, within};
 use tokio::runtime::Runtime;
 
@@ -81,7 +81,8 @@ fn under_load(cluster: &Cluster, pause: Duration, work: impl FnOnce(&AtomicU64))
         runtime.spawn(async move {
             let mut client = connect(&address, is_http2).await;
             while !is_over.load(SeqCst) {
-                for request in [get("web.test/count", &[]), post("web.test/count", &[]).1] {
+                let (_, empty_post) = post("web.test/count", &[]);
+                for request in [get("web.test/count", &[]), empty_post] {
                     let response = client.fetch(request).await.unwrap();
                     assert_eq!(response.status(), 200, "{}", response.body());
                     count.fetch_add(1, SeqCst);
@@ -112,7 +113,7 @@ fn the_edge_serves_through_updates_and_replacements() {
     assert!(!listens(m1, 80) && !listens(m1, 443) && processes(m1, "edge").is_empty());
     let other_program = within(&w1.network(), || Ok(TcpListener::bind("0.0.0.0:443")?)).unwrap();
     create_web(&cluster);
-    cluster.until("the edge names the conflict", || cluster.run("edge ls").contains("another program"));
+    cluster.until("the edge names the conflict", || rswarm(m1, "edge ls").stderr.contains("another program"));
     drop(other_program);
 
     requests_arrive_with_the_clients_address(&cluster);
@@ -179,7 +180,7 @@ fn a_running_task_gets_a_domain(cluster: &Cluster) {
         assert!(other.starts_with("10.") && !answers(&other), "tasks must not reach each other: {other}");
     }
     assert_eq!(cluster.answer("w1", "httpd", "ping -c 1 -W 1 tasks.web"), None);
-    refused(m1, "network rm rswarm-edge").says(1, &["belongs to the edge"]);
+    refused(m1, "network rm rswarm-edge").says(4, &["belongs to the edge"]);
 }
 
 fn a_task_stops_after_its_last_request(cluster: &Cluster) {
