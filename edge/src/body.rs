@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep};
 use crate::metrics::Open;
 use crate::upstream::Lease;
 
-/// Why the body of a request ended early.
+/// Reason for the early end of a request's body.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
     #[error("the client stopped sending the request's body")]

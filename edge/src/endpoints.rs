@@ -22,7 +22,7 @@ pub struct Endpoint {
     pub state: Readiness,
 }
 
-/// Whether a task gets requests.
+/// State of a task for load balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Readiness {

@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of concurrent requests on one HTTP/2 connection, from a client or to a task.
 pub const STREAMS_MAX: u32 = 100;
+/// Amount of a response that a task may send ahead of its client over HTTP/2.
+pub const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// Maximum number of idle connections to one port of a task.
 pub const IDLE_CONNECTIONS_MAX: usize = 1_024;
 /// Time for which a task gets no requests after a connection to it failed, if other tasks are ready.
@@ -40,18 +42,17 @@ pub const PORT_REST: Duration = Duration::from_secs(10);
 /// Timeouts for clients and tasks. A response has none.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// For the TLS handshake, and for the line and headers of a request.
+    /// Time for the TLS handshake, and for the line and headers of a request.
     pub head: Duration,
-    /// Between two parts of a request's body.
+    /// Time between two parts of a request's body.
     pub body: Duration,
-    /// For a client's connection without requests. Longer than the 60 s of common load balancers, so that they close
-    /// first.
+    /// Lifetime of a client's connection without requests. Common load balancers close theirs earlier, after 60 s.
     pub idle: Duration,
-    /// For a connection to a task.
+    /// Time to connect to a task.
     pub connect: Duration,
-    /// For an unused connection to a task. Node.js servers close theirs after 5 s.
+    /// Lifetime of an unused connection to a task. Node.js servers close theirs after 5 s.
     pub pooled: Duration,
-    /// For a request that waits for a task to start.
+    /// Time for which a request waits for a task to start.
     pub hold: Duration,
 }
 

@@ -49,7 +49,7 @@ pub struct Ports {
 #[derive(Default)]
 struct Slot {
     socket: Option<Socket>,
-    /// Who else had the port, and when that was last seen.
+    /// Other owner of the port, and the last time that it had the port.
     taken: Option<(String, Instant)>,
 }
 

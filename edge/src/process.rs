@@ -56,7 +56,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 
 fn run(run_dir: &Path, number: u64, identity: String, netns: &Path, cgroups: &[PathBuf]) -> io::Result<()> {
     let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    // This fails if the binary has already set up logging, which is fine.
+    // Ignore errors: the binary may already have set up logging.
     let _ = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).with_env_filter(level).try_init();
     confine::detach(cgroups)?;
     // Read everything that the edge needs from the host's files, before it loses access to them.

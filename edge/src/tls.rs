@@ -115,11 +115,11 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// TLS settings for the edge's own connections.
 pub struct Clients {
-    /// For tasks. Their certificates are not verified, because the cluster knows their addresses.
+    /// Settings for tasks. Their certificates are not verified, because the cluster knows their addresses.
     pub tasks: Arc<ClientConfig>,
     /// Like `tasks`, but without HTTP/2.
     pub upgrades: Arc<ClientConfig>,
-    /// For servers outside the cluster.
+    /// Settings for servers outside the cluster.
     pub outside: Arc<ClientConfig>,
 }
 

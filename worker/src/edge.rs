@@ -117,10 +117,12 @@ impl Edge {
         let mut state = self.state.lock().await;
         let Some(orders) = self.orders.borrow().clone() else { return };
         let mut table = Arc::clone(&self.table.borrow());
-        if address_of(&orders, orders.node.id).is_none() {
-            table = Arc::default();
+        let mut errors = Vec::new();
+        if address_of(&orders, orders.node.id).is_none() && !std::mem::take(&mut table).is_empty() {
+            errors.push(format!("the edge has no address on network {EDGE_NETWORK_NAME}"));
         }
         if table.is_empty() && state.supervisor.is_idle() {
+            self.status.send_replace(EdgeStatus { errors, ..EdgeStatus::default() });
             return;
         }
         let basis = (orders.endpoints.clone(), self.overlay.muted(&orders));

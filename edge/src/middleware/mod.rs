@@ -34,7 +34,7 @@ pub enum Step {
     RateLimit(rate::Limiter),
 }
 
-/// What the edge knows about a request, before any middleware has changed it.
+/// Facts about a request before any middleware has changed it.
 pub struct Visit {
     pub client: IpAddr,
     /// The client uses HTTPS, to the edge or to a trusted proxy.

@@ -27,7 +27,7 @@ use crate::{headers, tls};
 /// TLS record with the fatal alert `unrecognized_name` (RFC 6066 §3).
 const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
-/// What all requests of a connection share.
+/// State that all requests of a connection share.
 pub struct Client {
     pub proxy: Arc<Proxy>,
     pub port: Port,

@@ -1,4 +1,4 @@
-//! The first bytes of a connection: the header of the PROXY protocol (versions 1 and 2), or the preface of HTTP/2.
+//! Recognises the header of the PROXY protocol (versions 1 and 2) and the preface of HTTP/2 on a new connection.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -17,6 +17,7 @@ use super::Port;
 use super::connection::Client;
 use crate::body::{Download, Upload, text};
 use crate::headers::{self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP};
+use crate::limits::HEAD_BYTES_MAX;
 use crate::metrics::{Kind, Open};
 use crate::middleware::Visit;
 use crate::path;
@@ -43,14 +44,18 @@ pub fn answer(client: Arc<Client>, request: Request<Incoming>) -> impl Future<Ou
     async move {
         let (began, is_http1) = (Instant::now(), request.version() < Version::HTTP_2);
         let kind = Kind::new(request.method(), protocol(request.headers()));
-        let accepted = match has_two_lengths {
-            true => Err("the request has both Content-Length and Transfer-Encoding\n"),
-            false => accept(&client, request, kind),
+        let invalid = |reason| (StatusCode::BAD_REQUEST, reason);
+        let accepted = if has_two_lengths {
+            Err(invalid("the request has both Content-Length and Transfer-Encoding\n"))
+        } else if head_bytes(&request) > HEAD_BYTES_MAX {
+            Err((StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the headers of the request are too large\n"))
+        } else {
+            accept(&client, request, kind).map_err(invalid)
         };
         let must_close = accepted.is_err();
         let mut response = match accepted {
             Ok(call) => route(&client, call).await,
-            Err(reason) => text(StatusCode::BAD_REQUEST, reason),
+            Err((status, reason)) => text(status, reason),
         };
         let is_last = must_close || client.proxy.retired.is_cancelled();
         if is_last && is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -61,6 +66,12 @@ pub fn answer(client: Arc<Client>, request: Request<Incoming>) -> impl Future<Ou
         response.body_mut().open[0] = Some(open);
         response
     }
+}
+
+/// Returns the size of a request's path and headers. hyper's limit only applies to a head that is still incomplete.
+fn head_bytes(request: &Request<Incoming>) -> usize {
+    let headers: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    headers + request.uri().path_and_query().map_or(0, |target| target.as_str().len())
 }
 
 fn starts_with(headers: &HeaderMap, name: HeaderName, start: &str) -> bool {

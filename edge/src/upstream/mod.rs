@@ -50,7 +50,7 @@ pub struct Answer {
     pub lease: Lease,
 }
 
-/// Why a request got no response.
+/// Reason why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
     NoTask,

@@ -28,11 +28,11 @@ use tokio_util::task::TaskTracker;
 use super::Answer;
 use crate::body::{Upload, UploadError};
 use crate::endpoints::Readiness;
-use crate::limits::{AVOID_PERIOD, IDLE_CONNECTIONS_MAX, KEEPALIVE, STREAMS_MAX, Timeouts};
+use crate::limits::{AVOID_PERIOD, IDLE_CONNECTIONS_MAX, KEEPALIVE, STREAM_WINDOW_BYTES, STREAMS_MAX, Timeouts};
 use crate::metrics::{Gauge, Open};
 use crate::{lock, tls};
 
-/// What all connections to tasks share.
+/// Settings that all connections to tasks share.
 pub struct Connector {
     pub timeouts: Timeouts,
     pub tls: tls::Clients,
@@ -286,7 +286,11 @@ impl Target {
             connector.tasks.spawn(connection.with_upgrades());
             return Ok(Sender::Http1(sender));
         }
-        let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.map_err(io::Error::other)?;
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        // The connection has room for all its streams, so that slow clients cannot hold up the responses of others.
+        builder.initial_stream_window_size(STREAM_WINDOW_BYTES);
+        builder.initial_connection_window_size(2 * STREAMS_MAX * STREAM_WINDOW_BYTES);
+        let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
         connector.tasks.spawn(connection);
         let (open, mut pool) = (Gauge::default(), lock(&self.pool));
         if self.is_ready() {

@@ -98,7 +98,7 @@ async fn a_forward_auth_server_decides_about_each_request() {
         let seen = bench.get("shop.test/", &[("cookie", "user=ann"), ("remote-user", "root")]).await.into_body();
         assert!(seen.contains("remote-user: ann") && !seen.contains("root"), "{seen}");
     }
-    // This proxy does not trust the certificate of the other bench's server.
+    // The first server has a certificate that the proxy does not trust, and the second one has no task.
     for (address, service) in
         [(format!("https://127.0.0.2:{}/", secure.port), None), ("http://gone/".into(), Some(Default::default()))]
     {

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use rswarm_edge::limits::Timeouts;
+use rswarm_types::edge::table::Scheme;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::bench::{Bench, patient};
-use crate::client::{get, next_part};
+use crate::client::{get, next_part, post};
 
 const SHORT: Duration = Duration::from_millis(300);
 
@@ -31,7 +32,7 @@ async fn malformed_requests_reach_no_task() {
         ("GET /", &large, 431),
     ] {
         let answer = bench.raw(format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n0\r\n\r\n").as_bytes()).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{headers:.80}: {answer}");
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{headers:.80}: {answer:.80}");
     }
     assert!(!bench.proxy.metrics().contains("traefik_service_requests_total"));
     let chunked = "GET /count HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -66,4 +67,18 @@ async fn slow_clients_are_disconnected_but_long_responses_are_not() {
     assert!(stalled.starts_with("HTTP/1.1 408") && idle.starts_with("HTTP/1.1 200"), "{stalled}{idle}");
     assert!(socket.echoes().await);
     while !String::from_utf8_lossy(&next_part(&mut events).await.unwrap()).contains("data: 45") {}
+}
+
+#[tokio::test]
+async fn clients_that_do_not_read_hold_up_no_others_on_a_shared_connection() {
+    let bench = Bench::with(patient(), |route| route.backend.as_mut().unwrap().scheme = Scheme::H2c).await;
+    let mut unread = Vec::new();
+    for _ in 0..4 {
+        let (sender, request) = post("shop.test/echo", &[]);
+        let response = bench.secure(true).await.send(request).await.unwrap();
+        // Send until every buffer on the way back is full.
+        while tokio::time::timeout(SHORT, sender.send(vec![0; 1 << 20].into())).await.is_ok() {}
+        unread.push((sender, response));
+    }
+    assert_eq!(bench.get("shop.test/", &[]).await.status(), 200);
 }

@@ -66,7 +66,7 @@ pub enum Matcher {
     Path(String),
     /// Paths that start with this text, as in Traefik: `/api` also matches `/apiary`.
     PathPrefix(String),
-    /// This path and all paths below it: `/api` matches `/api` and `/api/users`, but not `/apiary`.
+    /// A path and all paths below it: `/api` matches `/api` and `/api/users`, but not `/apiary`.
     PathBelow(String),
     /// All conditions hold. An empty list matches every request.
     And(Vec<Matcher>),
@@ -223,7 +223,7 @@ pub struct EdgeStatus {
     pub errors: Vec<String>,
 }
 
-/// Whether the edge listens on a port.
+/// State of one port of the edge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum PortState {
     /// The edge has nothing to serve, or has not started yet.
