@@ -531,6 +531,7 @@ fn sessions_survive() {
             from: LogId { era: 1, term: 2, index: 3 },
             changed: Assignments { log_id: LogId { era: 1, term: 2, index: 4 }, ..Default::default() },
             gone: Gone {
+                edge: true,
                 tasks: vec![TaskId(1)],
                 networks: vec![NetworkId(2)],
                 services: vec![ServiceId(3)],

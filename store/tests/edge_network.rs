@@ -40,7 +40,7 @@ fn tasks_and_edges_join_the_network_in_the_entry_that_needs_it() {
     let cluster = cell.state.cluster().unwrap();
     let (version, mut settings) = (cluster.meta.version, cluster.spec.clone());
     settings.edge.constraints = vec!["node.role==worker".into()];
-    cell.run(Body::UpdateCluster { version, spec: settings.into(), unlock_key: None }).unwrap();
+    cell.run(Body::UpdateCluster { version, spec: settings, unlock_key: None }).unwrap();
     assert_eq!(edges(&cell), [worker]);
 
     cell.update(web, |spec| spec.labels.clear()).unwrap();

@@ -44,6 +44,7 @@ pub struct Command {
 
 /// Operation of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "commands are handled one at a time, and few wait in queues")]
 pub enum Body {
     /// First entry of a cluster. It creates the cluster, its first manager and the predefined networks (ingress, host,
     /// none).
