@@ -27,7 +27,7 @@ use super::protocol::{
     GossipTable, GossipView, Hello, NetdTable, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reached, Reply, Request,
     Response, read_frame, write_frame,
 };
-use super::sys::watch_pidfd;
+use super::sys::watch_readable;
 
 /// Settings for starting netd.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,6 +158,12 @@ impl Client {
     /// After a cancellation, netd may or may not have applied the table. The next call sends the complete table.
     pub async fn load(&self, table: &NetdTable) -> Result<Reply, ClientError> {
         let mut state = self.state.lock().await;
+        let names_device = table.tunnels.iter().flat_map(|plan| &plan.networks).any(|n| n.device.is_some());
+        if let Some(link) = state.link.take_if(|link| names_device && link.hello.protocol == PROTOCOL_VERSION_MIN) {
+            tracing::info!("replacing netd, because it is too old to encrypt the ingress network");
+            state.is_in_force = false;
+            end(link, false).await;
+        }
         let last = state.table.replace(table.clone());
         let is_in_force = std::mem::take(&mut state.is_in_force);
         if let Some(last) = last.filter(|last| is_in_force && last.version != table.version) {
@@ -520,7 +526,7 @@ impl Link {
 fn open_process(stream: &UnixStream) -> io::Result<AsyncFd<OwnedFd>> {
     let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("the kernel does not report netd's process id"))?;
-    watch_pidfd(pidfd_open(pid, PidfdFlags::NONBLOCK)?)
+    watch_readable(pidfd_open(pid, PidfdFlags::NONBLOCK)?)
 }
 
 /// Asks netd to stop, and kills it if it does not. Ignores errors, because they mean that netd has already ended.

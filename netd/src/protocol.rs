@@ -85,6 +85,9 @@ pub struct EncryptedNetwork {
     pub vni: u32,
     /// Mount of the network namespace that contains the TAP device.
     pub netns: PathBuf,
+    /// Name of the TAP device; `None` = `tap0`. A netd with the oldest protocol version ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<String>,
     /// MAC address of each endpoint on another node, with that node's address inside the tunnels.
     pub remotes: Vec<([u8; 6], Ipv4Addr)>,
 }
@@ -409,6 +412,12 @@ pub enum Request {
     },
     /// Asks for copies of the sockets that netd keeps. The descriptors follow the response.
     GiveSockets,
+    /// Like [`Request::KeepSockets`], for the listening sockets of the edge.
+    KeepEdgeSockets {
+        count: usize,
+    },
+    /// Like [`Request::GiveSockets`], for the listening sockets of the edge.
+    GiveEdgeSockets,
     /// Stops netd. With `forget`, netd also deletes the saved table, because the node leaves the cluster. Otherwise,
     /// the next netd loads it.
     Stop {
@@ -426,6 +435,9 @@ pub enum Response {
     Gossip(GossipView),
     Reached(Reached),
     Sockets(Vec<KeptSocket>),
+    EdgeSockets {
+        count: usize,
+    },
     Stopping,
     /// The request was invalid or failed.
     Refused(String),
@@ -529,6 +541,7 @@ mod tests {
                     keys: vec![TunnelKey([2; 32])],
                 }],
                 networks: vec![EncryptedNetwork {
+                    device: None,
                     id: NetworkId(2),
                     vni: 4097,
                     netns: "/run/netns/y".into(),

@@ -23,6 +23,8 @@ struct Scene {
     member: Option<Member>,
     manager: Option<Core>,
     containers: Vec<ContainerView>,
+    /// Metrics of the edge process, as text.
+    edge: String,
 }
 
 impl Daemon {
@@ -68,6 +70,7 @@ impl Daemon {
             && let Some(worker) = view.worker()
         {
             scene.containers = worker.containers().await;
+            scene.edge = worker.edge_metrics().await;
         }
         scene
     }
@@ -93,18 +96,19 @@ impl Daemon {
         };
         write_engine(&mut text, &engine);
         write_process(&mut text);
+        let cluster = scene.manager.as_ref().and_then(Core::census);
         if let Some(member) = &scene.member {
-            write_member(&mut text, member);
+            write_member(&mut text, member, cluster.as_ref());
         }
-        if let Some(cluster) = scene.manager.as_ref().and_then(Core::census) {
-            write_cluster(&mut text, &cluster);
+        if let Some(cluster) = &cluster {
+            write_cluster(&mut text, cluster);
         }
         let host = Container::host(host_traffic(&read_to_string("/proc/self/net/dev").unwrap_or_default()));
         let host_network = read_link("/proc/self/ns/net").ok();
         let measured = running.iter().map(|view| self.measured(view, host_network.as_ref()));
         let containers: Vec<Container> = measured.chain([host]).collect();
         write_containers(&mut text, &containers);
-        text.finish()
+        text.finish() + &scene.edge
     }
 
     fn measured(&self, view: &ContainerView, host_network: Option<&PathBuf>) -> Container {

@@ -14,6 +14,7 @@ use rswarm_api::pb;
 use rswarm_runtime::Sandbox;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
+use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::examination::{Examination, ExamineRequest};
 use rswarm_types::host_access::ProcessorChange;
 use rswarm_types::node::{GenericResource, PortProblem};
@@ -115,7 +116,9 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Pulls the image and creates the volumes. Can be cancelled at any time, and then leaves nothing half-finished.
-    async fn prepare(&self, task: &AssignedTask) -> Result<(), PrepareError>;
+    ///
+    /// Returns the only TCP port that the image exposes; 0 = it exposes none or several.
+    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError>;
 
     /// Returns the installed volume plugins, sorted.
     fn volume_plugins(&self) -> Vec<String> {
@@ -192,6 +195,19 @@ pub trait Host: Send + Sync + 'static {
     /// Updates the container networks to match the orders, with exactly these sandboxes. May do only a part of the
     /// work, which the result then shows.
     async fn converge(&self, assignments: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String>;
+
+    /// Takes the edge's table from orders that a manager has just sent. The ledger's orders have none.
+    fn set_edge_table(&self, _table: &Arc<EdgeTable>) {}
+
+    /// Returns whether this node's edge has something to serve.
+    fn has_edge(&self) -> bool {
+        false
+    }
+
+    /// Returns the edge's metrics in Prometheus' text format.
+    async fn edge_metrics(&self) -> String {
+        String::new()
+    }
 
     /// Reverts changes that another program has made to the networks. Returns whether there were any.
     async fn repair(&self) -> Result<bool, String>;

@@ -20,6 +20,7 @@ mod agent;
 mod build_sandbox;
 mod claims;
 mod departure;
+mod edge;
 mod enter;
 mod examine;
 #[cfg(test)]

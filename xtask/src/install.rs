@@ -52,7 +52,10 @@ pub const HOST_TESTS: &[Package] = &[
     package("iptables", "iptables-legacy"),
     package("iputils-ping", "ping"),
     package("jq", "jq"),
+    package("knot", "knotd"),
     package("openssh-client", "ssh-keygen"),
+    package("openssl", "openssl"),
+    package("pebble", "pebble"),
     package("prometheus", "prometheus"),
     package("python3-docker", "/var/lib/dpkg/info/python3-docker.list"),
     package("rpm", "rpmbuild"),
@@ -70,14 +73,17 @@ pub const MACHINE: &[Package] =
 pub const VM: &[Package] = &[package("wireguard-tools", "wg")];
 
 /// Additional packages for the benchmark.
-pub const BENCH: &[Package] = &[BUSYBOX];
+pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
 
-/// Programs that the benchmark compares rswarm with.
+/// Programs that the benchmark compares rswarm with. Debian has no Traefik; it must be in `PATH`.
 pub const PEERS: &[Package] = &[
     package("crun", "crun"),
     package("dnsmasq-base", "dnsmasq"),
     package("docker.io", "dockerd"),
     package("etcd-server", "etcd"),
+    package("haproxy", "haproxy"),
+    package("nginx", "nginx"),
+    package("openssl", "openssl"),
     package("runc", "runc"),
 ];
 
@@ -100,6 +106,8 @@ const SERVICES: &[(&str, &[&str])] = &[
     ("docker.io", &["docker.service", "docker.socket", "containerd"]),
     ("etcd-server", &["etcd"]),
     ("firewalld", &["firewalld"]),
+    ("haproxy", &["haproxy"]),
+    ("nginx", &["nginx"]),
     ("prometheus", &["prometheus"]),
 ];
 

@@ -4,6 +4,7 @@ pub mod build_cache;
 pub mod container;
 pub mod df;
 pub mod doctor;
+pub mod edge;
 pub mod events;
 pub mod history;
 pub mod image;

@@ -10,6 +10,7 @@ use super::*;
 
 mod build;
 mod config;
+mod domains;
 mod faults;
 mod field;
 mod files;
