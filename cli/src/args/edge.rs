@@ -16,7 +16,7 @@ pub enum Edge {
     #[command(after_help = "Example:\n  rswarm edge retry shop.example.org")]
     Retry(Retry),
     /// Display the root certificate of the internal authority, which signs certificates for private names
-    #[command(after_help = "Example:\n  rswarm edge ca > edge-root.crt")]
+    #[command(after_help = "Example:\n  rswarm edge ca")]
     Ca(Ca),
     /// Manage named rules, which domains and Traefik's labels can use as middlewares
     #[command(subcommand)]

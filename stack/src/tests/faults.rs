@@ -67,7 +67,7 @@ fn what_is_wrong_is_said_at_its_line_and_column() {
             "4:33",
             "services.web.ports: 127.0.0.1:80:81/tcp: the service already publishes this port as 80:80/tcp",
         ),
-        ("x-rswarm: {affinity: cookie}", "4:26", "unknown endpoint affinity"),
+        ("x-rswarm: {affinity: header}", "4:26", "unknown endpoint affinity"),
         ("x-rswarm: {sticky: true}", "4:16", "unknown key \"sticky\" in services.web.x-rswarm"),
         (
             "x-rswarm: {prefer: local}\ndeploy: {endpoint_mode: dnsrr}",

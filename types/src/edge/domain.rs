@@ -121,7 +121,7 @@ impl Domain {
         let mut domain = self.clone();
         let (place, port) = text.rsplit_once(':').map_or((text, None), |(place, port)| (place, Some(port)));
         let (name, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-        if name.contains(':') {
+        if port.is_some_and(|port| port.contains('/')) {
             return Err("the port comes after the path".into());
         }
         domain.name = check_name(name)?;
