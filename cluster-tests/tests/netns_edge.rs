@@ -6,7 +6,7 @@
 mod client;
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -16,7 +16,7 @@ use client::{Client, get, next_part, post};
 use http_body_util::BodyExt as _;
 use nix::sys::signal::Signal;
 use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster, HTTPD, refused, rswarm};
-use rswarm_cluster_tests::lab::{Host, Process, binary, until, within};
+use rswarm_cluster_tests::lab::{Host, NameServer, OUTSIDE, Process, binary, until, within};
 use tokio::runtime::Runtime;
 
 const NODES: [&str; 2] = ["m1", "w1"];
@@ -119,14 +119,18 @@ fn the_edge_serves_through_updates_and_replacements() {
     requests_arrive_with_the_clients_address(&cluster);
     the_process_has_no_rights(m1);
     a_running_task_gets_a_domain(&cluster);
+    a_login_server_outside_is_found_by_its_name(&cluster);
     assert!(under_load(&cluster, Duration::from_millis(10), |_| (0..2).for_each(|round| update(&cluster, round))) > 0);
     a_task_stops_after_its_last_request(&cluster);
     streams_outlive_each_process(&cluster);
     cluster.until("w1 takes the free port", || curl(&cluster, &w1.address(), "https://secure.test/").is_some());
 
+    cluster.run("network rm ingress");
+    cluster.run("network create --driver overlay --ingress --opt encrypted ingress");
     cluster.create(&format!("--name own --publish 80:80 {BUSYBOX} {HTTPD}"));
-    cluster
-        .until("the service has port 80", || cluster.visit("w1", 80, "/").is_some_and(|page| page.contains("works")));
+    for node in NODES {
+        cluster.until("the service has port 80", || cluster.visit(node, 80, "/").is_some_and(|p| p.contains("works")));
+    }
     assert!(curl(&cluster, &w1.address(), "https://secure.test/").is_some());
 
     cluster.run("service rm own web plain");
@@ -181,6 +185,19 @@ fn a_running_task_gets_a_domain(cluster: &Cluster) {
     }
     assert_eq!(cluster.answer("w1", "httpd", "ping -c 1 -W 1 tasks.web"), None);
     refused(m1, "network rm rswarm-edge").says(4, &["belongs to the edge"]);
+}
+
+/// Shows that the resolver of the C library works with the edge's root folder and its filter for system calls.
+fn a_login_server_outside_is_found_by_its_name(cluster: &Cluster) {
+    let (m1, client) = (cluster.host("m1"), cluster.lab.client());
+    let _names = NameServer::start(&client.network(), format!("{}:53", client.address()).parse().unwrap()).unwrap();
+    let server = format!("{}/32", Ipv4Addr::from(OUTSIDE));
+    client.exec(&["ip", "address", "add", &server, "dev", "lo"]).unwrap().text().unwrap();
+    m1.exec(&["ip", "route", "add", &server, "via", &client.address()]).unwrap().text().unwrap();
+    client.spawn("login", &[env!("CARGO_BIN_EXE_backend")]).unwrap();
+    cluster.run("service update --domain-add private.test:80,tls=off,forward_auth=http://login.example/login web");
+    let answer = || curl(cluster, &m1.address(), "http://private.test/");
+    cluster.until("the login server answers", || answer().is_some_and(|text| text.contains("location: /form")));
 }
 
 fn a_task_stops_after_its_last_request(cluster: &Cluster) {

@@ -136,6 +136,19 @@ mod tests {
     }
 
     #[test]
+    fn an_encrypted_ingress_network_leads_from_the_host_into_the_tunnels() {
+        let (mut cluster, _) = cluster(&[1], &[2]);
+        cluster.tasks.clear();
+        cluster.networks[0].encrypted = true;
+        let desired = wanted(&cluster, &[1], &[]);
+        assert_eq!(desired.failures, []);
+        let host = desired.world.host();
+        assert_eq!(host.links[names::INGRESS].kind, LinkKind::SealedVxlan { vni: cluster.networks[0].vni });
+        assert_eq!(host.forwarding, OrdMap::unit((names::INGRESS.to_owned(), Mac::of_node(2)), [100, 64, 0, 2].into()));
+        assert_eq!(desired.world.namespaces[&NamespaceKey::Tunnels].wireguard.peers.len(), 1);
+    }
+
+    #[test]
     fn a_new_key_is_used_once_others_are_told_of_it() {
         let source = |told: &[u8], own: &[u8]| {
             let desired = wanted(&cluster(told, &[2]).0, own, &[]);

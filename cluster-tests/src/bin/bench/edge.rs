@@ -19,6 +19,7 @@ const TASK: &str = "nginx:1.22 sh -c 'head -c 1024 /dev/zero > /var/www/html/pag
 /// Settings of the other proxies. `DIR` stands for their folder, and `TASK` for the task's published port.
 const NGINX: &str = "daemon off; master_process off; pid DIR/pid; error_log stderr; events { worker_connections 4096; }
 http { access_log off; keepalive_requests 100000000;
+  client_body_temp_path DIR/t; proxy_temp_path DIR/t; fastcgi_temp_path DIR/t; uwsgi_temp_path DIR/t; scgi_temp_path DIR/t;
   upstream task { server TASK; keepalive 128; keepalive_requests 100000000; }
   server { listen 443 ssl http2; ssl_protocols TLSv1.3; ssl_certificate DIR/pem; ssl_certificate_key DIR/pem;
     location / { proxy_pass http://task; proxy_http_version 1.1; proxy_set_header Connection \"\";
