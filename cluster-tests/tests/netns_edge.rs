@@ -125,7 +125,7 @@ fn the_edge_serves_through_updates_and_replacements() {
     streams_outlive_each_process(&cluster);
     cluster.until("w1 takes the free port", || curl(&cluster, &w1.address(), "https://secure.test/").is_some());
 
-    cluster.run("network rm ingress");
+    cluster.run("network rm --force ingress");
     cluster.run("network create --driver overlay --ingress --opt encrypted ingress");
     cluster.create(&format!("--name own --publish 80:80 {BUSYBOX} {HTTPD}"));
     for node in NODES {
