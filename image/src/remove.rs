@@ -90,6 +90,8 @@ impl ImageStore {
 
 impl Inner {
     fn sweep(&self) -> Result<Vec<Digest>, ImageError> {
+        // Changing a name writes a record through `tmp/`, which the sweep empties.
+        let _records = self.index.lock();
         let holds = self.holds.lock();
         // Read the holds first: a build stores its image before it releases the layers.
         let held: Vec<_> = holds.iter().filter_map(Weak::upgrade).collect();

@@ -80,6 +80,25 @@ async fn a_built_image_can_be_saved_pushed_and_pulled_again_without_losing_its_d
 }
 
 #[tokio::test]
+async fn names_can_change_during_a_cleanup() {
+    let root = tempfile::tempdir().unwrap();
+    let store = store(&root.path().join("images"));
+    built(&store, folder(root.path(), "step", &["file"]), "app").await;
+    std::thread::scope(|scope| {
+        let naming = scope.spawn(|| {
+            for _ in 0..10 {
+                store.tag("app", "other").unwrap();
+                store.remove("other", false, &|_| false).unwrap();
+            }
+        });
+        while !naming.is_finished() {
+            store.collect_garbage().unwrap();
+            std::thread::yield_now();
+        }
+    });
+}
+
+#[tokio::test]
 async fn a_layer_that_was_changed_on_the_disk_is_not_saved() {
     let root = tempfile::tempdir().unwrap();
     let store = store(&root.path().join("images"));

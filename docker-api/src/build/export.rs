@@ -31,7 +31,7 @@ const METHOD: &str = "/moby.filesync.v1.FileSend/DiffCopy";
 pub struct Export {
     /// Position among the client's exporters.
     pub id: usize,
-    /// Whether the client wants the files of the archive instead of the archive.
+    /// True if the client wants single files instead of an archive.
     pub is_folder: bool,
 }
 

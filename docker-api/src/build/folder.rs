@@ -1,6 +1,7 @@
 //! Reads a folder from a BuildKit client. The client lists all entries, and then sends the files that are requested.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
@@ -169,7 +170,7 @@ pub async fn read(session: &Session, name: &str, paths: Vec<String>) -> Result<B
     for path in &folder.paths {
         let Some(id) = resolve(&listed, Path::new(path)) else { continue };
         // The client sends each file only once, even if it has two of the names.
-        if !contents.contains_key(&id) {
+        if let Entry::Vacant(free) = contents.entry(id) {
             requests.send(vec![id]).map_err(|_| ended())?;
             let mut content = BytesMut::new();
             while let Some(data) = Some(next().await?.data).filter(|data| !data.is_empty()) {
@@ -178,7 +179,7 @@ pub async fn read(session: &Session, name: &str, paths: Vec<String>) -> Result<B
                     return Err(Status::invalid_argument(format!("{path} is larger than {FILE_BYTES_MAX} bytes")));
                 }
             }
-            contents.insert(id, content.freeze());
+            free.insert(content.freeze());
         }
         files.extend(contents.get(&id).map(|content| (path.clone(), content.clone())));
     }

@@ -76,7 +76,7 @@ impl Plan {
                     self.request.contexts.insert(name.to_owned(), pb::BuildContext { source });
                 }
                 Some(("attest", _)) if value.split(',').any(|part| part == "disabled=true") => {}
-                // These describe contexts, or are only recorded in attestations.
+                // Descriptions of contexts, and data that only attestations record, do not affect the build.
                 Some(("sharedkey" | "input" | "input-metadata" | "vcs", _)) => {}
                 _ => self.set(key, value)?,
             }

@@ -354,7 +354,7 @@ pub struct StatFile {
 pub struct Definition {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub operations: Vec<Bytes>,
-    /// By the digest of an operation. Clients require an entry for each one.
+    /// Clients require an entry for the digest of each operation.
     #[prost(btree_map = "string, message", tag = "2")]
     pub metadata: BTreeMap<String, Empty>,
 }

@@ -31,7 +31,7 @@ pub fn run(who: &str) -> Result<()> {
     }
     let folder = tempfile::tempdir_in("/var/tmp")?;
     let builder = Builder { host, folder: folder.path() };
-    // The first build prepares the base image and the network.
+    // Prepare the base image and the network before measuring.
     builder.build("first", "RUN true")?;
     let rounds: Vec<_> = (0..ROUNDS).map(|number| round(&builder, number)).collect::<Result<_>>()?;
     for (row, key) in ["steps", "cached", "context", "changed", "large", "stages"].iter().enumerate() {
