@@ -230,6 +230,8 @@ fn embedded(
     let home =
         hierarchies.enter_unified(&order.cgroup).map_err(|e| Failure::of("cannot enter the container's cgroup", &e))?;
     let own_oom_score = fs::read_to_string("/proc/self/oom_score_adj")?;
+    // The runtime creates the terminal.
+    let as_root = entry.as_ref().map(|entry| entry.remap.create_as_root()).transpose()?;
     let mut builder = ContainerBuilder::new(plan.id.clone(), SyscallType::default())
         .with_root_path(&order.run_dir)
         .map_err(|e| Failure::of("cannot use the runtime's folder", &e))?
@@ -239,6 +241,7 @@ fn embedded(
         None => builder.with_stdin(input).with_stdout(output).with_stderr(errors),
     };
     let made = builder.as_tenant().with_process(Some(process)).with_detach(true).build();
+    drop(as_root);
     if let Some((console, _)) = console {
         forget_links(&order.run_dir.join(&plan.id), console.path());
     }

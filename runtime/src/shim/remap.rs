@@ -15,6 +15,7 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use serde_json::{Value, json};
 
 use super::Failure;
+use super::embedded::give_to;
 use super::prepare::mount_point;
 use crate::plan::{ContainerPlan, MountSource, NetNs};
 use crate::state::StateDir;
@@ -154,7 +155,8 @@ impl Remap {
         own.set(CloneFlags::CLONE_NEWNS, is_first);
         own.set(CloneFlags::CLONE_NEWUTS, is_first && !plan.host.shares_uts);
         let capabilities = plan.capabilities.iter().filter_map(|name| CapabilitySet::from_name(name)).collect();
-        Ok(Entry { remap: self, own, user: user.clone(), capabilities, cwd: plan.cwd.clone() })
+        let has_terminal = process["terminal"] == true;
+        Ok(Entry { remap: self, own, user: user.clone(), capabilities, cwd: plan.cwd.clone(), has_terminal })
     }
 
     /// Makes this process the root of the namespace, with all capabilities there and none on the host.
@@ -182,6 +184,7 @@ pub(super) struct Entry {
     user: User,
     capabilities: CapabilitySet,
     cwd: String,
+    has_terminal: bool,
 }
 
 impl Entry {
@@ -193,6 +196,10 @@ impl Entry {
         // `current_dir` fails if a link in `/proc` has led out of the container.
         let changed = std::env::set_current_dir(&self.cwd).and_then(|()| std::env::current_dir());
         changed.map_err(|e| Failure::of(&format!("working directory \"{}\"", self.cwd), &e))?;
+        if self.has_terminal {
+            // The shim only receives the terminal when the program may already be running.
+            give_to(io::stdin(), self.user.uid).map_err(|e| Failure::of("cannot take over the terminal", &e))?;
+        }
         self.drop_rights().map_err(|e| Failure::of("cannot become the container's user", &e))
     }
 
