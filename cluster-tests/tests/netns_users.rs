@@ -126,8 +126,9 @@ fn services_work(cluster: &Cluster) {
     cluster.await_running("agent", 1);
     cluster.run("service rm agent");
     let nowhere =
-        cluster.run(&format!("service create --name none --mode global --constraint node.labels.a==b {BUSYBOX}"));
-    assert!(nowhere.contains("0 out of 0 tasks, because no available node"), "{nowhere}");
+        format!("rswarm service create --name none --mode global --constraint node.labels.a==b {BUSYBOX} 2>&1");
+    let progress = sh(host, &nowhere);
+    assert!(progress.contains("0 out of 0 tasks, because no available node"), "{progress}");
 }
 
 /// `events` that starts while no manager answers shows the events of the cluster later.
