@@ -265,11 +265,9 @@ pub fn calls() -> Vec<Call> {
         ask("DELETE /images/busybox").with::<RemoveImageOptions>(),
         ask("POST /images/busybox/push").with::<PushImageOptions>(),
         ask("POST /images/busybox/tag?repo=a").with::<TagImageOptions>(),
-        ask("POST /build").with::<BuildImageOptions>().idle(&[
-            ("?rm", "steps leave no containers"),
-            ("?forcerm", "steps leave no containers"),
-            ("?session", "only for version 2"),
-        ]),
+        ask("POST /build")
+            .with::<BuildImageOptions>()
+            .idle(&[("?rm", "steps leave no containers"), ("?forcerm", "steps leave no containers")]),
         ask("POST /build/prune").with::<PruneBuildOptions>(),
         ask("POST /images/load")
             .with::<ImportImageOptions>()
