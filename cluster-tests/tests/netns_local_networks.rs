@@ -1,4 +1,5 @@
 //! Networks that belong to a single node. They need no managers and survive the removal of the cluster.
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
 //! User namespaces: a node turns `userns-remap` on and off again, next to a node without it.
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 
