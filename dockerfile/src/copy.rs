@@ -55,8 +55,9 @@ pub(crate) fn resolve(
         sources,
         destination: absolute,
         owner,
+        // As in BuildKit, `--chmod` turns `--link` off.
+        is_link: command.is_link && mode.is_none(),
         mode: mode.map(|mode| mode.parse::<Chmod>()).transpose().map_err(|error| error.message)?,
-        is_link: command.is_link,
         keeps_parents: command.keeps_parents,
         excludes: command.excludes.clone(),
     };
