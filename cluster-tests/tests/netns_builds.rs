@@ -10,7 +10,7 @@ use rswarm_cluster_tests::lab::cluster::{Cluster, must, refused, rswarm};
 const WORK: &str = "/run/work";
 /// Name with the address of a registry that does not run.
 const NAME: &str = "10.99.0.100:5000/app:1";
-/// Its first stage writes a random number, so an image with the same id can only come from the cache.
+/// A Dockerfile that writes a random number, so an image with the same id can only come from the cache.
 const APP: &str = "\
 FROM busybox:1.35 AS make
 RUN cat /proc/sys/kernel/random/uuid > /id && rm /bin/wc

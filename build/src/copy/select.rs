@@ -27,7 +27,7 @@ pub struct Selection {
 pub struct Match {
     /// The path as the source spells it, with wildcards filled in.
     pub named: PathBuf,
-    /// The same path without symbolic links.
+    /// The path with all symbolic links resolved.
     pub path: PathBuf,
     pub is_folder: bool,
 }
