@@ -2493,6 +2493,8 @@ pub struct NodeOrders {
     pub encrypted_port: u32,
     #[prost(message, optional, tag = "9")]
     pub ingress: ::core::option::Option<Addresses>,
+    #[prost(uint32, tag = "1400")]
+    pub level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignmentChanges {
@@ -3811,7 +3813,7 @@ pub struct GetRootCaReply {
 }
 /// expired: used instead of `token` by a node whose certificate expired while it was offline. Contains the expired
 /// certificate chain in PEM. `csr` must use the same key.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IssueCertificateRequest {
     #[prost(string, tag = "1")]
     pub csr: ::prost::alloc::string::String,
@@ -3827,6 +3829,37 @@ pub struct IssueCertificateRequest {
     pub expired: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "870")]
     pub network: ::core::option::Option<HostNetwork>,
+    #[prost(message, optional, tag = "1400")]
+    pub fast_path: ::core::option::Option<FastPathState>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FastPathState {
+    #[prost(string, tag = "1")]
+    pub why_off: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub why_no_hooks: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub containers_with_tables: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub detours: ::prost::alloc::vec::Vec<Detour>,
+    #[prost(message, repeated, tag = "5")]
+    pub counts: ::prost::alloc::vec::Vec<FrameCount>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Detour {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FrameCount {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_fast: bool,
+    #[prost(uint64, tag = "3")]
+    pub frames: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateStatusRequest {
@@ -7639,6 +7672,7 @@ pub struct Diagnosis {
     #[prost(uint64, tag = "3")]
     pub took_ms: u64,
 }
+/// details: lines that explain the summary, but describe no problem.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Check {
     #[prost(string, tag = "1")]
@@ -7649,6 +7683,8 @@ pub struct Check {
     pub warnings: u32,
     #[prost(uint32, tag = "4")]
     pub faults: u32,
+    #[prost(string, repeated, tag = "1400")]
+    pub details: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// code: identifies the kind of finding, for programs.
 /// nodes: names of the affected nodes.

@@ -78,6 +78,7 @@ fn main() -> ExitCode {
             userns_remap: daemon.userns_remap,
             tunnel_key_life: daemon.tunnel_key_life,
             user_space_tunnels: daemon.user_space_tunnels,
+            no_fast_path: daemon.no_fast_path,
             feature_level: daemon.feature_level,
             advertise_addr: daemon.advertise_addr,
             metrics_addr: daemon.metrics_addr,

@@ -257,6 +257,7 @@ fn a_healthy_cluster_of_ten_has_no_finding_and_each_of_its_faults_is_named() {
     }
     let shown = rswarm(cluster.host("m2"), "doctor");
     assert!(shown.is_success() && shown.stdout.contains("45 pairs, both ways"), "{}{}", shown.stdout, shown.stderr);
+    assert!(shown.stdout.contains("fast path       10 of 10 nodes, 45 of 45 pairs"), "{}", shown.stdout);
     change_services(&cluster);
     break_paths(&cluster);
     break_services(&cluster);

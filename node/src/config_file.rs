@@ -27,6 +27,7 @@ pub struct ConfigFile {
     pub userns_remap: Option<String>,
     pub tunnel_key_life: Option<String>,
     pub user_space_tunnels: Option<bool>,
+    pub no_fast_path: Option<bool>,
     pub feature_level: Option<u32>,
     pub advertise_addr: Option<String>,
     pub metrics_addr: Option<String>,

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use rswarm_manager::Core;
 use rswarm_metrics::{
-    Container, Engine, Folders, HostFiles, ListenError, Member, Page, Text, Usage, container_traffic, host_traffic,
-    write_cluster, write_containers, write_engine, write_host, write_member, write_process,
+    Container, Engine, Folders, HostFiles, Labels, ListenError, Member, Page, Text, Usage, container_traffic,
+    host_traffic, write_cluster, write_containers, write_engine, write_host, write_member, write_process,
 };
+use rswarm_types::examination::FrameCount;
 use rswarm_types::parse::network::is_exclusive;
 use rswarm_worker::ContainerView;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +26,7 @@ struct Scene {
     containers: Vec<ContainerView>,
     /// Metrics of the edge process, as text.
     edge: String,
+    frames: Vec<FrameCount>,
 }
 
 impl Daemon {
@@ -71,6 +73,7 @@ impl Daemon {
         {
             scene.containers = worker.containers().await;
             scene.edge = worker.edge_metrics().await;
+            scene.frames = worker.fast_path().await.counts;
         }
         scene
     }
@@ -108,6 +111,7 @@ impl Daemon {
         let measured = running.iter().map(|view| self.measured(view, host_network.as_ref()));
         let containers: Vec<Container> = measured.chain([host]).collect();
         write_containers(&mut text, &containers);
+        write_frames(&mut text, &scene.frames);
         text.finish() + &scene.edge
     }
 
@@ -125,6 +129,24 @@ impl Daemon {
             usage: Usage::read(&Folders { v1, v2 }),
             traffic: container_traffic(&table),
             ..Container::new(&id, &view.name, &view.image, &view.labels)
+        }
+    }
+}
+
+/// Writes the counters of the fast path.
+fn write_frames(text: &mut Text, counts: &[FrameCount]) {
+    for (is_fast, name, label, help) in [
+        (true, "rswarm_fast_path_frames_total", "direction", "Number of frames that eBPF programs have carried"),
+        (
+            false,
+            "rswarm_slow_path_frames_total",
+            "reason",
+            "Number of frames that eBPF programs have left to the bridge",
+        ),
+    ] {
+        let mut metric = text.counter(name, help);
+        for count in counts.iter().filter(|count| count.is_fast == is_fast) {
+            metric.add(&Labels::new(&[(label, &count.name)]), count.frames as f64);
         }
     }
 }

@@ -67,6 +67,8 @@ pub struct DaemonOptions {
     pub tunnel_key_life: Option<String>,
     /// Whether encrypted networks use the implementation in user space instead of the kernel's WireGuard.
     pub user_space_tunnels: Option<bool>,
+    /// Whether container networks do without eBPF programs.
+    pub no_fast_path: Option<bool>,
     /// Maximum feature level that the node reports.
     pub feature_level: Option<u32>,
     /// Advertised address, if `init` or `join` did not set one, or if that one is outdated.
@@ -158,6 +160,7 @@ pub struct Settings {
     pub userns_remap: Option<Remap>,
     pub tunnel_key_life: Duration,
     pub user_space_tunnels: bool,
+    pub no_fast_path: bool,
     /// Feature level that the node reports. A lower level than that of this version keeps a downgrade possible.
     pub feature_level: u32,
     /// Advertised address, as `IP|INTERFACE[:PORT]`.
@@ -195,6 +198,13 @@ impl BuildCacheLimits {
 }
 
 impl Settings {
+    /// Returns why container networks must do without eBPF programs, if they must.
+    pub fn why_no_fast_path(&self) -> Option<&'static str> {
+        let is_held = self.feature_level < rswarm_types::level::FAST_PATH;
+        let held = is_held.then_some("the daemon's --feature-level allows going back to 0.2.0");
+        self.no_fast_path.then_some("the daemon runs with --no-fast-path").or(held)
+    }
+
     /// Reads the configuration file, applies the flags, and validates the result.
     ///
     /// # Errors
@@ -288,6 +298,7 @@ fn merge(options: DaemonOptions, file: ConfigFile) -> Result<Settings, OptionsEr
         userns_remap,
         tunnel_key_life,
         user_space_tunnels: options.user_space_tunnels.or(file.user_space_tunnels).unwrap_or(false),
+        no_fast_path: options.no_fast_path.or(file.no_fast_path).unwrap_or(false),
         data_dir: options.data_dir.or(file.data_dir).unwrap_or_else(|| DATA_DIR.into()),
         run_dir: options.run_dir.or(file.run_dir).unwrap_or_else(|| RUN_DIR.into()),
         insecure_registries: registries,

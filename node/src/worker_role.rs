@@ -116,6 +116,7 @@ fn config(
         exe: daemon.exe.clone(),
         tunnel_key_life: settings.tunnel_key_life,
         user_space_tunnels: settings.user_space_tunnels,
+        no_fast_path: settings.why_no_fast_path().map(str::to_owned),
         data_path_address,
         runtime: daemon.runtime.clone(),
         images: daemon.images.clone(),

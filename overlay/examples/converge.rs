@@ -35,6 +35,7 @@ async fn main() -> ExitCode {
         gateway_hint: None,
         tunnel_keys: KeyRing::open(&run_dir.join("keys")).unwrap().files(),
         seals_in_user_space: false,
+        no_fast_path: None,
         remapped: None,
         run_dir,
     };

@@ -32,7 +32,7 @@ fn main() {
     let number = |at: usize, default: usize| arguments.get(at).map_or(default, |word| word.parse().unwrap());
     let (containers, rounds) = (number(0, 120), number(1, 10));
     set_up();
-    let host = Host::new(0);
+    let host = Host::new(0, true);
     let mut cluster = Cluster::new(&[host.address().into(), Ipv4Addr::new(10, 99, 0, 2).into()]);
     add_network(&mut cluster);
     add_service(&mut cluster, 0, 0, containers);

@@ -1,4 +1,4 @@
-//! Compares the data path with a hand-made network: `datapath [ROUNDS] [SERVICES…]`, with defaults of 5 rounds and 1,
+//! Compares the data path with a hand-made network: `datapath [ROUNDS] [SERVICES…]`, with defaults of 15 rounds and 1,
 //! 100 and 5,000 services. With 0 rounds, only the cost of changes is measured.
 //!
 //! Hosts are namespaces on one machine, and threads of this process are both ends of each connection. The hand-made
@@ -7,8 +7,8 @@
 //! that was called and again in a namespace, sends the packets over the VXLAN, masquerades on the hosts, and translates
 //! requests to 127.0.0.11 in containers.
 //!
-//! Rounds alternate between both sides, and ratios compare measurements of the same round. At the end, a task's address
-//! is called while single parts of our data path are removed. This program needs root, iproute2 and nftables, and
+//! Rounds alternate between both sides, and ratios compare measurements of the same round. Two equal hand-made
+//! networks show the noise. At the end, the first number of services is measured again without the fast path. This program needs root, iproute2 and nftables, and
 //! restarts itself in new namespaces.
 #![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a benchmark")]
 
@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 
 use fixture::{Cluster, Placed, tcp};
 use ipnet::Ipv4Net;
-use lab::{Host, converge_all, set_up, sh, sh_in};
+use lab::{Host, converge_all, set_up, sh};
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -44,8 +44,8 @@ use traffic::{bulk, cpu, median, round_trips};
 
 const INSIDE: &str = "DATAPATH_BENCH_INSIDE";
 /// Duration of each measurement in a round.
-const BULK: Duration = Duration::from_millis(800);
-const TRIPS: Duration = Duration::from_millis(400);
+const BULK: Duration = Duration::from_millis(200);
+const TRIPS: Duration = Duration::from_millis(150);
 /// Number of changes, in which a backend is removed or added.
 const CHANGES: usize = 40;
 const WIDE: NetworkId = NetworkId(0x1001);
@@ -63,14 +63,18 @@ fn main() {
         return;
     }
     let numbers: Vec<usize> = arguments.iter().map(|word| word.parse().unwrap()).collect();
-    let rounds = numbers.first().copied().unwrap_or(5);
+    let rounds = numbers.first().copied().unwrap_or(15);
     let counts = if numbers.len() > 1 { &numbers[1..] } else { &[1, 100, 5_000] };
     set_up();
     by_hand();
-    let hosts: Vec<_> = (0..2).map(Host::new).collect();
+    let mut hosts: Vec<_> = (0..2).map(|index| Host::new(index, true)).collect();
     println!("{HEADER}");
-    for count in counts {
-        let mut cluster = table(*count);
+    for (count, has_fast_path) in counts.iter().map(|count| (*count, true)).chain([(counts[0], false)]) {
+        if !has_fast_path {
+            println!("without the fast path:");
+            hosts.iter_mut().for_each(|host| host.restart(false));
+        }
+        let mut cluster = table(count);
         let since = Instant::now();
         converge(&hosts, &cluster);
         let whole = since.elapsed() / 2;
@@ -211,27 +215,18 @@ fn compare(hosts: &[Host], rounds: usize) {
         way("by hand: mesh, hides the client", &own, ([10, 99, 0, 103], 8080), "/run/netns/d4".as_ref()),
         way("mesh, task elsewhere", &own, ([10, 99, 0, 1], FIRST_PORT), &server),
         way("mesh, task there", &own, ([10, 99, 0, 2], FIRST_PORT), &server),
+        way("by hand: the same VXLAN again", "/run/netns/d5".as_ref(), ([10, 7, 0, 6], 80), "/run/netns/d6".as_ref()),
     ];
     let results = alternate(&ways, rounds);
     // Compare each virtual address with the task's own address.
-    for (at, peer) in [0, 0, 1, 0, 4, 4, 4].into_iter().enumerate() {
+    for (at, peer) in [0, 0, 1, 0, 4, 4, 4, 0].into_iter().enumerate() {
         line(ways[at].name, &results[at], &results[peer]);
     }
     line("task's address, against Docker's", &results[1], &results[3]);
-    let networks = hosts.iter().map(|host| host.run_dir.join(format!("netns/net-{WIDE}"))).collect();
-    let parts: [(&str, Vec<PathBuf>); 3] = [
-        ("  without tables in containers", vec![client, server]),
-        ("  without the filter of senders", networks),
-        ("  without the hosts' tables", hosts.iter().map(|host| host.namespace.clone()).collect()),
-    ];
-    for (name, namespaces) in parts {
-        for namespace in namespaces {
-            sh_in(&namespace, "nft flush ruleset");
-        }
-        let results = alternate(&ways[..2], rounds);
-        line(name, &results[1], &results[0]);
-        assert!(hosts.iter().all(Host::repair), "{name}: nothing was missing");
-    }
+    line("virtual address, against Docker's", &results[2], &results[3]);
+    let state = hosts[0].fast_path();
+    let counts = state.counts.iter().filter(|count| count.frames > 0).map(|c| format!("{} {}", c.name, c.frames));
+    println!("  frames on the first node: {}{}", counts.collect::<Vec<_>>().join(", "), state.why_off);
 }
 
 /// Measures all paths in turn in each round.
@@ -245,10 +240,10 @@ fn alternate(ways: &[Way], rounds: usize) -> Vec<Vec<Round>> {
     results
 }
 
-/// Creates four hosts without rswarm (10.99.0.101 to 104), each with one container, connected in pairs by a VXLAN. The
-/// last two are configured like hosts of Docker: the third publishes the container of the fourth on port 8080.
+/// Creates six hosts without rswarm (10.99.0.101 to 106), each with one container, connected in pairs by a VXLAN. The
+/// second pair is configured like hosts of Docker: the third publishes the container of the fourth on port 8080.
 fn by_hand() {
-    for (number, other) in [(1, 2), (2, 1), (3, 4), (4, 3)] {
+    for (number, other) in [(1, 2), (2, 1), (3, 4), (4, 3), (5, 6), (6, 5)] {
         sh(&format!(
             "ip netns add p{number} && ip netns add m{number} && ip netns add d{number} \
              && ip link add plan{number} type veth peer name eth0 netns p{number} && ip link set plan{number} master lan up \
@@ -305,6 +300,7 @@ fn by_hand() {
 #[derive(Clone, Copy, Debug)]
 struct Round {
     gbit_per_s: f64,
+    gbit_per_s_of_four: f64,
     cpu_ns_per_byte: f64,
     trip_p50_us: f64,
     trip_p99_us: f64,
@@ -338,9 +334,20 @@ fn measure(way: &Way) -> Round {
         (stream, other)
     };
     let (gbit_per_s, cpu_ns_per_byte) = bulk(open(), BULK);
+    let streams = [(); 4].map(|()| open());
+    let streams = streams.map(|ends| std::thread::spawn(|| bulk(ends, BULK).0));
+    let gbit_per_s_of_four = streams.into_iter().map(|stream| stream.join().unwrap()).sum();
     let (trip_p50_us, trip_p99_us) = percentiles(round_trips(open(), TRIPS));
     let (connection_p50_us, connection_p99_us) = percentiles(connections(way, listener));
-    Round { gbit_per_s, cpu_ns_per_byte, trip_p50_us, trip_p99_us, connection_p50_us, connection_p99_us }
+    Round {
+        gbit_per_s,
+        gbit_per_s_of_four,
+        cpu_ns_per_byte,
+        trip_p50_us,
+        trip_p99_us,
+        connection_p50_us,
+        connection_p99_us,
+    }
 }
 
 fn percentiles(mut times: Vec<Duration>) -> (f64, f64) {
@@ -381,21 +388,22 @@ fn connections(way: &Way, listener: TcpListener) -> Vec<Duration> {
     times
 }
 
-const HEADER: &str = "median (ratio to what it is held against)     Gbit/s       CPU ns/B    round trip p50       p99 µs    \
-                      connection p50       p99 µs";
+const HEADER: &str = "median (ratio to its peer)                   Gbit/s  with 4 streams        CPU ns/B   round trip µs \
+                      99th percentile   connection µs 99th percentile";
 
 fn line(name: &str, ours: &[Round], theirs: &[Round]) {
     let cell = |of: fn(&Round) -> f64| {
         let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| of(ours) / of(theirs)).collect();
         format!("{:>8.2} ({:.2})", median(ours.iter().map(of).collect()), median(ratios))
     };
-    let fields: [fn(&Round) -> f64; 6] = [
+    let fields: [fn(&Round) -> f64; 7] = [
         |r| r.gbit_per_s,
+        |r| r.gbit_per_s_of_four,
         |r| r.cpu_ns_per_byte,
         |r| r.trip_p50_us,
         |r| r.trip_p99_us,
         |r| r.connection_p50_us,
         |r| r.connection_p99_us,
     ];
-    println!("  {name:<32}{}", fields.map(cell).join(" "));
+    println!("  {name:<34}{}", fields.map(cell).join(" "));
 }

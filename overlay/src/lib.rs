@@ -22,6 +22,7 @@ pub mod ports;
 mod addresses;
 mod echo;
 mod examine;
+mod fast;
 mod gateway;
 mod mute;
 mod name_table;

@@ -148,6 +148,8 @@ pub struct NodeOrders {
     pub data_path_port: u16,
     pub encrypted_port: u16,
     pub cluster: ClusterId,
+    /// Feature level of the cluster, or 0 if it is below 3.
+    pub level: u32,
 }
 
 /// Complete desired state of a node at one log position.

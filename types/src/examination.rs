@@ -58,6 +58,37 @@ pub struct Examination {
     pub certificate: Option<Validity>,
     /// Addresses outside the cluster's networks that the host uses.
     pub network: HostNetwork,
+    /// `None` = the node's version has no fast path.
+    pub fast_path: Option<FastPathState>,
+}
+
+/// How a node uses eBPF programs for container networks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FastPathState {
+    /// Why the node uses no programs; empty = it uses them.
+    pub why_off: String,
+    /// Why nftables translates virtual addresses although programs carry the frames; empty = socket hooks do.
+    pub why_no_hooks: String,
+    /// Number of containers that have nftables rules for virtual addresses.
+    pub containers_with_tables: u32,
+    pub detours: Vec<Detour>,
+    /// Frames since the daemon started.
+    pub counts: Vec<FrameCount>,
+}
+
+/// A node whose frames cannot take the fast path on the reporting node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Detour {
+    pub node: NodeId,
+    pub reason: String,
+}
+
+/// Number of frames that took the fast path in one direction, or left it for one reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FrameCount {
+    pub name: String,
+    pub is_fast: bool,
+    pub frames: u64,
 }
 
 /// State of the node's gossip.

@@ -16,7 +16,7 @@ use rswarm_api::tls::Credentials;
 use rswarm_overlay::{Answers, Checkup, Overlay, Question};
 use rswarm_types::NodeId;
 use rswarm_types::examination::{
-    DiskProbe, Examination, ExaminePeer, ExamineRequest, ManagerReach, NamesProbe, PathProbe,
+    DiskProbe, Examination, ExaminePeer, ExamineRequest, FastPathState, ManagerReach, NamesProbe, PathProbe,
 };
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::units::TimestampMs;
@@ -69,12 +69,14 @@ pub async fn node(
         gossip: Some(overlay.gossip_state()),
         certificate: Some(credentials.validity()),
         network: read_host_network().await.unwrap_or_default(),
+        fast_path: networks.fast_path,
     }
 }
 
 #[derive(Default)]
 struct Networks {
     checkup: Checkup,
+    fast_path: Option<FastPathState>,
     paths: Vec<PathProbe>,
     names: NamesProbe,
     unseen: Vec<String>,
@@ -86,6 +88,7 @@ async fn networks(request: &ExamineRequest, overlay: &Overlay) -> Networks {
         unseen.push(format!("kernel state: {}", error.report()));
         Checkup::default()
     });
+    let fast_path = Some(overlay.fast_path().await);
     let (sizes, probed) = (checkup.sizes, request.clone());
     let lasting = overlay.lasting(checkup.kernel.clone());
     let echoes = rswarm_runtime::blocking(move || rswarm_overlay::exchange(&probed, sizes));
@@ -110,7 +113,7 @@ async fn networks(request: &ExamineRequest, overlay: &Overlay) -> Networks {
         path.narrow = checkup.narrow.get(&path.node).copied();
         path.gossip_stream = streams.get(&path.node).copied();
     }
-    Networks { checkup: Checkup { kernel, ..checkup }, paths, names, unseen }
+    Networks { fast_path, checkup: Checkup { kernel, ..checkup }, paths, names, unseen }
 }
 
 /// Returns for each peer whether its gossip port accepts connections.

@@ -15,7 +15,7 @@ use rswarm_runtime::Sandbox;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::edge::table::EdgeTable;
-use rswarm_types::examination::{Examination, ExamineRequest};
+use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
 use rswarm_types::node::{GenericResource, PortProblem};
 use rswarm_types::session::{LogBatch, StreamRequest};
@@ -207,6 +207,11 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the edge's metrics in Prometheus' text format.
     async fn edge_metrics(&self) -> String {
         String::new()
+    }
+
+    /// Returns how the node uses the fast path.
+    async fn fast_path(&self) -> FastPathState {
+        FastPathState::default()
     }
 
     /// Reverts changes that another program has made to the networks. Returns whether there were any.

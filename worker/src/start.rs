@@ -93,6 +93,8 @@ pub struct WorkerConfig {
     pub tunnel_key_life: Duration,
     /// Encrypt networks in netd, even if the kernel has WireGuard.
     pub user_space_tunnels: bool,
+    /// Why the daemon's settings forbid the fast path, if they do.
+    pub no_fast_path: Option<String>,
     /// The address of this host that carries VXLAN frames.
     pub data_path_address: IpAddr,
     pub runtime: Runtime,
@@ -211,6 +213,7 @@ impl Worker {
             gateway_hint: remembered.gateway,
             tunnel_keys: ring.files(),
             seals_in_user_space: config.user_space_tunnels,
+            no_fast_path: config.no_fast_path.clone(),
             remapped: config
                 .runtime
                 .user_map()

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use ipnet::IpNet;
 use rswarm_types::assignment::{AssignedNetwork, LogId};
+use rswarm_types::examination::FastPathState;
 use rswarm_types::node::Roots;
 use rswarm_types::{NodeId, Table};
 use tokio::sync::{mpsc, oneshot};
@@ -183,6 +184,11 @@ impl Worker {
     /// Returns the edge's metrics in Prometheus' text format, or nothing if no edge runs.
     pub async fn edge_metrics(&self) -> String {
         self.inner.host.edge_metrics().await
+    }
+
+    /// Returns how the node uses the fast path.
+    pub async fn fast_path(&self) -> FastPathState {
+        self.inner.host.fast_path().await
     }
 
     /// Returns whether this node has a running container or an edge.

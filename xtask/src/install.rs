@@ -20,6 +20,7 @@ const BUSYBOX: Package = package("busybox-static", "/var/lib/dpkg/info/busybox-s
 
 /// Packages for the demo and the lab.
 pub const DEMO: &[Package] = &[
+    package("clang-14", "clang-14"),
     package("curl", "curl"),
     package("docker-registry", "docker-registry"),
     package("iproute2", "ip"),
@@ -47,6 +48,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("dbus", "dbus-daemon"),
     package("dnsutils", "dig"),
     package("docker.io", "dockerd"),
+    package("ethtool", "ethtool"),
     package("firewalld", "firewalld"),
     package("git", "git"),
     package("iptables", "iptables-legacy"),

@@ -25,8 +25,12 @@ wire_enum!(KernelKind {
 wire_struct!(ExamineRequest => pb::ExamineRequest { run, node, peers, managers });
 wire_struct!(ExaminePeer => pb::ExaminePeer { node, address, ingress });
 wire_struct!(Examination => pb::Examination {
-    at, took_ms, managers, paths, kernel, unseen, has_foreign_drop, gossip, certificate, network; sizes, disk, names
+    at, took_ms, managers, paths, kernel, unseen, has_foreign_drop, gossip, certificate, network, fast_path;
+    sizes, disk, names
 });
+wire_struct!(FastPathState => pb::FastPathState { why_off, why_no_hooks, containers_with_tables, detours, counts });
+wire_struct!(Detour => pb::Detour { node, reason });
+wire_struct!(FrameCount => pb::FrameCount { name, is_fast, frames });
 wire_struct!(ProbeSizes => pb::ProbeSizes { underlay, overlay });
 wire_struct!(ManagerReach => pb::ManagerReach { address, error });
 wire_struct!(GossipState => pb::GossipState { is_running, dead });

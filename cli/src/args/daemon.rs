@@ -56,6 +56,9 @@ pub struct Daemon {
     /// Encrypt networks in user space, even if the kernel supports WireGuard
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub user_space_tunnels: Option<bool>,
+    /// Use only bridges and nftables for container networks, without eBPF programs
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub no_fast_path: Option<bool>,
     /// Keep the cluster at an older feature level, so that this node can return to an older version
     #[arg(long, value_name = "LEVEL")]
     pub feature_level: Option<u32>,

@@ -47,6 +47,9 @@ pub fn text(diagnosis: &pb::Diagnosis) -> String {
         let verdict = verdict(check.warnings, check.faults);
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{verdict:<5}{:<NAME_WIDTH$}{}", check.name, check.summary);
+        for detail in &check.details {
+            let _ = writeln!(text, "     {}", one_line(detail));
+        }
         for finding in diagnosis.findings.iter().filter(|f| f.check == check.name) {
             let kind = if finding.is_fault { "fault" } else { "warning" };
             let _ = writeln!(text, "     {kind} {}: {}", finding.code, one_line(&finding.problem));
@@ -67,6 +70,7 @@ pub fn json(diagnosis: &pb::Diagnosis) -> Json {
             .with("Summary", &check.summary)
             .with("Warnings", check.warnings)
             .with("Faults", check.faults)
+            .with("Details", list(&check.details, Json::from))
     });
     let findings = list(&diagnosis.findings, |finding| {
         Object::new()
@@ -85,8 +89,13 @@ mod tests {
     use super::*;
 
     fn diagnosis() -> pb::Diagnosis {
-        let check =
-            |name: &str, warnings, faults| pb::Check { name: name.into(), summary: "3 pairs".into(), warnings, faults };
+        let check = |name: &str, warnings, faults| pb::Check {
+            name: name.into(),
+            summary: "3 pairs".into(),
+            warnings,
+            faults,
+            details: Vec::new(),
+        };
         let finding = |code: &str, check: &str, is_fault, nodes: &[&str]| pb::Finding {
             code: code.into(),
             check: check.into(),

@@ -15,7 +15,7 @@ use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, OnUpdate, Publish
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
-use rswarm_types::{NetworkId, NodeId, ServiceId, Table};
+use rswarm_types::{NetworkId, NodeId, ServiceId, Table, level};
 
 pub fn orders(state: &State, node: &Node) -> NodeOrders {
     NodeOrders {
@@ -28,6 +28,7 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         data_path_port: state.cluster().map_or(0, |c| c.spec.data_path_port),
         encrypted_port: state.cluster().map_or(0, |c| c.spec.encrypted_port),
         cluster: state.cluster().map_or_else(Default::default, |c| c.id),
+        level: if state.level() >= level::FAST_PATH { state.level() } else { 0 },
     }
 }
 

@@ -158,6 +158,7 @@ fn to_pb(diagnosis: Diagnosis, began: Instant) -> pb::Diagnosis {
         pb::Check {
             name: check.to_string(),
             summary: diagnosis.summaries.get(&check).cloned().unwrap_or_default(),
+            details: diagnosis.details.get(&check).cloned().unwrap_or_default(),
             warnings: of_check(false),
             faults: of_check(true),
         }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod domains;
+mod fast_path;
 mod node;
 mod paths;
 mod subnets;
@@ -32,6 +33,7 @@ pub enum Check {
     Managers,
     ControlPort,
     DataPath,
+    FastPath,
     PathMtu,
     Gossip,
     Tunnels,
@@ -46,11 +48,12 @@ pub enum Check {
 }
 
 impl Check {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Nodes,
         Self::Managers,
         Self::ControlPort,
         Self::DataPath,
+        Self::FastPath,
         Self::PathMtu,
         Self::Gossip,
         Self::Tunnels,
@@ -72,6 +75,7 @@ impl fmt::Display for Check {
             Self::Managers => "managers",
             Self::ControlPort => "control port",
             Self::DataPath => "data path",
+            Self::FastPath => "fast path",
             Self::PathMtu => "path MTU",
             Self::Gossip => "gossip",
             Self::Tunnels => "tunnels",
@@ -141,6 +145,8 @@ pub struct Observed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
     pub summaries: BTreeMap<Check, String>,
+    /// Lines that explain a summary, but describe no problem.
+    pub details: BTreeMap<Check, Vec<String>>,
     pub findings: Vec<Finding>,
 }
 
@@ -180,6 +186,7 @@ pub fn diagnose(observed: &Observed) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     cluster::judge(observed, &mut diagnosis);
     paths::judge(observed, &mut diagnosis);
+    fast_path::judge(observed, &mut diagnosis);
     node::judge(observed, &mut diagnosis);
     subnets::judge(observed, &mut diagnosis);
     domains::judge(observed, &mut diagnosis);

@@ -489,3 +489,31 @@ fn a_certificate_that_was_not_renewed_and_nodes_of_different_versions() {
     check(old, "feature-level", false, &["n3"], &["uses feature level 0 of", ": n3 runs", "upgrade"]);
     check(skew, "version-skew", false, &["n1", "n2", "n3"], &["9.9.9 on n3", "newest"]);
 }
+
+#[test]
+fn each_pair_without_the_fast_path_is_explained_and_is_no_finding() {
+    let mut observed = healthy();
+    let counted = |name: &str, is_fast, frames| FrameCount { name: name.into(), is_fast, frames };
+    found(&mut observed, 1).fast_path = Some(FastPathState {
+        containers_with_tables: 1,
+        counts: vec![counted("sent", true, 70), counted("too-large", false, 2), counted("refused", false, 0)],
+        ..FastPathState::default()
+    });
+    let counts = vec![counted("received", true, 30), counted("too-large", false, 1)];
+    found(&mut observed, 2).fast_path =
+        Some(FastPathState { why_no_hooks: "no cgroup".into(), counts, ..FastPathState::default() });
+    assert!(diagnose(&observed).summaries[&Check::FastPath].starts_with("2 of 3 nodes, 1 of 3 pairs; "));
+    let detours = [2, 3].map(|node| Detour { node: NodeId(node), reason: "a VPN".into() });
+    found(&mut observed, 1).fast_path.as_mut().unwrap().detours = detours.into();
+    let diagnosis = diagnose(&observed);
+    assert!(diagnosis.summaries[&Check::FastPath].starts_with("2 of 3 nodes, 0 of 3 pairs; "));
+    let expected = [
+        "n3: all frames use the bridge: the version has no fast path",
+        "n1: frames to and from n2, n3 use the bridge: a VPN",
+        "n2: nftables translates virtual addresses: no cgroup",
+        "n1: nftables translates virtual addresses in 1 container: started without the fast path, or SCTP is in use",
+        "frames on the fast path: 100; left to the bridge: 3 too-large",
+    ];
+    assert_eq!(diagnosis.details[&Check::FastPath], expected);
+    assert_eq!(diagnosis.findings, []);
+}

@@ -2,6 +2,7 @@
 
 pub mod bridges;
 mod claims;
+pub mod fast;
 mod frames;
 pub mod here;
 mod host;
@@ -26,6 +27,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use fast::{FastFacts, FastPlan};
 use here::Here;
 use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
@@ -114,6 +116,7 @@ pub struct HostFacts {
     pub decided: BTreeSet<Version>,
     /// Whether the kernel can modify outgoing frames (Linux 5.16 or newer).
     pub has_egress_hook: bool,
+    pub fast: FastFacts,
 }
 
 /// Ports of a DNS server on 127.0.0.11.
@@ -159,6 +162,7 @@ impl HostFacts {
             closed: BTreeSet::new(),
             decided: BTreeSet::new(),
             has_egress_hook: true,
+            fast: FastFacts::default(),
         }
     }
 }
@@ -185,6 +189,7 @@ pub struct Desired {
     pub untouched: BTreeSet<NamespaceKey>,
     /// Objects that cannot be created, and why.
     pub failures: Vec<(Subject, String)>,
+    pub fast: FastPlan,
 }
 
 impl Desired {
@@ -217,7 +222,7 @@ impl Planner {
         let view = View::new(assignments, facts, &self.here);
         self.reach.follow(&view);
         self.redirections.retain(|task, (ports, _)| facts.dns.get(task) == Some(&*ports));
-        for (task, ports) in &facts.dns {
+        for (task, ports) in facts.dns.iter().filter(|(task, _)| !facts.fast.is_hooked(**task)) {
             self.redirections.entry(*task).or_insert_with(|| (*ports, Arc::new(rules::dns(*ports))));
         }
         let mut desired = Desired::default();
@@ -228,6 +233,7 @@ impl Planner {
         tunnels::add(&view, &mut desired);
         network::add(&view, networks, &self.sandboxes, &mut desired);
         host::add(&view, &mut self.reach, &self.sandboxes, &mut desired);
+        fast::add(&view, &self.reach, &mut desired);
         for task in sandboxes {
             let key = NamespaceKey::Sandbox(*task);
             if !desired.world.namespaces.contains_key(&key) {

@@ -10,9 +10,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use imbl::OrdSet;
+use ipnet::IpNet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, Endpoint, NodeOrders, Peer};
 use rswarm_types::network::Addresses;
-use rswarm_types::spec::{NetworkDriver, PortConfig};
+use rswarm_types::spec::{NetworkDriver, PortConfig, Protocol};
 use rswarm_types::table::Row;
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table as Rows, TaskId};
 
@@ -47,6 +48,10 @@ pub struct Reach {
     pub sandboxes: BTreeMap<BTreeSet<NetworkId>, Inside>,
     /// Version of `sandboxes`, which grows with each change.
     pub version: u64,
+    /// The virtual addresses of all networks on this node, for the socket hooks.
+    pub virtual_addresses: ClaimedMap<ServiceId, IpAddr, (u32, Pool<IpAddr>)>,
+    /// Addresses that may answer connections to `virtual_addresses`.
+    pub on_overlays: ClaimedSet<TaskId, IpAddr>,
     /// Routes over the ingress network to endpoints on other nodes.
     pub routes: ClaimedSet<TaskId, Route>,
     /// Addresses that may answer connections to published ports of this node.
@@ -78,13 +83,15 @@ struct Seen {
     held: OrdSet<PublishedPort>,
 }
 
-/// Endpoints of an overlay network on other nodes.
+/// Endpoints of an overlay network on other nodes, and its virtual addresses.
 #[derive(Clone, Debug, Default)]
 pub struct Remotes {
     pub forwarding: ClaimedMap<TaskId, (String, Mac), IpAddr>,
     pub neighbours: ClaimedMap<TaskId, (String, IpAddr), Mac>,
     /// Why nothing can be sent to a node.
     pub faults: ClaimedMap<TaskId, NodeId, String>,
+    /// The virtual addresses, as addresses of the bridge.
+    pub virtual_addresses: ClaimedSet<ServiceId, (String, IpNet)>,
 }
 
 /// Services that tasks on the same networks can reach.
@@ -98,6 +105,8 @@ pub struct Inside {
     pub balancer: Arc<Table>,
     /// Addresses that may answer connections from these tasks.
     pub backends: ClaimedSet<TaskId, IpAddr>,
+    /// Services that publish a port for SCTP.
+    with_sctp: BTreeSet<ServiceId>,
 }
 
 /// Owner of a published port. Services take precedence over tasks.
@@ -130,6 +139,8 @@ impl Default for Reach {
             networks: BTreeMap::new(),
             sandboxes: BTreeMap::new(),
             version: 0,
+            virtual_addresses: ClaimedMap::default(),
+            on_overlays: ClaimedSet::default(),
             routes: ClaimedSet::default(),
             backends: ClaimedSet::default(),
             ports: Claims::default(),
@@ -144,7 +155,13 @@ impl Inside {
     fn new() -> Self {
         let pools = Pools::of_virtual_addresses();
         let balancer = Arc::new(pools.table.clone());
-        Self { addresses: Claims::default(), pools, is_changed: false, balancer, backends: ClaimedSet::default() }
+        let (backends, with_sctp) = (ClaimedSet::default(), BTreeSet::new());
+        Self { addresses: Claims::default(), pools, is_changed: false, balancer, backends, with_sctp }
+    }
+
+    /// Returns whether these tasks can reach a service that is known to use SCTP.
+    pub fn has_sctp(&self) -> bool {
+        !self.with_sctp.is_empty()
     }
 }
 
@@ -201,8 +218,8 @@ impl Reach {
         *self = Self { slots, version: self.version + 1, ground: Some(ground), ..Self::default() };
     }
 
-    /// Adds and removes entries, so that they match the networks of the sandboxes. Returns whether there are new
-    /// entries, which are still empty.
+    /// Adds and removes entries, so that they match the networks of the sandboxes. Returns whether all rows must be
+    /// processed again: new entries are still empty, and a removed network leaves its addresses behind.
     fn make_room(&mut self, view: &View<'_>) -> bool {
         let sets: BTreeSet<_> = view.here.sets.keys().filter(|set| !set.is_empty()).collect();
         let used: BTreeSet<NetworkId> = sets.iter().copied().flatten().copied().collect();
@@ -214,6 +231,7 @@ impl Reach {
         }
         self.sandboxes.retain(|set, _| sets.contains(set));
         self.names.retain(|id, _| used.contains(id));
+        let overlays = self.networks.len();
         self.networks.retain(|id, _| used.contains(id) && is_overlay(id));
         let known = (self.sandboxes.len(), self.names.len(), self.networks.len());
         for set in sets {
@@ -225,7 +243,7 @@ impl Reach {
                 self.networks.entry(id).or_default();
             }
         }
-        known != (self.sandboxes.len(), self.names.len(), self.networks.len())
+        known.2 != overlays || known != (self.sandboxes.len(), self.names.len(), self.networks.len())
     }
 
     fn slots(&self) -> Slots {
@@ -305,6 +323,8 @@ impl Reach {
             inside.backends.set(task, networks.iter().filter_map(on).flat_map(Addresses::iter));
             self.version += 1;
         }
+        let overlays = touched.iter().filter(|id| self.networks.contains_key(id));
+        self.on_overlays.set(task, overlays.filter_map(on).flat_map(Addresses::iter));
         let ingress = endpoint.map(|e| e.ingress).unwrap_or_default();
         let here = endpoint.filter(|e| view.is_local(e)).and_then(|e| view.gateway_addresses(e.task));
         self.backends.set(task, ingress.iter().chain(here.unwrap_or_default().iter()));
@@ -335,8 +355,14 @@ impl Reach {
                     pools.push((vip, virtual_pool(view, service, *network, vip, &open, before)));
                 }
             }
+            if !pools.is_empty() && service.is_some_and(|s| s.ports.iter().any(|p| p.protocol == Protocol::Sctp)) {
+                inside.with_sctp.insert(id);
+            } else {
+                inside.with_sctp.remove(&id);
+            }
             inside.set(id, pools);
         }
+        self.set_virtual_addresses(view, id, &open);
         let pools = service.map(|service| self.port_pools(view, service, &open)).unwrap_or_default();
         self.set_ports(Owner::Service(id), pools);
         // Draining tasks continue to answer their clients.
@@ -344,6 +370,24 @@ impl Reach {
         let ports = service.into_iter().flat_map(|service| held_ports(view, service));
         let backends = |(frontend, target)| (frontend, listed(frontend, backends(view, frontend, target, &live)));
         self.port_backends.set(Owner::Service(id), ports.map(backends).collect());
+    }
+
+    fn set_virtual_addresses(&mut self, view: &View<'_>, id: ServiceId, open: &[&Endpoint]) {
+        let service = view.assignments.services.get(id);
+        let mut pools = Vec::new();
+        for (network, remotes) in &mut self.networks {
+            let vips = service.and_then(|s| s.vips.iter().find(|(of, _)| of == network)).map(|(_, vips)| *vips);
+            let vips = vips.unwrap_or_default();
+            remotes.virtual_addresses.set(id, vips.iter().map(|vip| (names::BRIDGE.to_owned(), IpNet::from(vip))));
+            let Some((service, vni)) = service.zip(view.assignments.networks.get(*network).map(|n| n.vni)) else {
+                continue;
+            };
+            for vip in vips.iter() {
+                let before = self.virtual_addresses.map.get(&vip).map(|(_, pool)| &pool.slots);
+                pools.push((vip, (vni, virtual_pool(view, service, *network, vip, open, before))));
+            }
+        }
+        self.virtual_addresses.set(id, pools);
     }
 
     /// See [`Namespace::port_backends`](crate::model::Namespace).

@@ -136,11 +136,17 @@ impl Sandboxes {
                 let made = self.make(view, task, gateway_address, redirection.cloned());
                 self.made.insert(task.id, made);
             }
-            if (is_reach_other || !is_known)
-                && let Some(Made { namespace: Ok(namespace), networks, .. }) = self.made.get_mut(&task.id)
+            if let Some(Made { namespace: Ok(namespace), networks, .. }) = self.made.get_mut(&task.id)
                 && let Some(inside) = reach.sandboxes.get(networks)
             {
-                add_balancer(namespace, inside);
+                let fast = &view.facts.fast;
+                let is_due = match namespace.tables.contains_key(&names::balancer_table()) {
+                    true => is_reach_other,
+                    false => !fast.is_hooked(task.id) || fast.with_balancer.contains(&task.id) || inside.has_sctp(),
+                };
+                if is_due {
+                    add_balancer(namespace, inside);
+                }
             }
         }
         if self.made.len() > tasks.len() {

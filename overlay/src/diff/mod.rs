@@ -369,11 +369,12 @@ impl<'a> Plan<'a> {
         let gone: Vec<_> = gone.copied().collect();
         for key in gone.into_iter().rev() {
             // If a TCP connection in a namespace cannot end, the kernel keeps the namespace for minutes. Others may
-            // need the VNI, the port or the address in the LAN at once, so delete these interfaces now.
+            // need the VNI, the port, the name or the address in the LAN at once, so delete these interfaces now.
             //
             // Interfaces on the gateway can stay, because new containers get other addresses until then. Deleting an
             // interface takes the kernel at least 10 ms, and every container has one there.
-            let held = self.is(key).links.iter().filter(|(_, link)| match &link.kind {
+            let held = self.is(key).links.iter().filter(|(name, link)| match &link.kind {
+                LinkKind::Veth => *name == names::FAST,
                 LinkKind::Vxlan { .. } | LinkKind::SealedVxlan { .. } | LinkKind::WireGuard => true,
                 kind @ LinkKind::Macvlan { .. } => *kind != LinkKind::on_gateway(),
                 _ => false,
@@ -402,6 +403,8 @@ impl<'a> Plan<'a> {
         let links = &self.wanted(key).links;
         let on_gateway = |device: &String| links.get(device).is_some_and(|link| link.kind == LinkKind::on_gateway());
         self.remove_addresses(key, |device| !is_sandbox || on_gateway(device));
+        // A bridge loses its neighbours with its last virtual address.
+        self.add_entries(key);
         self.remove_links(key, |link| !is_sandbox || link.kind == LinkKind::on_gateway());
         let name = names::host_table();
         if is_last(key, &name, want) && self.is(key).tables.contains_key(&name) {

@@ -39,6 +39,8 @@ struct Shape {
     block_of_second: bool,
     /// Kind of the local network on node 0; see [`add_local`].
     local: u8,
+    /// 0 = no fast path, 1 = only programs for frames, 2 = also socket hooks.
+    fast: u8,
 }
 
 fn shape() -> impl Strategy<Value = Shape> {
@@ -50,10 +52,10 @@ fn shape() -> impl Strategy<Value = Shape> {
         prop::collection::vec(any::<bool>(), usize::from(NODES)),
         any::<bool>(),
         any::<u8>(),
-        (any::<bool>(), any::<bool>(), 0..6u8, any::<bool>(), any::<bool>()),
+        (any::<bool>(), any::<bool>(), 0..6u8, any::<bool>(), any::<bool>(), 0..3u8),
     )
         .prop_map(|(networks_of_services, published, tasks, up, has_ingress, sandboxes, rest)| {
-            let (forward_drop, block_of_second, local, is_sealed, by_kernel) = rest;
+            let (forward_drop, block_of_second, local, is_sealed, by_kernel, fast) = rest;
             Shape {
                 networks_of_services,
                 published,
@@ -66,6 +68,7 @@ fn shape() -> impl Strategy<Value = Shape> {
                 forward_drop,
                 block_of_second,
                 local,
+                fast,
             }
         })
 }
@@ -118,6 +121,7 @@ fn basis(shape: &Shape) -> (Arc<Assignments>, HostFacts, BTreeSet<TaskId>) {
         cluster.networks.retain(|n| !n.ingress);
     }
     let mut facts = HostFacts::new(addresses[0], crate::gateway::example());
+    (facts.fast.has_programs, facts.fast.has_hooks) = (shape.fast > 0, shape.fast > 1);
     facts.is_sealed_by_kernel = shape.by_kernel;
     facts.tunnel_keys = vec![KeyFile { path: "/tunnel.key".into(), public: TunnelKey([1; 32]) }];
     facts.met = shape.up[1].then_some((TunnelKey([12; 32]), Duration::ZERO)).into_iter().collect();

@@ -266,6 +266,10 @@ impl World {
         self.namespaces.get(&NamespaceKey::Host).unwrap_or(&EMPTY)
     }
 
+    pub fn has(&self, key: NamespaceKey) -> bool {
+        self.namespaces.contains_key(&key)
+    }
+
     /// Forgets pairs if one of their ends no longer exists.
     pub fn forget_halves(&mut self) {
         let namespaces = &self.namespaces;

@@ -23,6 +23,8 @@ pub const INGRESS: &str = "rswarm_vxi";
 pub const BRIDGE: &str = "br0";
 /// VXLAN device of an overlay network in its namespace.
 pub const VXLAN: &str = "vxlan0";
+/// Interface in a network's namespace through which the fast path exchanges frames with the host.
+pub const FAST: &str = "rswfast";
 /// WireGuard device in the namespace of the tunnels.
 pub const WIREGUARD: &str = "wg0";
 pub const LOOPBACK: &str = "lo";
@@ -42,6 +44,11 @@ const ID_TAIL: usize = 14;
 /// Returns the name of the host's end of a task's interface in a network.
 pub fn network_veth(task: TaskId) -> String {
     format!("rswv{}", &task.to_string()[ID_TAIL..])
+}
+
+/// Returns the name of the host's end of the pair whose other end is [`FAST`].
+pub fn fast_veth(network: NetworkId) -> String {
+    format!("rswx{}", &network.to_string()[ID_TAIL..])
 }
 
 const TUNNELS_PIN: &str = "tunnels";
@@ -127,7 +134,9 @@ mod tests {
     #[test]
     fn interface_names_fit_fifteen_characters() {
         let task = TaskId(u128::MAX);
-        for name in [network_veth(task), GATEWAY.into(), GATEWAY_INNER.into(), INGRESS.into()] {
+        for name in
+            [network_veth(task), fast_veth(NetworkId(u128::MAX)), GATEWAY.into(), GATEWAY_INNER.into(), INGRESS.into()]
+        {
             assert!(name.len() <= 15 && name.starts_with(HOST_PREFIX), "{name}");
         }
     }

@@ -115,7 +115,7 @@ impl Kernel {
         (outcomes.len(), outcomes)
     }
 
-    fn index(&mut self, key: NamespaceKey, name: &str) -> Result<u32, KernelError> {
+    pub(crate) fn index(&mut self, key: NamespaceKey, name: &str) -> Result<u32, KernelError> {
         if let Some(index) = self.opened(key)?.indexes.get(name) {
             return Ok(*index);
         }

@@ -64,6 +64,7 @@ pub struct HostTraits {
 pub(super) struct Open {
     /// The kernel's number of the namespace; 0 if unknown.
     number: u64,
+    cookie: Option<u64>,
     pub route: Option<Socket>,
     pub netfilter: Socket,
     pub wireguard: Option<WireGuardSocket>,
@@ -212,7 +213,13 @@ impl Kernel {
         self.open.get_mut(&key).ok_or_else(|| KernelError::NoInterface(key.to_string()))
     }
 
-    pub(super) fn route_socket(&mut self, key: NamespaceKey) -> Result<&mut Socket, KernelError> {
+    /// Returns the number by which eBPF programs know a namespace.
+    pub(crate) fn cookie(&mut self, key: NamespaceKey) -> Result<u64, KernelError> {
+        let open = self.opened(key)?;
+        Ok(*open.cookie.insert(open.cookie.map_or_else(|| open.netfilter.namespace_cookie(), Ok)?))
+    }
+
+    pub(crate) fn route_socket(&mut self, key: NamespaceKey) -> Result<&mut Socket, KernelError> {
         if self.opened(key)?.route.is_none() {
             let socket = self.enter(key, || Socket::open(NETLINK_ROUTE).map_err(io::Error::other))?;
             self.opened(key)?.route = Some(socket);
@@ -293,6 +300,7 @@ fn commit_apart(change: RulesetChange) -> io::Result<()> {
 pub(super) fn open_sockets() -> Result<Open, NetlinkError> {
     Ok(Open {
         number: namespaces::number(),
+        cookie: None,
         route: Some(Socket::open(NETLINK_ROUTE)?),
         netfilter: Socket::open(NETLINK_NETFILTER)?,
         wireguard: None,

@@ -97,6 +97,15 @@ impl Socket {
         Ok(Self { raw, sequence: 0, buffer: Vec::with_capacity(RECEIVE_BYTES) })
     }
 
+    /// Returns the cookie of the socket's network namespace.
+    ///
+    /// # Errors
+    ///
+    /// Before Linux 5.14.
+    pub fn namespace_cookie(&self) -> Result<u64, NetlinkError> {
+        crate::sys::namespace_cookie(&self.raw).map_err(NetlinkError::Socket)
+    }
+
     /// Sends requests in batches. All are tried, even after an error.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rswarm_types::NodeId;
-use rswarm_types::examination::{Echo, ExamineRequest, KernelDifference};
+use rswarm_types::examination::{Echo, ExamineRequest, FastPathState, KernelDifference};
 
 use super::{Overlay, OverlayError, blocking};
 use crate::examine::{Answers, Checkup};
@@ -60,6 +60,11 @@ impl Overlay {
         let (_, mut checkup) = blocking(state, |state| state.shell.checkup()).await?;
         kernel.append(&mut checkup.kernel);
         Ok(Checkup { kernel, ..checkup })
+    }
+
+    /// Returns how this node uses the fast path.
+    pub async fn fast_path(&self) -> FastPathState {
+        self.inner.state.lock().await.shell.fast_path()
     }
 
     /// Makes netd contact the peers in the request and all its tunnels. For tunnels in the kernel, the result shows who

@@ -47,7 +47,7 @@ const SWEEP_POLL: Duration = Duration::from_millis(20);
 /// Settings of the overlay.
 #[derive(Clone, Debug)]
 pub struct OverlayConfig {
-    /// Folder that contains `netns/` and `netd/`.
+    /// Folder that contains `netns/`, `bpf/` and `netd/`.
     pub run_dir: PathBuf,
     /// Address of this host for VXLAN frames.
     pub data_path_address: IpAddr,
@@ -61,6 +61,8 @@ pub struct OverlayConfig {
     pub tunnel_keys: Vec<KeyFile>,
     /// Whether netd encrypts networks even if the kernel supports WireGuard.
     pub seals_in_user_space: bool,
+    /// Why the daemon's settings forbid the fast path, if they do.
+    pub no_fast_path: Option<String>,
     /// Creates the sandboxes of containers that run in user namespaces; `None` if the node has no `userns-remap`.
     pub remapped: Option<NamespaceSource>,
 }

@@ -11,7 +11,7 @@ use rtnetlink::MulticastGroup;
 use tokio::time::{Instant, timeout_at};
 
 use super::disturbance::DEBOUNCE;
-use super::{Overlay, OverlayError, blocking};
+use super::{Overlay, OverlayError, State, blocking};
 use crate::gateway::holds;
 use crate::model::{Namespace, RoutingRule, Version, names};
 use crate::net::kernel::NETLINK_ROUTE;
@@ -36,6 +36,8 @@ enum Change {
     AddressGone(IpAddr),
     /// A route of another program was added, with its destination and source address.
     RouteCame(IpNet, Option<IpAddr>),
+    /// A route of another program was added or removed. This includes default routes.
+    RouteTurned,
     /// One of our routes was removed, with its table and destination.
     RouteGone(u32, IpNet),
     /// A routing rule of another program was added, with its priority.
@@ -58,8 +60,13 @@ impl Change {
             DelLink(link) => readings::link_state(link).map(|(name, _)| Self::LinkGone(name)),
             NewAddress(message) => address(message).map(Self::AddressCame),
             DelAddress(message) => address(message).map(Self::AddressGone),
-            NewRoute(route) => readings::foreign_route(route).map(|(to, source)| Self::RouteCame(to, source)),
-            DelRoute(route) => readings::own_route(route).map(|(table, to)| Self::RouteGone(table, to)),
+            NewRoute(route) if readings::own_route(route).is_some() => None,
+            NewRoute(route) => Some(
+                readings::foreign_route(route).map_or(Self::RouteTurned, |(to, source)| Self::RouteCame(to, source)),
+            ),
+            DelRoute(route) => {
+                Some(readings::own_route(route).map_or(Self::RouteTurned, |(table, to)| Self::RouteGone(table, to)))
+            }
             NewRule(rule) => readings::foreign_rule(rule).map(Self::RuleCame),
             DelRule(rule) => readings::own_rule(rule).map(Self::RuleGone),
             _ => None,
@@ -77,7 +84,7 @@ impl Change {
             Self::LinkGone(name) => host.links.contains_key(name),
             Self::LinkDown(name) => host.links.get(name).is_some_and(|link| link.is_up),
             Self::LinkUp(name, mtu) => path.is_some_and(|(path, known)| path == name && known != mtu),
-            Self::AddressCame(_) => false,
+            Self::AddressCame(_) | Self::RouteTurned => false,
             Self::AddressGone(address) => host.addresses.iter().any(|(_, net)| net.addr() == *address),
             // Other programs may use the gateway's IPv4 subnet. Ignore the routes that the kernel creates for our own
             // addresses.
@@ -100,6 +107,14 @@ impl Change {
             Self::LinkUp(name, _) => !name.starts_with(names::HOST_PREFIX),
             Self::AddressCame(address) => !host.addresses.iter().any(|(_, net)| net.addr() == *address),
             _ => false,
+        }
+    }
+
+    /// Returns whether packets to other nodes may now take another route.
+    fn may_move_hops(&self) -> bool {
+        match self.link() {
+            Some(name) => !name.starts_with(names::HOST_PREFIX),
+            None => matches!(self, Self::RouteCame(..) | Self::RouteTurned | Self::RuleCame(_) | Self::AddressGone(_)),
         }
     }
 
@@ -191,9 +206,16 @@ impl Overlay {
             if changes.iter().any(|change| disturbs(change) || is_published_at(change)) {
                 return Ok(());
             }
-            if changes.iter().any(|change| change.may_bring_neighbours(state.shell.host()))
-                && blocking(state, |state| Ok(state.shell.has_other_neighbours())).await?.1
-            {
+            let may_have_neighbours = changes.iter().any(|change| change.may_bring_neighbours(state.shell.host()));
+            let may_have_hops = changes.iter().any(Change::may_move_hops);
+            let is_other = move |state: &mut State| {
+                if may_have_hops && state.shell.has_other_hops() {
+                    state.settled = None;
+                    return Ok(true);
+                }
+                Ok(may_have_neighbours && state.shell.has_other_neighbours())
+            };
+            if (may_have_neighbours || may_have_hops) && blocking(state, is_other).await?.1 {
                 return Ok(());
             }
         }

@@ -94,6 +94,9 @@ impl Overlay {
         let lost = state.served.iter().flat_map(|(_, reply)| &reply.network_failures);
         round.failures.extend(lost.map(|f| (Subject::Network(f.network), format!("tunnel: {}", f.problem))));
         let left = state.shell.haste.end();
+        if left.is_none() {
+            state.shell.remove_unused_hooks();
+        }
         self.note_path(&state.shell);
         // Remaining steps that are not urgent wait until they are due.
         let is_whole = state.plan.problems.is_empty()

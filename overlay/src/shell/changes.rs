@@ -36,6 +36,7 @@ impl Shell {
         }
         self.decide_sealing();
         let Some(facts) = &mut self.facts else { return Desired::default() };
+        self.fast.decide(&self.assignments, &mut facts.fast, &self.mirror, &mut self.kernel);
         facts.foreign_drops.clone_from(&self.foreign_drops);
         facts.parents.clone_from(&self.parents);
         facts.used_elsewhere = used_elsewhere(self.assignments.networks.iter(), &self.host_routes).collect();
@@ -67,8 +68,9 @@ impl Shell {
             self.place_on_gateway();
             let desired = self.desired();
             round.failures = self.run(&desired, &mut round);
+            let has_fast_path_failed = self.fast.apply(&desired.fast, &self.mirror, &mut self.kernel);
             round.failures.extend(desired.failures);
-            if self.stale.is_empty() {
+            if self.stale.is_empty() && !has_fast_path_failed {
                 break;
             }
         }
@@ -175,6 +177,7 @@ impl Shell {
     /// If the kernel cannot be read.
     pub fn remove_all(&mut self) -> Result<Vec<(Subject, String)>, OverlayError> {
         self.read_all()?;
+        self.fast.remove(&self.mirror, &mut self.kernel)?;
         // Keep forwarding enabled if containers of other programs, or other machines, may depend on it by now.
         let is_router = Version::BOTH.into_iter().any(|version| self.forwarded.is_accepted(version, &self.outside));
         if !self.has_guests && !is_router {

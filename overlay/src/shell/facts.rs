@@ -51,6 +51,8 @@ impl Shell {
             });
             let on_gateway = addresses.rfind(|a| v4.contains(a));
             facts.gateway_addresses.extend(on_gateway.map(|a| (*task, a)));
+            facts.fast.unhooked.extend(namespace.tables.contains_key(&names::dns_table()).then_some(*task));
+            facts.fast.with_balancer.extend(namespace.tables.contains_key(&names::balancer_table()).then_some(*task));
         }
         if let Some(table) = host.tables.get(&names::host_table()) {
             let host_ports = self.found_host_ports(&facts, table);

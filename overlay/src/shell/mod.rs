@@ -16,14 +16,16 @@ use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net};
 use rswarm_netd::{KeyFile, PublishedPort, Reply};
 use rswarm_types::assignment::{AssignedTask, Assignments};
-use rswarm_types::examination::{KernelDifference, ProbeSizes};
+use rswarm_types::examination::{FastPathState, KernelDifference, ProbeSizes};
 use rswarm_types::{TaskId, TunnelKey};
 
 use crate::desired::order::Slots;
 use crate::desired::{DnsPorts, HostFacts, Planner, needed_mtu, pools};
 use crate::diff::steps;
 use crate::examine::{self, Checkup, DIFFERENCES_MAX};
+use crate::fast::FastPath;
 use crate::model::ruleset::Table;
+use crate::model::sharing::Shared;
 use crate::model::{LinkEnd, Mac, Namespace, NamespaceKey, Op, World, names};
 use crate::net::kernel::{Kernel, KernelError};
 use crate::net::namespaces;
@@ -35,9 +37,13 @@ use crate::ports::HostPorts;
 pub use changes::Round;
 pub use haste::Haste;
 
+/// Folder for the socket hooks, below the run folder.
+const HOOKS: &str = "bpf";
+
 /// Performs the side effects of the overlay. Only one caller uses it at a time.
 pub struct Shell {
     kernel: Kernel,
+    fast: FastPath,
     changes: Arc<RulesetNews>,
     data_path: IpAddr,
     gateway_hint: Option<Ipv4Net>,
@@ -96,6 +102,7 @@ impl Shell {
     pub fn new(kernel: Kernel, config: &OverlayConfig, changes: Arc<RulesetNews>) -> Self {
         Self {
             kernel,
+            fast: FastPath::new(config.run_dir.join(HOOKS), config.no_fast_path.clone()),
             changes,
             data_path: config.data_path_address,
             gateway_hint: config.gateway_hint,
@@ -195,6 +202,8 @@ impl Shell {
         self.place_on_gateway();
         if let Some(facts) = &mut self.facts {
             facts.dns.retain(|id, _| self.sandboxes.contains(id));
+            facts.fast.unhooked.retain(|id| self.sandboxes.contains(id));
+            facts.fast.with_balancer.retain(|id| self.sandboxes.contains(id));
         }
         Ok(())
     }
@@ -250,6 +259,21 @@ impl Shell {
             sizes: ProbeSizes { underlay, overlay: ingress },
             questions: examine::questions(&self.assignments, &self.made_tasks(), |task| self.pin(task)),
         })
+    }
+
+    pub fn fast_path(&self) -> FastPathState {
+        let has_balancer = |namespace: &&Shared<Namespace>| namespace.tables.contains_key(&names::balancer_table());
+        self.fast.state(&self.assignments, self.mirror.namespaces.values().filter(has_balancer).count())
+    }
+
+    /// Returns whether the routes that the fast path uses have changed. The next plan applies the new ones.
+    pub fn has_other_hops(&mut self) -> bool {
+        self.fast.has_other_hops(self.data_path, &mut self.kernel)
+    }
+
+    /// Removes socket hooks that are turned off. Call this when a plan is complete, including the rules for DNS.
+    pub fn remove_unused_hooks(&mut self) {
+        self.fast.remove_unused_hooks();
     }
 
     /// Returns the MTU that paths to other nodes should have, in octets, or 0 before the host has been read.

@@ -139,7 +139,11 @@ impl Shell {
             }
         }
         self.stale.extend(next(&keys, &mut self.cursor, READ_PER_REPAIR));
-        let is_news = self.read_stale()?;
+        let mut is_news = self.read_stale()?;
+        is_news |= self.has_other_hops();
+        if let Some(facts) = &mut self.facts {
+            is_news |= self.fast.needs_repair(&mut facts.fast, &mut self.kernel)?;
+        }
         self.kernel.rest();
         Ok(is_news)
     }

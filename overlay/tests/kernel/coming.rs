@@ -14,7 +14,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use rswarm_types::task::EndpointState;
 
 use crate::lab::{Host, alone, converge_all, eventually, sh_in};
-use crate::{hosts, web};
+use crate::{hosts, hosts_with_fast_path, web};
 
 /// Accepts connections on port 80 and closes them immediately.
 fn take_all(namespace: &Path) {
@@ -87,10 +87,10 @@ fn a_chain_is_there_before_anything_leads_to_it() {
 #[test]
 fn no_connection_is_refused_while_backends_come_and_go() {
     alone("coming::no_connection_is_refused_while_backends_come_and_go", || {
-        let (hosts, mut cluster) = hosts(1);
+        let (hosts, mut cluster) = hosts_with_fast_path(&[true, false]);
         let (network, _, tasks) = web(&mut cluster, &[0, 0, 0]);
-        let client = cluster.service("client", &[network], &[]);
-        let client = cluster.task(client, 0);
+        let clients = cluster.service("client", &[network], &[]);
+        let (client, with_rules) = (cluster.task(clients, 0), cluster.task(clients, 1));
         converge_all(&hosts, &cluster);
         for task in &tasks {
             take_all(&hosts[0].sandbox(*task));
@@ -99,6 +99,7 @@ fn no_connection_is_refused_while_backends_come_and_go() {
         let callers = [
             call((hosts[0].address(), 8080).into(), None, &is_over),
             call(([10, 1, 1, 200], 80).into(), Some(&hosts[0].sandbox(client)), &is_over),
+            call(([10, 1, 1, 200], 80).into(), Some(&hosts[1].sandbox(with_rules)), &is_over),
         ];
         for turn in 0..100 {
             let state = if turn % 2 == 0 { EndpointState::Starting } else { EndpointState::Ready };

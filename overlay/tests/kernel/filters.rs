@@ -11,7 +11,7 @@ use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket,
 
 use crate::fixture::tcp;
 use crate::lab::{CLIENT, CLIENT_V6, FAILED, Server, alone, connect, converge_all, echoes, get, sh, sh_in, try_in};
-use crate::{hosts, web};
+use crate::{hosts, hosts_with_fast_path, web};
 
 /// Returns the number of bytes that the last rule of a chain has counted.
 fn dropped(namespace: &Path, chain: &str) -> u64 {
@@ -229,7 +229,7 @@ fn a_client_whose_address_is_also_in_a_containers_network_is_answered() {
 #[test]
 fn idle_connections_are_remembered_for_longer_than_a_quarter_of_an_hour() {
     alone("filters::idle_connections_are_remembered_for_longer_than_a_quarter_of_an_hour", || {
-        let (hosts, mut cluster) = hosts(2);
+        let (hosts, mut cluster) = hosts_with_fast_path(&[false, true]);
         let (network, _, tasks) = web(&mut cluster, &[1]);
         let client = cluster.service("client", &[network], &[]);
         let client = cluster.task(client, 0);

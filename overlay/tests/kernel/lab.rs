@@ -20,6 +20,7 @@ use nix::sched::{CloneFlags, setns};
 use rswarm_netd::tunnel::KeyRing;
 use rswarm_overlay::{Converged, Overlay, OverlayConfig};
 use rswarm_types::TaskId;
+use rswarm_types::examination::FastPathState;
 
 use crate::fixture::Cluster;
 
@@ -51,6 +52,22 @@ pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
+/// Returns whether the kernel has at least this version.
+pub fn has_kernel(major: u32, minor: u32) -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let numbers: Vec<u32> = release.split(|c: char| !c.is_ascii_digit()).map_while(|n| n.parse().ok()).collect();
+    (numbers[0], numbers[1]) >= (major, minor)
+}
+
+/// Returns whether the host uses socket hooks, and checks that it does if the machine allows it.
+pub fn has_hooks(host: &Host) -> bool {
+    let state = host.fast_path();
+    let has_hooks = state.why_off.is_empty() && state.why_no_hooks.is_empty();
+    let has_cgroup_v2 = std::fs::read_to_string("/proc/self/mounts").unwrap().contains(" cgroup2 ");
+    assert_eq!(has_hooks, has_kernel(5, 14) && has_cgroup_v2 && host.has_fast_path, "{state:?}");
+    has_hooks
+}
+
 type Job = Box<dyn FnOnce(&tokio::runtime::Runtime, &mut Option<Overlay>) + Send>;
 
 /// A host with an overlay.
@@ -60,13 +77,14 @@ pub struct Host {
     pub run_dir: PathBuf,
     /// Encrypt in user space even if the kernel supports WireGuard.
     pub seals_in_user_space: bool,
+    pub has_fast_path: bool,
     jobs: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Host {
     /// Creates the nth host, with the addresses 10.99.0.(n + 1) and fd99::(n + 1).
-    pub fn new(index: usize) -> Self {
+    pub fn new(index: usize, has_fast_path: bool) -> Self {
         let name = format!("h{}", index + 1);
         sh(&format!(
             "ip netns add {name} && ip -n {name} link set lo up \
@@ -84,7 +102,8 @@ impl Host {
         sh_in(&namespace, "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter");
         let run_dir = PathBuf::from(format!("/run/{name}"));
         std::fs::create_dir_all(&run_dir).unwrap();
-        let mut host = Self { index, namespace, run_dir, seals_in_user_space: false, jobs: None, thread: None };
+        let mut host =
+            Self { index, namespace, run_dir, seals_in_user_space: false, has_fast_path, jobs: None, thread: None };
         host.start();
         host
     }
@@ -116,6 +135,7 @@ impl Host {
             gateway_hint: None,
             tunnel_keys: self.key_ring().files(),
             seals_in_user_space: self.seals_in_user_space,
+            no_fast_path: (!self.has_fast_path).then(|| "the test has turned it off".to_owned()),
             remapped: None,
         };
         self.job(move |runtime, overlay| {
@@ -132,6 +152,13 @@ impl Host {
     pub fn kill_daemon(&mut self) {
         self.jobs = None;
         self.thread.take().unwrap().join().unwrap();
+    }
+
+    /// Replaces the daemon with one that has this setting.
+    pub fn restart(&mut self, has_fast_path: bool) {
+        self.kill_daemon();
+        self.has_fast_path = has_fast_path;
+        self.start();
     }
 
     pub fn address(&self) -> Ipv4Addr {
@@ -183,6 +210,10 @@ impl Host {
         })
     }
 
+    pub fn fast_path(&self) -> FastPathState {
+        self.with(|overlay| Box::pin(async move { overlay.fast_path().await }))
+    }
+
     pub fn sandbox(&self, task: TaskId) -> PathBuf {
         self.run_dir.join("netns").join(format!("task-{task}"))
     }
@@ -192,7 +223,7 @@ impl Host {
         let commands = [
             "ip -d -o link | sed -E 's/ numtxqueues.*//; s/qlen [0-9]*//; s/_timer +[0-9.]+//g'",
             "ip addr | grep -v valid_lft | sed 's/ tentative//'",
-            "ip rule; ip -6 rule",
+            "ip rule; ip -6 rule; tc qdisc show dev eth0",
             "ip route show table all; ip -6 route show table all",
             "ip neigh show nud permanent",
             "bridge fdb | grep permanent | grep -v 33:33",
@@ -207,6 +238,7 @@ impl Host {
         let mut text: String = commands.iter().map(|c| sh_in(&self.namespace, c)).collect();
         // Ignore the namespaces of other labs on this machine.
         text.push_str(&sh("grep nsfs /proc/mounts | grep -vc rswarm-lab || true"));
+        text.push_str(&format!("hooks: {}\n", self.run_dir.join("bpf").exists()));
         settled(text)
     }
 }

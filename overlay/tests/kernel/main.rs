@@ -6,10 +6,12 @@ mod coming;
 mod datagrams;
 mod dual;
 mod encrypted;
+mod fast;
 mod filters;
 mod firewalls;
 #[path = "../../src/fixture.rs"]
 mod fixture;
+mod hooks;
 mod killed;
 mod lab;
 mod leftovers;
@@ -37,7 +39,11 @@ use rswarm_types::task::EndpointState;
 use rswarm_types::{NetworkId, ServiceId, TaskId};
 
 fn hosts(count: usize) -> (Vec<Host>, Cluster) {
-    let hosts: Vec<_> = (0..count).map(Host::new).collect();
+    hosts_with_fast_path(&vec![true; count])
+}
+
+fn hosts_with_fast_path(has_it: &[bool]) -> (Vec<Host>, Cluster) {
+    let hosts: Vec<_> = has_it.iter().enumerate().map(|(index, has_it)| Host::new(index, *has_it)).collect();
     let addresses: Vec<_> = hosts.iter().map(|host| host.address().into()).collect();
     (hosts, Cluster::new(&addresses))
 }
@@ -125,7 +131,8 @@ impl Called {
 #[test]
 fn a_virtual_address_spreads_drains_and_ends_connections_of_the_dead() {
     alone("a_virtual_address_spreads_drains_and_ends_connections_of_the_dead", || {
-        let (hosts, mut cluster) = hosts(2);
+        // This test is about the nftables rules. The module `hooks` tests the alternative.
+        let (hosts, mut cluster) = hosts_with_fast_path(&[false; 2]);
         let (network, _, tasks) = web(&mut cluster, &[0, 1]);
         let client = cluster.service("client", &[network], &[]);
         let client = cluster.task(client, 0);
@@ -183,7 +190,7 @@ fn a_virtual_address_spreads_drains_and_ends_connections_of_the_dead() {
 #[test]
 fn a_published_port_answers_on_every_node_and_shows_the_clients_address() {
     alone("a_published_port_answers_on_every_node_and_shows_the_clients_address", || {
-        let (hosts, mut cluster) = hosts(3);
+        let (hosts, mut cluster) = hosts_with_fast_path(&[true, false, true]);
         let (_, _, tasks) = web(&mut cluster, &[0, 1]);
         converge_all(&hosts, &cluster);
         let _one = Server::start(&hosts[0].sandbox(tasks[0]), "one", 80);
@@ -368,7 +375,9 @@ fn a_flushed_ruleset_and_lost_interfaces_come_back() {
             assert!(!one.repair(), "{command}");
         }
         let sandbox = one.sandbox(tasks[0]);
-        for command in ["nft flush ruleset", "ip route del default"] {
+        // With socket hooks, a container has no rules.
+        let has_rules = !lab::has_hooks(one);
+        for command in has_rules.then_some("nft flush ruleset").into_iter().chain(["ip route del default"]) {
             sh_in(&sandbox, command);
             assert!(one.repair(), "{command}");
             let after = sh_in(&sandbox, "nft list ruleset; ip route; ip addr | grep -v valid_lft | sed s/@if[0-9]*//");

@@ -14,7 +14,7 @@ use rustix::net::{
 
 use crate::fixture::tcp;
 use crate::hosts;
-use crate::lab::{CLIENT, CLIENT_V6, alone, converge_all, patience, within};
+use crate::lab::{CLIENT, CLIENT_V6, alone, converge_all, eventually, has_hooks, patience, within};
 
 const INIT: u8 = 1;
 const INIT_ACK: u8 = 2;
@@ -99,6 +99,37 @@ fn associations_reach_a_container_through_any_node_with_the_clients_address() {
             };
             assert_eq!(seen, expected, "through {node}");
         }
+    });
+}
+
+/// Socket hooks do not see SCTP, so containers that use it get nftables rules.
+#[test]
+fn sctp_reaches_a_virtual_address_even_if_no_port_is_published() {
+    alone("sctp::sctp_reaches_a_virtual_address_even_if_no_port_is_published", || {
+        let (hosts, mut cluster) = hosts(2);
+        let network = cluster.network("back");
+        let (server, clients) =
+            (cluster.service("diameter", &[network], &[]), cluster.service("clients", &[network], &[]));
+        let tasks = [cluster.task(server, 1), cluster.task(clients, 0), cluster.task(clients, 0)];
+        converge_all(&hosts, &cluster);
+        let with_tables = || hosts[0].fast_path().containers_with_tables;
+        let is_hooked = has_hooks(&hosts[0]);
+        let server = open(&hosts[1].sandbox(tasks[0]), SocketType::RAW, true).unwrap();
+        let client = open(&hosts[0].sandbox(tasks[1]), SocketType::RAW, true).unwrap();
+        let init = || send(&client, &packet(5000, 38, 0, INIT), [10, 1, 1, 200].into());
+        if is_hooked {
+            assert_eq!(with_tables(), 0);
+            init();
+            eventually("the daemon notices SCTP", || hosts[0].repair());
+            assert_eq!(with_tables(), 1);
+        }
+        init();
+        let (heard, from) = receive(&server, true);
+        assert_eq!((parse(&heard), from), (Some((5000, 38, INIT)), [10, 1, 1, 11].into()));
+        // If a service publishes a port for SCTP, its clients have the rules before they send anything.
+        cluster.services[0].ports.push(PortConfig { protocol: Protocol::Sctp, ..tcp(PublishMode::Ingress, 3868, 38) });
+        converge_all(&hosts, &cluster);
+        assert_eq!(with_tables(), 2);
     });
 }
 

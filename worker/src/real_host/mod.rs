@@ -29,7 +29,7 @@ use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::errors::chain;
-use rswarm_types::examination::{Examination, ExamineRequest};
+use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
 use rswarm_types::log::{Labelled, driver_of};
 use rswarm_types::node::GenericResource;
@@ -413,6 +413,10 @@ impl Host for RealHost {
 
     async fn edge_metrics(&self) -> String {
         self.edge.metrics().await
+    }
+
+    async fn fast_path(&self) -> FastPathState {
+        self.overlay.fast_path().await
     }
 
     async fn repair(&self) -> Result<bool, String> {

@@ -25,6 +25,7 @@ const GROUPS: &[Group] = &[
         programs: &[],
         tests: &[
             "echo::tests::a_host_that_asks_itself_answers_itself",
+            "fast::frames::tests::",
             "copy::tests::a_whole_archive_goes_into_a_folder_that_is_there",
             "unpack::tests::a_layer_is_unpacked_with_owners_modes_times_links_devices_and_attributes",
             "links_in_lower_layers_are_followed_but_never_out_of_the_image",

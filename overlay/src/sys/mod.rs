@@ -1,7 +1,9 @@
-//! Unsafe code for asynchronous netlink sockets.
+//! Unsafe code for netlink sockets and eBPF.
+
+pub mod bpf;
 
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 use netlink_sys::Socket;
 use tokio::io::Interest;
@@ -32,4 +34,18 @@ pub fn set_membership(socket: &Socket, group: u32, hears: bool) -> io::Result<()
         libc::setsockopt(socket.as_raw_fd(), libc::SOL_NETLINK, option, std::ptr::from_ref(&group).cast(), length)
     };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Returns the cookie of a socket's network namespace, which no other namespace gets until the host reboots.
+///
+/// # Errors
+///
+/// Before Linux 5.14.
+pub fn namespace_cookie(socket: impl AsFd) -> io::Result<u64> {
+    const NETNS_COOKIE: libc::c_int = 71;
+    let (mut cookie, mut length) = (0u64, 8);
+    let (socket, value) = (socket.as_fd().as_raw_fd(), (&raw mut cookie).cast());
+    // SAFETY: the value is a number of this length, which outlives the call, and the descriptor is open.
+    let done = unsafe { libc::getsockopt(socket, libc::SOL_SOCKET, NETNS_COOKIE, value, &raw mut length) };
+    if done == 0 { Ok(cookie) } else { Err(io::Error::last_os_error()) }
 }

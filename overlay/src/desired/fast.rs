@@ -1,0 +1,177 @@
+//! Desired state of the fast path: the content of its maps, and its parts in the namespaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use imbl::{OrdMap, OrdSet};
+use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
+use rswarm_types::edge::network::EDGE_NETWORK;
+use rswarm_types::network::Addresses;
+use rswarm_types::spec::NetworkDriver;
+use rswarm_types::{NetworkId, TaskId};
+
+use super::host::TABLE_MAIN;
+use super::pools::Pool;
+use super::reach::Reach;
+use super::{Desired, DnsPorts, PATH_MTU, View};
+use crate::model::{Link, LinkKind, Mac, NamespaceKey, Route, names};
+
+/// Which parts of the fast path this node uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FastFacts {
+    /// Whether programs carry the frames.
+    pub has_programs: bool,
+    /// Whether socket hooks translate virtual addresses and DNS.
+    pub has_hooks: bool,
+    /// Sandboxes that have used nftables instead of the hooks. They keep their rules, which their connections need.
+    pub unhooked: BTreeSet<TaskId>,
+    /// Sandboxes that need the rules for virtual addresses in addition to the hooks, because they use SCTP.
+    pub with_balancer: BTreeSet<TaskId>,
+}
+
+impl FastFacts {
+    pub fn is_hooked(&self, task: TaskId) -> bool {
+        self.has_hooks && !self.unhooked.contains(&task)
+    }
+}
+
+/// Nodes by the device and MAC address of their endpoints, as in the forwarding table of a VXLAN device.
+pub type Forwarding = OrdMap<(String, Mac), IpAddr>;
+
+/// The VNI and the backends of each virtual address. The subnets of a cluster's networks never overlap.
+pub type VirtualAddresses = OrdMap<IpAddr, (u32, Pool<IpAddr>)>;
+
+/// Content of the fast path's maps, with names instead of the kernel's numbers.
+#[derive(Clone, Debug, Default)]
+pub struct FastPlan {
+    pub data_path: Option<IpAddr>,
+    pub udp_port: u16,
+    /// Data path addresses of the other nodes.
+    pub nodes: BTreeSet<IpAddr>,
+    pub networks: BTreeMap<NetworkId, FastNetwork>,
+    /// The ingress network, unless it is encrypted.
+    pub mesh: Option<FastNetwork>,
+    pub hooked: BTreeMap<TaskId, Hooked>,
+    pub virtual_addresses: VirtualAddresses,
+    /// Addresses that may answer connections.
+    pub backends: OrdSet<IpAddr>,
+}
+
+/// An overlay network on this node.
+#[derive(Clone, Debug, Default)]
+pub struct FastNetwork {
+    pub vni: u32,
+    /// MAC address of the bridge, or of this node on the ingress network.
+    pub mac: Mac,
+    pub containers: Vec<(TaskId, Station)>,
+    /// Empty if the network is encrypted.
+    pub remotes: Forwarding,
+}
+
+/// The interface of a container on a network.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Station {
+    /// Name of the other end, which is a port of the bridge.
+    pub port: String,
+    pub mac: Mac,
+    pub addresses: Addresses,
+    /// Whether the container can set up NAT, without which the packets that it forwards are dropped.
+    pub may_forward: bool,
+}
+
+/// A sandbox whose sockets the hooks translate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hooked {
+    pub vnis: Vec<u32>,
+    /// `None` until netd has reported them.
+    pub dns: Option<DnsPorts>,
+    /// Selects the backend of services with affinity. It depends only on the container's address.
+    pub seed: u32,
+}
+
+/// Returns whether the programs run on the network's ports. The edge's network has a filter that they would bypass.
+fn is_fast(network: &AssignedNetwork) -> bool {
+    network.driver == NetworkDriver::Overlay && !network.ingress && network.id != EDGE_NETWORK
+}
+
+/// Adds the fast path to the desired state of all namespaces.
+pub(super) fn add(view: &View<'_>, reach: &Reach, desired: &mut Desired) {
+    if !view.facts.fast.has_programs {
+        return;
+    }
+    let mut plan = FastPlan {
+        data_path: Some(view.facts.data_path),
+        udp_port: view.data_path_port(),
+        nodes: view.others().map(|peer| peer.address).collect(),
+        virtual_addresses: reach.virtual_addresses.map.clone(),
+        backends: reach.on_overlays.set.clone(),
+        ..FastPlan::default()
+    };
+    for network in view.assignments.networks.iter().filter(|network| is_fast(network)) {
+        plan.networks.extend(add_network(view, network, reach, desired).map(|fast| (network.id, fast)));
+    }
+    plan.mesh = view.ingress().filter(|(network, _)| !network.encrypted).map(|(network, _)| FastNetwork {
+        vni: network.vni,
+        mac: Mac::of_node(view.assignments.node.number),
+        containers: Vec::new(),
+        remotes: desired.world.host().forwarding.clone(),
+    });
+    for task in view.tasks.iter().filter(|task| desired.world.has(NamespaceKey::Sandbox(task.id))) {
+        let mut vnis = Vec::new();
+        for attachment in &task.attachments {
+            let Some(network) = plan.networks.get_mut(&attachment.network) else { continue };
+            vnis.push(network.vni);
+            let is_isolating = view.assignments.networks.get(attachment.network).is_some_and(|n| n.is_isolating);
+            let addresses = if is_isolating { Addresses::default() } else { attachment.addresses };
+            let (port, mac) = (names::network_veth(task.id), Mac::of_addresses(attachment.addresses));
+            network.containers.push((task.id, Station { port, mac, addresses, may_forward: may_forward(task) }));
+        }
+        if view.facts.fast.is_hooked(task.id) {
+            plan.hooked.insert(task.id, Hooked { vnis, dns: view.facts.dns.get(&task.id).copied(), seed: seed(task) });
+        }
+    }
+    desired.fast = plan;
+}
+
+/// Adds the pair through which frames cross between the network's namespace and the host, and the virtual addresses.
+fn add_network(
+    view: &View<'_>,
+    network: &AssignedNetwork,
+    reach: &Reach,
+    desired: &mut Desired,
+) -> Option<FastNetwork> {
+    let key = NamespaceKey::Network(network.id);
+    let namespace = desired.world.namespaces.get_mut(&key)?;
+    let mut fast =
+        FastNetwork { vni: network.vni, mac: namespace.links.get(names::BRIDGE)?.mac?, ..FastNetwork::default() };
+    // The bridge has the virtual addresses, so that it answers `ping`, and refuses connections if there is no backend.
+    let addresses = reach.networks.get(&network.id).map(|remotes| &remotes.virtual_addresses.set);
+    if let Some(addresses) = addresses.filter(|addresses| view.facts.fast.has_hooks && !addresses.is_empty()) {
+        namespace.addresses = addresses.clone();
+        namespace.routes.extend(network.blocks.iter().map(|block| {
+            let (to, device) = (block.subnet.trunc(), names::BRIDGE.to_owned());
+            Route { table: TABLE_MAIN, to, via: None, device, is_onlink: false, source: None }
+        }));
+    }
+    if network.encrypted || view.facts.data_path.is_ipv6() {
+        return Some(fast);
+    }
+    fast.remotes = namespace.forwarding.clone();
+    let (end, on_host) = (Link::new(LinkKind::Veth, None, PATH_MTU), names::fast_veth(network.id));
+    namespace.links.insert(names::FAST.into(), end.clone());
+    let host = desired.world.namespaces.get_mut(&NamespaceKey::Host)?;
+    host.links.insert(on_host.clone(), end);
+    host.sysctls.insert(format!("net/ipv6/conf/{on_host}/disable_ipv6"), "1".into());
+    desired.veths.insert((NamespaceKey::Host, on_host), (key, names::FAST.into()));
+    Some(fast)
+}
+
+fn may_forward(task: &AssignedTask) -> bool {
+    task.host.privileged || task.spec.task.container.cap_add.iter().any(|name| name == "NET_ADMIN" || name == "ALL")
+}
+
+fn seed(task: &AssignedTask) -> u32 {
+    let mac = task.attachments.first().map(|attachment| Mac::of_addresses(attachment.addresses)).unwrap_or_default();
+    let [_, _, address @ ..] = mac.0;
+    u32::from_be_bytes(address).wrapping_mul(0x9e37_79b1) >> 8
+}

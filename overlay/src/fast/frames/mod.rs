@@ -1,0 +1,390 @@
+//! The programs for frames (`overlay/bpf/frames.c`), and their maps.
+//!
+//! Each daemon creates its own maps, fills them, and then replaces the programs of the previous daemon. The kernel
+//! keeps programs and maps while they are attached, so frames flow without a daemon too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use imbl::ordmap::DiffItem;
+use rswarm_types::examination::FrameCount;
+use rswarm_types::{NetworkId, TaskId};
+
+use super::entries::{Content, Entries};
+use super::filters::{self, Side};
+use super::hops::{Hop, Hops};
+use super::object::FRAMES;
+use crate::desired::fast::{FastNetwork, FastPlan, Forwarding, Station};
+use crate::model::{BEHIND_TAP, LinkKind, Mac, NamespaceKey, World, names};
+use crate::net::kernel::{Kernel, KernelError};
+use crate::net::{messages, readings};
+use crate::sys::bpf::{Map, MapKind, Program, ProgramKind, Shape};
+
+const fn hash(name: &'static str, key_bytes: u32, value_bytes: u32, entries_max: u32) -> Shape {
+    Shape { name, kind: MapKind::Hash, key_bytes, value_bytes, entries_max }
+}
+
+const LOCALS: Shape = hash("locals", 12, 36, 16_384);
+/// Frames to further endpoints pass through the bridge.
+const REMOTES: Shape = hash("remotes", 12, 4, 65_536);
+const PEERS: Shape = hash("peers", 4, 16, 65_536);
+const UNTRANSLATED: Shape = hash("untranslated", 8, 4, 1_024);
+const COUNTS: Shape =
+    Shape { name: "counters", kind: MapKind::PerCpuArray, key_bytes: 4, value_bytes: 8, entries_max: 16 };
+
+/// Names of the programs' counters: three for the fast path, and then the reasons to leave it.
+const COUNTERS: [&str; 11] = [
+    "sent",
+    "received",
+    "local",
+    "other-protocol",
+    "unknown-sender",
+    "unknown-receiver",
+    "no-route",
+    "too-large",
+    "congestion",
+    "old-kernel",
+    "refused",
+];
+const FAST_COUNTERS: usize = 3;
+
+const HAS_ENCAPSULATE: u32 = 4;
+const COUNTS_PEER_REDIRECTS: u32 = 8;
+
+/// The maps, and the features of the kernel. Together they complete a program.
+struct Maps {
+    locals: Entries,
+    remotes: Map,
+    peers: Entries,
+    untranslated: Map,
+    counters: Map,
+    features: u32,
+}
+
+/// The programs for frames, and where they are attached.
+pub struct Frames {
+    maps: Maps,
+    arrive: Program,
+    leave: Program,
+    deliver: Program,
+    /// Content of the map `remotes`, by VNI.
+    remotes: BTreeMap<u32, Forwarding>,
+    networks: BTreeMap<NetworkId, Attached>,
+    /// Index and VNI of the routing mesh's device.
+    mesh: Option<(u32, u32)>,
+    /// Indexes of the uplinks, or `None` until the programs of an earlier daemon have been replaced.
+    uplinks: Option<BTreeSet<u32>>,
+}
+
+/// The programs in a network's namespace.
+struct Attached {
+    /// Cookie of the namespace. Indexes of interfaces are valid only there.
+    cookie: u64,
+    vni: u32,
+    program: Program,
+    /// Indexes of the network's pair: in its namespace, and on the host.
+    pair: Option<(u32, u32)>,
+    /// Ports with the program, by index.
+    ports: BTreeSet<u32>,
+    /// The container behind each port.
+    tasks: BTreeMap<u32, (TaskId, Mac)>,
+}
+
+impl Maps {
+    fn create() -> io::Result<Self> {
+        let mut frame = [0; 256];
+        frame[12..15].copy_from_slice(&[0x08, 0x00, 0x45]);
+        let (features, _) = FRAMES.load("probe", ProgramKind::Filter, &[], &[])?.run(&frame)?;
+        let mut features = features.cast_unsigned();
+        if features & HAS_ENCAPSULATE == 0 {
+            return Err(io::Error::other("the kernel does not let them encapsulate Ethernet frames"));
+        }
+        // No cheap test shows whether the statistics of a container include redirected frames.
+        if kernel_version() >= Some((6, 7)) {
+            features |= COUNTS_PEER_REDIRECTS;
+        }
+        Ok(Self {
+            locals: Entries::create(LOCALS)?,
+            remotes: Map::create(REMOTES)?,
+            peers: Entries::create(PEERS)?,
+            untranslated: Map::create(UNTRANSLATED)?,
+            counters: Map::create(COUNTS)?,
+            features,
+        })
+    }
+
+    fn load(&self, name: &str, vni: u32) -> io::Result<Program> {
+        let maps = [&self.locals.map, &self.remotes, &self.peers.map, &self.untranslated, &self.counters];
+        FRAMES.load(name, ProgramKind::Filter, &maps, &[("features", self.features), ("vni", vni)])
+    }
+}
+
+fn kernel_version() -> Option<(u32, u32)> {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").ok()?;
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
+impl Frames {
+    /// Creates the maps and loads the programs. Nothing is attached yet.
+    pub fn load() -> io::Result<Self> {
+        let maps = Maps::create()?;
+        let (arrive, leave, deliver) = (maps.load("arrive", 0)?, maps.load("leave", 0)?, maps.load("deliver", 0)?);
+        let (remotes, networks) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self { maps, arrive, leave, deliver, remotes, networks, mesh: None, uplinks: None })
+    }
+
+    /// Fills the maps and attaches the programs. `world` says which interfaces exist.
+    ///
+    /// The order of the steps ensures that no program sends a frame to another one that is not ready for it.
+    pub fn apply(
+        &mut self,
+        plan: &FastPlan,
+        hops: &Hops,
+        world: &World,
+        kernel: &mut Kernel,
+    ) -> Result<(), KernelError> {
+        self.maps.peers.replace(peers(plan, hops)).map_err(of_maps)?;
+        self.networks.retain(|id, _| plan.networks.contains_key(id) && world.has(NamespaceKey::Network(*id)));
+        let mut locals = Content::new();
+        for (id, network) in plan.networks.iter().filter(|(id, _)| world.has(NamespaceKey::Network(**id))) {
+            self.connect(*id, network, world, kernel, &mut locals)?;
+        }
+        let mesh =
+            plan.mesh.as_ref().and_then(|mesh| Some((index(kernel, world, NamespaceKey::Host, names::INGRESS)?, mesh)));
+        if let Some((index, mesh)) = mesh {
+            let node = Station { mac: mesh.mac, may_forward: true, ..Station::default() };
+            locals.insert(station(mesh.vni, mesh.mac), local(0, Some((0, index)), &node));
+        }
+        self.maps.locals.replace(locals).map_err(of_maps)?;
+        let networks = plan.networks.values().chain(&plan.mesh);
+        self.set_remotes(networks.map(|network| (network.vni, network.remotes.clone())).collect()).map_err(of_maps)?;
+        for (id, attached) in &mut self.networks {
+            attached.attach_to_ports(NamespaceKey::Network(*id), world, kernel)?;
+        }
+        let mesh = mesh.map(|(index, mesh)| (index, mesh.vni));
+        if let Some((index, vni)) = mesh.filter(|_| mesh != self.mesh) {
+            let program = self.maps.load("mesh", vni).map_err(of_maps)?;
+            attach(kernel, NamespaceKey::Host, index, Side::Egress, &program)?;
+        }
+        self.mesh = mesh;
+        self.set_uplinks(hops.values().flatten().map(|hop| hop.uplink).collect(), kernel)
+    }
+
+    /// Attaches the programs of a network's pair, and adds its containers to `locals`.
+    fn connect(
+        &mut self,
+        id: NetworkId,
+        network: &FastNetwork,
+        world: &World,
+        kernel: &mut Kernel,
+        locals: &mut Content,
+    ) -> Result<(), KernelError> {
+        let (key, vni) = (NamespaceKey::Network(id), network.vni);
+        let cookie = kernel.cookie(key)?;
+        let mut attached = match self.networks.remove(&id).filter(|known| (known.cookie, known.vni) == (cookie, vni)) {
+            Some(known) => known,
+            None => {
+                let program = self.maps.load("port", vni).map_err(of_maps)?;
+                Attached { cookie, vni, program, pair: None, ports: BTreeSet::new(), tasks: BTreeMap::new() }
+            }
+        };
+        let on_host = index(kernel, world, NamespaceKey::Host, &names::fast_veth(id));
+        let pair = index(kernel, world, key, names::FAST).zip(on_host);
+        if let Some((inner, outer)) = pair.filter(|_| pair != attached.pair) {
+            attach(kernel, key, inner, Side::Ingress, &self.deliver)?;
+            attach(kernel, NamespaceKey::Host, outer, Side::Ingress, &self.leave)?;
+        }
+        attached.pair = pair;
+        locals.insert(station(vni, network.mac), local(0, None, &Station::default()));
+        let mut tasks = BTreeMap::new();
+        for (task, container) in &network.containers {
+            let Some(port) = index(kernel, world, key, &container.port) else { continue };
+            if attached.tasks.get(&port) != Some(&(*task, container.mac)) {
+                // The bridge no longer sees the container's frames, and would forget its port. It would then send the
+                // remaining frames for this container to all ports.
+                let entry = messages::set_forwarding(port, container.mac, BEHIND_TAP, true);
+                if kernel.route_socket(key)?.request(&entry).is_err() {
+                    continue;
+                }
+            }
+            tasks.insert(port, (*task, container.mac));
+            locals.insert(station(vni, container.mac), local(port, pair, container));
+        }
+        attached.tasks = tasks;
+        self.networks.insert(id, attached);
+        Ok(())
+    }
+
+    fn set_remotes(&mut self, wanted: BTreeMap<u32, Forwarding>) -> io::Result<()> {
+        let none = Forwarding::new();
+        for vni in self.remotes.keys().chain(wanted.keys()).collect::<BTreeSet<_>>() {
+            for change in self.remotes.get(vni).unwrap_or(&none).diff(wanted.get(vni).unwrap_or(&none)) {
+                match change {
+                    DiffItem::Add((_, mac), node) | DiffItem::Update { new: ((_, mac), node), .. } => {
+                        match self.maps.remotes.insert(&station(*vni, *mac), &v4(*node).octets()) {
+                            Err(error) if error.raw_os_error() == Some(libc::E2BIG) => {}
+                            result => result?,
+                        }
+                    }
+                    DiffItem::Remove((_, mac), _) => self.maps.remotes.remove(&station(*vni, *mac))?,
+                }
+            }
+        }
+        self.remotes = wanted;
+        Ok(())
+    }
+
+    fn set_uplinks(&mut self, wanted: BTreeSet<u32>, kernel: &mut Kernel) -> Result<(), KernelError> {
+        for index in wanted.iter().filter(|index| self.uplinks.as_ref().is_none_or(|known| !known.contains(*index))) {
+            attach(kernel, NamespaceKey::Host, *index, Side::IngressV4, &self.arrive)?;
+        }
+        let others = self.uplinks.take().map_or_else(|| possible_uplinks(kernel), Ok)?;
+        for index in others.difference(&wanted) {
+            filters::detach(kernel.route_socket(NamespaceKey::Host)?, *index, Side::IngressV4)?;
+        }
+        self.uplinks = Some(wanted);
+        Ok(())
+    }
+
+    /// Checks the programs on the host's interfaces, which other programs can remove. Returns whether one is missing.
+    /// The next call of [`Self::apply`] attaches it again.
+    pub fn has_lost_programs(&mut self, kernel: &mut Kernel) -> Result<bool, KernelError> {
+        let socket = kernel.route_socket(NamespaceKey::Host)?;
+        let mut has_lost = false;
+        let mut is_there = |index: u32, side: Side| {
+            let is_there = filters::is_attached(socket, index, side).unwrap_or(false);
+            has_lost |= !is_there;
+            is_there
+        };
+        self.uplinks.iter_mut().for_each(|uplinks| uplinks.retain(|index| is_there(*index, Side::IngressV4)));
+        self.mesh = self.mesh.filter(|(index, _)| is_there(*index, Side::Egress));
+        for network in self.networks.values_mut() {
+            network.pair = network.pair.filter(|(_, outer)| is_there(*outer, Side::Ingress));
+        }
+        Ok(has_lost)
+    }
+
+    /// Returns the containers that have used a virtual address with a protocol that the socket hooks cannot translate.
+    pub fn take_untranslated(&self) -> io::Result<Vec<TaskId>> {
+        let mut found = Vec::new();
+        for key in self.maps.untranslated.keys()? {
+            for network in self.networks.values() {
+                let is_it = |port: &u32| key == [network.vni, *port].map(u32::to_ne_bytes).concat();
+                found.extend(network.tasks.iter().filter(|(port, _)| is_it(port)).map(|(_, (task, _))| *task));
+            }
+            self.maps.untranslated.remove(&key)?;
+        }
+        Ok(found)
+    }
+
+    /// Returns the numbers of frames since the programs were loaded.
+    pub fn counts(&self) -> Vec<FrameCount> {
+        let count = |(at, name): (usize, &&str)| {
+            let values = self.maps.counters.get(&(at as u32).to_ne_bytes()).ok().flatten().unwrap_or_default();
+            let frames = values.as_chunks().0.iter().map(|value| u64::from_ne_bytes(*value)).sum();
+            FrameCount { name: (*name).to_owned(), is_fast: at < FAST_COUNTERS, frames }
+        };
+        COUNTERS.iter().enumerate().map(count).collect()
+    }
+}
+
+impl Attached {
+    /// Attaches the program to all ports. This includes those of unknown containers, which may still have the program
+    /// and the maps of an earlier daemon.
+    fn attach_to_ports(&mut self, key: NamespaceKey, world: &World, kernel: &mut Kernel) -> Result<(), KernelError> {
+        let ports = ports(kernel, world, key);
+        for port in ports.difference(&self.ports) {
+            attach(kernel, key, *port, Side::Ingress, &self.program)?;
+        }
+        self.ports = ports;
+        Ok(())
+    }
+}
+
+/// Removes the programs of this or an earlier daemon. Frames then pass through the bridges and VXLAN devices.
+///
+/// The programs on the pairs stay for the frames that are on their way, and are removed with the pairs.
+pub fn detach_all(world: &World, kernel: &mut Kernel) -> Result<(), KernelError> {
+    let uplinks = possible_uplinks(kernel)?.into_iter().map(|index| (NamespaceKey::Host, index, Side::IngressV4));
+    let mut places: Vec<_> = uplinks.collect();
+    places.extend(
+        index(kernel, world, NamespaceKey::Host, names::INGRESS).map(|at| (NamespaceKey::Host, at, Side::Egress)),
+    );
+    for key in world.namespaces.keys().filter(|key| matches!(key, NamespaceKey::Network(_))) {
+        places.extend(ports(kernel, world, *key).into_iter().map(|port| (*key, port, Side::Ingress)));
+    }
+    places.into_iter().try_for_each(|(key, index, side)| Ok(filters::detach(kernel.route_socket(key)?, index, side)?))
+}
+
+/// Returns the indexes of the host's interfaces, except for our own.
+fn possible_uplinks(kernel: &mut Kernel) -> Result<BTreeSet<u32>, KernelError> {
+    let links = readings::links(kernel.route_socket(NamespaceKey::Host)?)?;
+    let is_foreign = |index: &u32| links.name(*index).is_some_and(|name| !name.starts_with(names::HOST_PREFIX));
+    Ok(links.mtus.keys().copied().filter(is_foreign).collect())
+}
+
+/// Returns the indexes of the containers' ports in a network's namespace.
+fn ports(kernel: &mut Kernel, world: &World, key: NamespaceKey) -> BTreeSet<u32> {
+    let links = world.namespaces.get(&key).into_iter().flat_map(|namespace| &namespace.links);
+    let ports = links.filter(|(_, link)| link.kind == LinkKind::Veth && link.master.is_some());
+    ports.filter_map(|(name, _)| kernel.index(key, name).ok()).collect()
+}
+
+/// Returns the index of an interface, if it exists and is up.
+fn index(kernel: &mut Kernel, world: &World, key: NamespaceKey, name: &str) -> Option<u32> {
+    world.namespaces.get(&key)?.links.get(name).filter(|link| link.is_up)?;
+    kernel.index(key, name).ok()
+}
+
+/// Attaches a program. An interface that was just deleted is no error: the next repair notices it.
+fn attach(
+    kernel: &mut Kernel,
+    key: NamespaceKey,
+    index: u32,
+    side: Side,
+    program: &Program,
+) -> Result<(), KernelError> {
+    match filters::attach(kernel.route_socket(key)?, index, side, program) {
+        Err(error) if error.errno() != Some(libc::ENODEV) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn of_maps(error: io::Error) -> KernelError {
+    KernelError::Io("cannot update the programs for frames".into(), error)
+}
+
+/// Returns an IPv4 address. Other addresses become one that no node has, so that frames to them use the bridge.
+fn v4(address: IpAddr) -> Ipv4Addr {
+    match address {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
+    }
+}
+
+fn station(vni: u32, mac: Mac) -> Vec<u8> {
+    [&vni.to_ne_bytes()[..], &mac.0, &[0; 2]].concat()
+}
+
+fn local(port: u32, pair: Option<(u32, u32)>, station: &Station) -> Vec<u8> {
+    let (to_host, from_host) = pair.unwrap_or_default();
+    let mut value = [port, to_host, from_host, station.may_forward.into()].map(u32::to_ne_bytes).concat();
+    value.extend(station.addresses.v4.unwrap_or(Ipv4Addr::UNSPECIFIED).octets());
+    value.extend(station.addresses.v6.unwrap_or(Ipv6Addr::UNSPECIFIED).octets());
+    value
+}
+
+fn peers(plan: &FastPlan, hops: &Hops) -> Content {
+    let peer = |(node, hop): (&IpAddr, &Result<Hop, _>)| {
+        let hop = hop.as_ref().ok()?;
+        let mut value = [hop.uplink.to_ne_bytes(), hop.next.octets(), v4(plan.data_path?).octets()].concat();
+        value.extend([hop.mtu.to_ne_bytes(), plan.udp_port.to_be_bytes()].concat());
+        Some((v4(*node).octets().to_vec(), value))
+    };
+    hops.iter().filter_map(peer).collect()
+}
+
+#[cfg(test)]
+mod tests;
