@@ -3813,7 +3813,7 @@ pub struct GetRootCaReply {
 }
 /// expired: used instead of `token` by a node whose certificate expired while it was offline. Contains the expired
 /// certificate chain in PEM. `csr` must use the same key.
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueCertificateRequest {
     #[prost(string, tag = "1")]
     pub csr: ::prost::alloc::string::String,
@@ -3829,37 +3829,6 @@ pub struct IssueCertificateRequest {
     pub expired: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "870")]
     pub network: ::core::option::Option<HostNetwork>,
-    #[prost(message, optional, tag = "1400")]
-    pub fast_path: ::core::option::Option<FastPathState>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FastPathState {
-    #[prost(string, tag = "1")]
-    pub why_off: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub why_no_hooks: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "3")]
-    pub containers_with_tables: u32,
-    #[prost(message, repeated, tag = "4")]
-    pub detours: ::prost::alloc::vec::Vec<Detour>,
-    #[prost(message, repeated, tag = "5")]
-    pub counts: ::prost::alloc::vec::Vec<FrameCount>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Detour {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub node: ::prost::bytes::Bytes,
-    #[prost(string, tag = "2")]
-    pub reason: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FrameCount {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(bool, tag = "2")]
-    pub is_fast: bool,
-    #[prost(uint64, tag = "3")]
-    pub frames: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateStatusRequest {
@@ -4235,6 +4204,37 @@ pub struct Examination {
     pub certificate: ::core::option::Option<Validity>,
     #[prost(message, optional, tag = "870")]
     pub network: ::core::option::Option<HostNetwork>,
+    #[prost(message, optional, tag = "1400")]
+    pub fast_path: ::core::option::Option<FastPathState>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FastPathState {
+    #[prost(string, tag = "1")]
+    pub why_off: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub why_no_hooks: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub containers_with_tables: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub detours: ::prost::alloc::vec::Vec<Detour>,
+    #[prost(message, repeated, tag = "5")]
+    pub counts: ::prost::alloc::vec::Vec<FrameCount>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Detour {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FrameCount {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_fast: bool,
+    #[prost(uint64, tag = "3")]
+    pub frames: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeSizes {

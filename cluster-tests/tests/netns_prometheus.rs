@@ -40,6 +40,8 @@ const QUERIES: &[(usize, &str)] = &[
     (2, r#"node_filesystem_free_bytes{mountpoint="/rootfs"} / node_filesystem_size_bytes"#),
     (2, r#"engine_daemon_container_actions_seconds_count{action="start"} > 0"#),
     (1, "swarm_manager_leader == 1 and swarm_raft_transaction_latency_seconds_count > 0"),
+    (2, r#"rswarm_slow_path_frames_total{reason="refused"} == 0"#),
+    (2, r#"rswarm_fast_path_frames_total{direction="sent"}"#),
     (1, "swarm_dispatcher_scheduling_delay_seconds_count >= 4"),
     (1, r#"swarm_manager_nodes{state="ready"} == 2"#),
     (1, r#"rswarm_service_tasks{service="web"} == ignoring (state) rswarm_service_desired == 2"#),
