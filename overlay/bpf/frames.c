@@ -331,9 +331,10 @@ PROGRAM(arrive, struct frame *frame) {
     }
     if (features & HAS_DECAPSULATE_UDP) {
         flags |= DECAPSULATE_UDP;
-    } else if (receiver->may_forward) {
-        // A merged frame would stay marked as a tunnel's, and a network card could then split it wrongly. Single frames
-        // take the same path, so that they do not overtake merged ones.
+    } else if (receiver->may_forward || (protocol == UDP && frame->gso_size)) {
+        // A merged frame would stay marked as a tunnel's. The kernel could then not split it into datagrams, and a
+        // network card could split it wrongly. Single frames take the same path as merged ones that may be forwarded,
+        // so that they do not overtake them.
         return pass(OLD_KERNEL);
     }
     if (bpf_skb_adjust_room(frame, -OVERHEAD, AFTER_ETHERNET, flags)) return pass(REFUSED);

@@ -13,6 +13,7 @@ use rswarm_types::{NetworkId, TaskId};
 use super::host::TABLE_MAIN;
 use super::pools::Pool;
 use super::reach::Reach;
+use super::sandboxes::Sandboxes;
 use super::{Desired, DnsPorts, PATH_MTU, View};
 use crate::model::{Link, LinkKind, Mac, NamespaceKey, Route, names};
 
@@ -51,7 +52,9 @@ pub struct FastPlan {
     pub networks: BTreeMap<NetworkId, FastNetwork>,
     /// The ingress network, unless it is encrypted.
     pub mesh: Option<FastNetwork>,
-    pub hooked: BTreeMap<TaskId, Hooked>,
+    pub hooked: OrdMap<TaskId, Hooked>,
+    /// Sandboxes whose desired state is unknown. Their entries stay as they are.
+    pub untouched: BTreeSet<TaskId>,
     pub virtual_addresses: VirtualAddresses,
     /// Addresses that may answer connections.
     pub backends: OrdSet<IpAddr>,
@@ -63,7 +66,7 @@ pub struct FastNetwork {
     pub vni: u32,
     /// MAC address of the bridge, or of this node on the ingress network.
     pub mac: Mac,
-    pub containers: Vec<(TaskId, Station)>,
+    pub containers: OrdMap<TaskId, Station>,
     /// Empty if the network is encrypted.
     pub remotes: Forwarding,
 }
@@ -71,8 +74,6 @@ pub struct FastNetwork {
 /// The interface of a container on a network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Station {
-    /// Name of the other end, which is a port of the bridge.
-    pub port: String,
     pub mac: Mac,
     pub addresses: Addresses,
     /// Whether the container can set up NAT, without which the packets that it forwards are dropped.
@@ -89,13 +90,39 @@ pub struct Hooked {
     pub seed: u32,
 }
 
+impl Station {
+    pub(super) fn of(task: &AssignedTask, network: &AssignedNetwork, addresses: Addresses) -> Self {
+        let is_admin = |name: &String| name == "NET_ADMIN" || name == "ALL";
+        Self {
+            mac: Mac::of_addresses(addresses),
+            // Without addresses, all frames go to the bridge, whose filter isolates the containers.
+            addresses: if network.is_isolating { Addresses::default() } else { addresses },
+            may_forward: task.host.privileged || task.spec.task.container.cap_add.iter().any(is_admin),
+        }
+    }
+}
+
+impl Hooked {
+    pub(super) fn of(view: &View<'_>, task: &AssignedTask) -> Self {
+        let networks =
+            task.attachments.iter().filter_map(|attachment| view.assignments.networks.get(attachment.network));
+        let addresses = task.attachments.first().map(|attachment| attachment.addresses).unwrap_or_default();
+        let [_, _, address @ ..] = Mac::of_addresses(addresses).0;
+        Self {
+            vnis: networks.filter(|network| is_fast(network)).map(|network| network.vni).collect(),
+            dns: view.facts.dns.get(&task.id).copied(),
+            seed: u32::from_be_bytes(address).wrapping_mul(0x9e37_79b1) >> 8,
+        }
+    }
+}
+
 /// Returns whether the programs run on the network's ports. The edge's network has a filter that they would bypass.
 fn is_fast(network: &AssignedNetwork) -> bool {
     network.driver == NetworkDriver::Overlay && !network.ingress && network.id != EDGE_NETWORK
 }
 
 /// Adds the fast path to the desired state of all namespaces.
-pub(super) fn add(view: &View<'_>, reach: &Reach, desired: &mut Desired) {
+pub(super) fn add(view: &View<'_>, reach: &Reach, sandboxes: &Sandboxes, desired: &mut Desired) {
     if !view.facts.fast.has_programs {
         return;
     }
@@ -105,31 +132,20 @@ pub(super) fn add(view: &View<'_>, reach: &Reach, desired: &mut Desired) {
         nodes: view.others().map(|peer| peer.address).collect(),
         virtual_addresses: reach.virtual_addresses.map.clone(),
         backends: reach.on_overlays.set.clone(),
+        hooked: sandboxes.hooked.clone(),
         ..FastPlan::default()
     };
     for network in view.assignments.networks.iter().filter(|network| is_fast(network)) {
-        plan.networks.extend(add_network(view, network, reach, desired).map(|fast| (network.id, fast)));
+        let Some(fast) = add_network(view, network, reach, desired) else { continue };
+        let containers = sandboxes.bridges.get(&network.id).map(|ports| ports.stations.clone()).unwrap_or_default();
+        plan.networks.insert(network.id, FastNetwork { containers, ..fast });
     }
     plan.mesh = view.ingress().filter(|(network, _)| !network.encrypted).map(|(network, _)| FastNetwork {
         vni: network.vni,
         mac: Mac::of_node(view.assignments.node.number),
-        containers: Vec::new(),
+        containers: OrdMap::new(),
         remotes: desired.world.host().forwarding.clone(),
     });
-    for task in view.tasks.iter().filter(|task| desired.world.has(NamespaceKey::Sandbox(task.id))) {
-        let mut vnis = Vec::new();
-        for attachment in &task.attachments {
-            let Some(network) = plan.networks.get_mut(&attachment.network) else { continue };
-            vnis.push(network.vni);
-            let is_isolating = view.assignments.networks.get(attachment.network).is_some_and(|n| n.is_isolating);
-            let addresses = if is_isolating { Addresses::default() } else { attachment.addresses };
-            let (port, mac) = (names::network_veth(task.id), Mac::of_addresses(attachment.addresses));
-            network.containers.push((task.id, Station { port, mac, addresses, may_forward: may_forward(task) }));
-        }
-        if view.facts.fast.is_hooked(task.id) {
-            plan.hooked.insert(task.id, Hooked { vnis, dns: view.facts.dns.get(&task.id).copied(), seed: seed(task) });
-        }
-    }
     desired.fast = plan;
 }
 
@@ -164,14 +180,4 @@ fn add_network(
     host.sysctls.insert(format!("net/ipv6/conf/{on_host}/disable_ipv6"), "1".into());
     desired.veths.insert((NamespaceKey::Host, on_host), (key, names::FAST.into()));
     Some(fast)
-}
-
-fn may_forward(task: &AssignedTask) -> bool {
-    task.host.privileged || task.spec.task.container.cap_add.iter().any(|name| name == "NET_ADMIN" || name == "ALL")
-}
-
-fn seed(task: &AssignedTask) -> u32 {
-    let mac = task.attachments.first().map(|attachment| Mac::of_addresses(attachment.addresses)).unwrap_or_default();
-    let [_, _, address @ ..] = mac.0;
-    u32::from_be_bytes(address).wrapping_mul(0x9e37_79b1) >> 8
 }

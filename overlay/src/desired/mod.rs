@@ -233,11 +233,12 @@ impl Planner {
         tunnels::add(&view, &mut desired);
         network::add(&view, networks, &self.sandboxes, &mut desired);
         host::add(&view, &mut self.reach, &self.sandboxes, &mut desired);
-        fast::add(&view, &self.reach, &mut desired);
+        fast::add(&view, &self.reach, &self.sandboxes, &mut desired);
         for task in sandboxes {
             let key = NamespaceKey::Sandbox(*task);
             if !desired.world.namespaces.contains_key(&key) {
                 desired.untouched.insert(key);
+                desired.fast.untouched.insert(*task);
             }
         }
         desired

@@ -15,6 +15,7 @@ use rswarm_types::table::Row;
 use rswarm_types::{NetworkId, Table as Rows, TaskId};
 
 use super::claims::ClaimedMap;
+use super::fast::{Hooked, Station};
 use super::here::OtherNetworks;
 use super::reach::{Inside, Reach};
 use super::sandbox::{link_local, sandbox};
@@ -42,6 +43,8 @@ pub struct Sandboxes {
     pub neighbours: ClaimedMap<TaskId, (String, IpAddr), Mac>,
     /// Addresses that may send on the gateway.
     pub senders: Senders,
+    /// Sandboxes that use the socket hooks.
+    pub hooked: OrdMap<TaskId, Hooked>,
 }
 
 /// The host's side of the containers' interfaces on a network, and the filter for their packets.
@@ -49,6 +52,7 @@ pub struct Sandboxes {
 pub struct Ports {
     pub links: ClaimedMap<TaskId, String, Link>,
     pub senders: Senders,
+    pub stations: OrdMap<TaskId, Station>,
 }
 
 /// Elements of the filter's sets, by IP version.
@@ -75,6 +79,8 @@ struct Made {
     networks: BTreeSet<NetworkId>,
     gateway_address: Option<Ipv4Addr>,
     redirection: Option<Arc<Table>>,
+    /// Set if the sandbox uses the socket hooks, with the ports of its DNS server if they are known.
+    hooks: Option<Option<DnsPorts>>,
     /// Namespace of the sandbox, or the reason why it cannot be created.
     namespace: Result<Shared<Namespace>, String>,
     /// The container's side of the interface pairs.
@@ -128,6 +134,7 @@ impl Sandboxes {
             let is_as_before = |made: &Made| {
                 !changed.contains(&task.id)
                     && made.gateway_address == gateway_address
+                    && made.hooks == hooks_of(view, task.id)
                     && made.redirection.as_ref().map(Arc::as_ptr) == redirection.map(Arc::as_ptr)
             };
             let is_known = self.made.get(&task.id).is_some_and(is_as_before);
@@ -192,7 +199,14 @@ impl Sandboxes {
             }
         };
         self.veths.extend(pairs);
-        Made { networks, gateway_address, redirection, namespace: made.map(Shared::from), veths }
+        Made {
+            networks,
+            gateway_address,
+            redirection,
+            hooks: hooks_of(view, task.id),
+            namespace: made.map(Shared::from),
+            veths,
+        }
     }
 
     /// Adds the sandbox's parts in other namespaces.
@@ -205,12 +219,16 @@ impl Sandboxes {
             let mut port = Link::new(LinkKind::Veth, None, view.mtu(network));
             port.master = Some(names::BRIDGE.into());
             ports.links.set(task.id, vec![(name.clone(), port)]);
+            ports.stations.insert(task.id, Station::of(task, network, attachment.addresses));
             let mac = hardware_address(task, network, attachment.addresses);
             // If the network isolates its containers from each other, accept no sender, because the bridge only carries
             // packets between containers.
             let own = attachment.addresses.iter().chain(link_local(task, network));
             let addresses = own.filter(|_| !network.is_isolating);
             ports.senders.set(task.id, addresses.map(|a| (a, rules::port_sender(&name, (mac, a)))));
+        }
+        if view.facts.fast.is_hooked(task.id) {
+            self.hooked.insert(task.id, Hooked::of(view, task));
         }
         let link = namespace.links.get(&gateway_interface(task));
         let is_on_gateway = link.is_some_and(|link| link.kind == LinkKind::on_gateway());
@@ -235,13 +253,19 @@ impl Sandboxes {
             if let Some(ports) = self.bridges.get_mut(network) {
                 ports.links.set(task, Vec::new());
                 ports.senders.set(task, std::iter::empty());
+                ports.stations.remove(&task);
             }
         }
+        self.hooked.remove(&task);
         if self.on_gateway.remove(&task).is_some() {
             self.neighbours.set(task, Vec::new());
             self.senders.set(task, std::iter::empty());
         }
     }
+}
+
+fn hooks_of(view: &View<'_>, task: TaskId) -> Option<Option<DnsPorts>> {
+    view.facts.fast.is_hooked(task).then(|| view.facts.dns.get(&task).copied())
 }
 
 /// Adds the rules for virtual addresses, which containers on the same networks share.

@@ -27,18 +27,22 @@ impl Entries {
         Ok(Self { map, content })
     }
 
-    /// Writes the differences to the kernel.
-    pub fn replace(&mut self, wanted: Content) -> io::Result<()> {
-        if self.content == wanted {
-            return Ok(());
+    /// Adds or replaces an entry, unless the kernel has it already.
+    pub fn insert(&mut self, key: Vec<u8>, value: Vec<u8>) -> io::Result<()> {
+        if self.content.get(&key) != Some(&value) {
+            self.map.insert(&key, &value)?;
+            self.content.insert(key, value);
         }
-        for key in self.content.keys().filter(|key| !wanted.contains_key(*key)) {
-            self.map.remove(key)?;
-        }
-        for (key, value) in wanted.iter().filter(|(key, value)| self.content.get(*key) != Some(*value)) {
-            self.map.insert(key, value)?;
-        }
-        self.content = wanted;
         Ok(())
+    }
+
+    /// Replaces the entries whose keys start with `prefix`.
+    pub fn replace(&mut self, prefix: &[u8], wanted: Content) -> io::Result<()> {
+        let keys = self.content.range(prefix.to_vec()..).map(|(key, _)| key).take_while(|key| key.starts_with(prefix));
+        for key in keys.filter(|key| !wanted.contains_key(*key)).cloned().collect::<Vec<_>>() {
+            self.map.remove(&key)?;
+            self.content.remove(&key);
+        }
+        wanted.into_iter().try_for_each(|(key, value)| self.insert(key, value))
     }
 }

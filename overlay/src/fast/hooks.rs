@@ -9,20 +9,20 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use imbl::OrdSet;
 use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rswarm_types::TaskId;
 
 use super::connections;
 use super::entries::{Content, Entries};
 use super::object::SOCKETS;
-use crate::desired::fast::{FastPlan, VirtualAddresses};
+use crate::desired::fast::{FastPlan, Hooked, VirtualAddresses};
 use crate::desired::rules::DNS_ADDRESS;
-use crate::model::sharing::members_beyond;
+use crate::model::sharing::{differing, members_beyond};
 use crate::model::{NamespaceKey, World};
 use crate::net::execute::Chain;
-use crate::net::kernel::{Kernel, KernelError};
+use crate::net::kernel::Kernel;
 use crate::nfnl::expression::Draw;
 use crate::sys::bpf::{self, Map, MapKind, Program, ProgramKind, Shape};
 
@@ -68,6 +68,11 @@ pub struct Hooks {
     unattached: Option<(File, Vec<Program>)>,
     /// Content of `pools` and `slots`.
     applied: VirtualAddresses,
+    /// The sandboxes of the last plan.
+    hooked: OrdMap<TaskId, Hooked>,
+    untouched: BTreeSet<TaskId>,
+    /// Cookies of the namespaces in `sandboxes`.
+    cookies: BTreeMap<TaskId, u64>,
     /// Addresses that could answer at the last search for connections to others.
     backends: OrdSet<IpAddr>,
 }
@@ -99,59 +104,84 @@ impl Hooks {
         let maps = [&sandboxes.map, &members.map, &pools, &slots, &meetings, &flows, &connections];
         let programs = HOOKS.iter().map(|(name, hook)| SOCKETS.load(name, ProgramKind::Hook(*hook), &maps, &[]));
         let unattached = Some((root, programs.collect::<io::Result<_>>()?));
-        let (folder, applied, backends) = (folder.to_owned(), VirtualAddresses::new(), OrdSet::new());
-        Ok(Self { folder, sandboxes, members, pools, slots, meetings, connections, unattached, applied, backends })
+        Ok(Self {
+            folder: folder.to_owned(),
+            sandboxes,
+            members,
+            pools,
+            slots,
+            meetings,
+            connections,
+            unattached,
+            applied: VirtualAddresses::new(),
+            hooked: OrdMap::new(),
+            untouched: BTreeSet::new(),
+            cookies: BTreeMap::new(),
+            backends: OrdSet::new(),
+        })
     }
 
-    /// Updates the maps, and then the connections that the hooks have translated. `world` says which sandboxes exist.
-    pub fn apply(&mut self, plan: &FastPlan, world: &World, kernel: &mut Kernel) -> Result<(), KernelError> {
-        let failed = |error| KernelError::Io("cannot update the socket hooks".into(), error);
-        let cookie = |task| Some((kernel.cookie(NamespaceKey::Sandbox(task)).ok()?, task));
-        let tasks: BTreeMap<u64, TaskId> = world.sandboxes().filter_map(cookie).collect();
-        let has_first_backend = self.set_pools(&plan.virtual_addresses).map_err(failed)?;
-        let (sandboxes, members) = self.entries_for(plan, &tasks);
-        // netd serves a container's DNS on other ports if another program took them while netd was not running.
-        let is_moved = |(key, value): &(&Vec<u8>, &Vec<u8>)| {
-            self.sandboxes.content.get(*key).is_some_and(|known| known[4..] != [0; 4] && known[4..] != value[4..])
+    /// Updates the maps, and then the connections that the hooks have translated. `world` says which sandboxes exist, and
+    /// `renewed` which of them are new since the last call.
+    pub fn apply(
+        &mut self,
+        plan: &FastPlan,
+        (world, renewed): (&World, &BTreeSet<TaskId>),
+        kernel: &mut Kernel,
+    ) -> io::Result<()> {
+        let mut must_correct = self.set_pools(&plan.virtual_addresses)?;
+        let mut due: BTreeSet<TaskId> = differing(&self.hooked, &plan.hooked).collect();
+        due.extend(renewed.iter().chain(&self.untouched));
+        (self.hooked, self.untouched) = (plan.hooked.clone(), plan.untouched.clone());
+        let mut cookie = |task| {
+            Some(NamespaceKey::Sandbox(task)).filter(|key| world.has(*key)).and_then(|key| kernel.cookie(key).ok())
         };
-        let moved: BTreeSet<u64> = sandboxes.iter().filter(is_moved).map(|(key, _)| cookie_in(key)).collect();
-        let has_fewer = self.sandboxes.content.keys().any(|key| !sandboxes.contains_key(key));
-        self.members.replace(members).and_then(|()| self.sandboxes.replace(sandboxes)).map_err(failed)?;
-        let is_first = self.unattached.is_some();
+        if self.unattached.is_some() {
+            self.cookies = world.sandboxes().filter_map(|task| Some((task, cookie(task)?))).collect();
+            due.extend(self.cookies.keys());
+            let existing: BTreeSet<u64> = self.cookies.values().copied().collect();
+            let known: BTreeSet<u64> =
+                self.sandboxes.content.keys().chain(self.members.content.keys()).map(|key| cookie_in(key)).collect();
+            known.difference(&existing).try_for_each(|cookie| self.forget(*cookie))?;
+        }
+        let mut moved = BTreeSet::new();
+        for task in due.difference(&plan.untouched) {
+            let now = plan.hooked.get(task).and_then(|hooked| Some((cookie(*task)?, hooked)));
+            if let Some(before) = self.cookies.remove(task).filter(|before| now.is_none_or(|(now, _)| now != *before)) {
+                self.forget(before)?;
+                must_correct = true;
+            }
+            if let Some((cookie, hooked)) = now {
+                moved.extend(self.set_sandbox(cookie, hooked)?.then_some(cookie));
+                self.cookies.insert(*task, cookie);
+            }
+        }
         if let Some((root, programs)) = self.unattached.take() {
             let attach =
                 |((name, _), program): (&(&str, u32), &Program)| program.attach(&root, &self.folder.join(name));
-            HOOKS.iter().zip(&programs).try_for_each(attach).map_err(failed)?;
+            HOOKS.iter().zip(&programs).try_for_each(attach)?;
+            must_correct = true;
         }
-        let has_ended = !members_beyond(&self.backends, &plan.backends).is_empty();
+        must_correct |= !moved.is_empty() || !members_beyond(&self.backends, &plan.backends).is_empty();
         self.backends = plan.backends.clone();
-        if is_first || has_ended || has_first_backend || has_fewer || !moved.is_empty() {
-            self.correct_connections(plan, &tasks, moved, kernel).map_err(failed)?;
-        }
-        Ok(())
+        if must_correct { self.correct_connections(plan, moved, kernel) } else { Ok(()) }
     }
 
-    /// Returns the content of `sandboxes` and `members`. What the plan does not know stays as it is.
-    fn entries_for(&self, plan: &FastPlan, tasks: &BTreeMap<u64, TaskId>) -> (Content, Content) {
-        let is_unknown = |(key, _): &(&Vec<u8>, &Vec<u8>)| {
-            tasks.get(&cookie_in(key)).is_some_and(|task| !plan.hooked.contains_key(task))
-        };
-        let kept = |content: &Content| content.iter().filter(is_unknown).map(|(k, v)| (k.clone(), v.clone())).collect();
-        let (mut sandboxes, mut members): (Content, Content) =
-            (kept(&self.sandboxes.content), kept(&self.members.content));
-        for (cookie, task) in tasks {
-            let Some(hooked) = plan.hooked.get(task) else { continue };
-            let key = cookie.to_ne_bytes().to_vec();
-            let ports = match (hooked.dns, self.sandboxes.content.get(&key)) {
-                (Some(dns), _) => [dns.udp, dns.tcp].map(u16::to_be_bytes).concat(),
-                (None, Some(known)) => known[4..].to_vec(),
-                (None, None) => vec![0; 4],
-            };
-            let member = |vni: &u32| ([&key[..], &vni.to_ne_bytes(), &[0; 4]].concat(), vec![0; 4]);
-            members.extend(hooked.vnis.iter().map(member));
-            sandboxes.insert(key, [&hooked.seed.to_ne_bytes()[..], &ports].concat());
-        }
-        (sandboxes, members)
+    /// Writes the entries of a sandbox. Returns whether its DNS server has moved to other ports, as it does if another
+    /// program has taken them while netd was not running.
+    fn set_sandbox(&mut self, cookie: u64, hooked: &Hooked) -> io::Result<bool> {
+        let key = cookie.to_ne_bytes().to_vec();
+        let member = |vni: &u32| ([&key[..], &vni.to_ne_bytes(), &[0; 4]].concat(), vec![0; 4]);
+        self.members.replace(&key, hooked.vnis.iter().map(member).collect())?;
+        let before = self.sandboxes.content.get(&key).map_or(vec![0; 4], |known| known[4..].to_vec());
+        let ports = hooked.dns.map_or(before.clone(), |dns| [dns.udp, dns.tcp].map(u16::to_be_bytes).concat());
+        self.sandboxes.insert(key, [&hooked.seed.to_ne_bytes()[..], &ports].concat())?;
+        Ok(before != [0; 4] && before != ports)
+    }
+
+    fn forget(&mut self, cookie: u64) -> io::Result<()> {
+        self.sandboxes.replace(&cookie.to_ne_bytes(), Content::new())?;
+        self.members.replace(&cookie.to_ne_bytes(), Content::new())
     }
 
     /// Updates the backends of the virtual addresses. Returns whether an address without a backend has got one.
@@ -185,25 +215,20 @@ impl Hooks {
 
     /// Ends or moves the connections to backends that have ended, and connects the sockets that wait for a backend.
     /// Only the containers that have such connections are searched, and those in `due`.
-    fn correct_connections(
-        &self,
-        plan: &FastPlan,
-        tasks: &BTreeMap<u64, TaskId>,
-        mut due: BTreeSet<u64>,
-        kernel: &mut Kernel,
-    ) -> io::Result<()> {
+    fn correct_connections(&self, plan: &FastPlan, mut due: BTreeSet<u64>, kernel: &mut Kernel) -> io::Result<()> {
         let has_backend =
             |vip: IpAddr| plan.virtual_addresses.get(&vip).is_some_and(|(_, pool)| !pool.slots.is_empty());
         let mut outdated = self.meetings.keys()?;
-        outdated.retain(|key| match (tasks.get(&cookie_in(key)), key[24] != 0) {
+        let tasks: BTreeMap<u64, &TaskId> = self.cookies.iter().map(|(task, cookie)| (*cookie, task)).collect();
+        outdated.retain(|key| match (tasks.get(&cookie_in(key)).copied(), key[24] != 0) {
             (None, _) => true,
-            (Some(task), _) if !plan.hooked.contains_key(task) => false,
+            (Some(task), _) if plan.untouched.contains(task) => false,
             (_, true) => has_backend(address_in(&key[8..])),
             (_, false) => !plan.backends.contains(&address_in(&key[8..])),
         });
         let ended: BTreeSet<_> = outdated.iter().map(|key| (cookie_in(key), address_in(&key[8..]))).collect();
         due.extend(ended.iter().map(|(cookie, _)| cookie));
-        for (cookie, task) in due.iter().filter_map(|cookie| tasks.get_key_value(cookie)) {
+        for (cookie, &task) in due.iter().filter_map(|cookie| tasks.get_key_value(cookie)) {
             let dns_port = plan.hooked.get(task).and_then(|hooked| hooked.dns).map(|dns| dns.udp);
             let is_outdated = |is_tcp: bool, peer: SocketAddr| match peer.ip() == DNS_ADDRESS {
                 true => !is_tcp && dns_port.is_some_and(|port| port != peer.port()),

@@ -22,7 +22,7 @@ use rswarm_types::examination::{Detour, FastPathState};
 use rswarm_types::{ClusterId, TaskId, level};
 
 use crate::desired::fast::{FastFacts, FastPlan};
-use crate::model::{NamespaceKey, World};
+use crate::model::{Change, NamespaceKey, Op, World};
 use crate::net::execute::Chain;
 use crate::net::kernel::{Kernel, KernelError};
 use crate::netlink::Socket;
@@ -87,6 +87,8 @@ pub struct FastPath {
     may_have_frames: bool,
     hooks: Part<Hooks>,
     hops: Hops,
+    /// Tasks whose sandbox or ports were created since the last plan was applied.
+    renewed: BTreeSet<TaskId>,
     /// Socket for IPsec policies, or `None` if the kernel has no IPsec.
     policies: Option<Socket>,
 }
@@ -96,7 +98,16 @@ impl FastPath {
     pub fn new(folder: PathBuf, forbidden: Option<String>) -> Self {
         let (frames, hooks) = (Part::Unknown, Part::Unknown);
         let policies = Socket::open(libc::NETLINK_XFRM as isize).ok();
-        Self { forbidden, folder, frames, may_have_frames: true, hooks, hops: Hops::new(), policies }
+        Self {
+            forbidden,
+            folder,
+            frames,
+            may_have_frames: true,
+            hooks,
+            hops: Hops::new(),
+            renewed: BTreeSet::new(),
+            policies,
+        }
     }
 
     /// Decides which parts the next plan uses, and records this in `facts`.
@@ -118,6 +129,7 @@ impl FastPath {
             facts.unhooked.extend(world.sandboxes());
         }
         if !facts.has_programs {
+            self.hops.clear();
             self.detach_frames(world, kernel);
         }
     }
@@ -136,21 +148,30 @@ impl FastPath {
         }
     }
 
+    /// Records a step that has taken effect. Only these steps create sandboxes and ports.
+    pub fn note(&mut self, op: &Op) {
+        if let (NamespaceKey::Sandbox(task), Change::AddNamespace)
+        | (_, &Change::AddVeth { inner: NamespaceKey::Sandbox(task), .. }) = (op.namespace, &op.change)
+        {
+            self.renewed.insert(task);
+        }
+    }
+
     /// Applies a plan after its interfaces were created. Returns whether a part has failed, so that another plan is
     /// needed.
     pub fn apply(&mut self, plan: &FastPlan, world: &World, kernel: &mut Kernel) -> bool {
-        let mut has_failed = false;
+        let (renewed, mut has_failed) = (std::mem::take(&mut self.renewed), false);
         if self.frames.on().is_some() && !self.hops.keys().eq(&plan.nodes) {
             self.hops = self.find_hops(plan.data_path, &plan.nodes, kernel);
         }
         if let Some(frames) = self.frames.on() {
             self.may_have_frames = true;
-            if let Err(error) = frames.apply(plan, &self.hops, world, kernel) {
+            if let Err(error) = frames.apply(plan, &self.hops, (world, &renewed), kernel) {
                 self.frames.fail(FRAMES, &error);
                 has_failed = true;
             }
         }
-        if let Some(Err(error)) = self.hooks.on().map(|hooks| hooks.apply(plan, world, kernel)) {
+        if let Some(Err(error)) = self.hooks.on().map(|hooks| hooks.apply(plan, (world, &renewed), kernel)) {
             self.hooks.fail(HOOKS, &error);
             has_failed = true;
         }

@@ -63,6 +63,15 @@ pub fn keys_beyond<K: Clone + Ord, V: Clone + PartialEq>(one: &OrdMap<K, V>, oth
     missing.collect()
 }
 
+/// Returns the keys whose entries differ between two maps.
+pub fn differing<'a, K: Copy + Ord, V: PartialEq>(
+    one: &'a OrdMap<K, V>,
+    other: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = K> + 'a {
+    one.diff(other)
+        .map(|(DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } | DiffItem::Remove(key, _))| *key)
+}
+
 /// Returns the members of `one` that `other` does not have.
 pub fn members_beyond<T: Clone + Ord>(one: &OrdSet<T>, other: &OrdSet<T>) -> Vec<T> {
     let missing = other.diff(one).filter_map(|item| match item {

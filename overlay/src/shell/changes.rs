@@ -101,6 +101,7 @@ impl Shell {
         let pause = ops.iter().any(|op| matches!(op.change, Change::Ruleset { .. })).then(|| self.changes.pause());
         let failures = self.kernel.execute(&ops, |op| {
             round.steps += 1;
+            self.fast.note(op);
             if round.done.len() < DIFFERENCES_MAX && self.disturbed.contains(&op.namespace) {
                 round.done.extend(examine::repaired(op));
             }

@@ -387,6 +387,7 @@ fn a_flushed_ruleset_and_lost_interfaces_come_back() {
         sh_in(&sandbox, "ip link delete eth0");
         assert!(one.repair());
         assert!(get(Some(&two.sandbox(tasks[1])), "10.1.1.10").starts_with("one"));
+        assert!(one.fast_path().counts.iter().all(|count| count.name != "unknown-sender" || count.frames == 0));
         let seen: BTreeSet<_> = (0..20).map(|_| get(None, "10.99.0.1:8080")).collect();
         assert_eq!(seen.len(), 2, "{seen:?}");
         assert!(!one.repair());

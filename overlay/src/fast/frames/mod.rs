@@ -3,10 +3,12 @@
 //! Each daemon creates its own maps, fills them, and then replaces the programs of the previous daemon. The kernel
 //! keeps programs and maps while they are attached, so frames flow without a daemon too.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use rswarm_types::examination::FrameCount;
 use rswarm_types::{NetworkId, TaskId};
@@ -16,6 +18,7 @@ use super::filters::{self, Side};
 use super::hops::{Hop, Hops};
 use super::object::FRAMES;
 use crate::desired::fast::{FastNetwork, FastPlan, Forwarding, Station};
+use crate::model::sharing::differing;
 use crate::model::{BEHIND_TAP, LinkKind, Mac, NamespaceKey, World, names};
 use crate::net::kernel::{Kernel, KernelError};
 use crate::net::{messages, readings};
@@ -85,10 +88,10 @@ struct Attached {
     program: Program,
     /// Indexes of the network's pair: in its namespace, and on the host.
     pair: Option<(u32, u32)>,
-    /// Ports with the program, by index.
-    ports: BTreeSet<u32>,
-    /// The container behind each port.
-    tasks: BTreeMap<u32, (TaskId, Mac)>,
+    /// The containers of the last plan.
+    containers: OrdMap<TaskId, Station>,
+    /// The index of each container's port, and its MAC address.
+    ports: BTreeMap<TaskId, (u32, Mac)>,
 }
 
 impl Maps {
@@ -135,86 +138,108 @@ impl Frames {
         Ok(Self { maps, arrive, leave, deliver, remotes, networks, mesh: None, uplinks: None })
     }
 
-    /// Fills the maps and attaches the programs. `world` says which interfaces exist.
+    /// Fills the maps and attaches the programs. `world` says which interfaces exist, and `renewed` which containers have
+    /// got new ones since the last call.
     ///
     /// The order of the steps ensures that no program sends a frame to another one that is not ready for it.
     pub fn apply(
         &mut self,
         plan: &FastPlan,
         hops: &Hops,
-        world: &World,
+        (world, renewed): (&World, &BTreeSet<TaskId>),
         kernel: &mut Kernel,
     ) -> Result<(), KernelError> {
-        self.maps.peers.replace(peers(plan, hops)).map_err(of_maps)?;
-        self.networks.retain(|id, _| plan.networks.contains_key(id) && world.has(NamespaceKey::Network(*id)));
-        let mut locals = Content::new();
-        for (id, network) in plan.networks.iter().filter(|(id, _)| world.has(NamespaceKey::Network(**id))) {
-            self.connect(*id, network, world, kernel, &mut locals)?;
-        }
-        let mesh =
-            plan.mesh.as_ref().and_then(|mesh| Some((index(kernel, world, NamespaceKey::Host, names::INGRESS)?, mesh)));
-        if let Some((index, mesh)) = mesh {
-            let node = Station { mac: mesh.mac, may_forward: true, ..Station::default() };
-            locals.insert(station(mesh.vni, mesh.mac), local(0, Some((0, index)), &node));
-        }
-        self.maps.locals.replace(locals).map_err(of_maps)?;
+        self.maps.peers.replace(&[], peers(plan, hops)).map_err(of_maps)?;
         let networks = plan.networks.values().chain(&plan.mesh);
         self.set_remotes(networks.map(|network| (network.vni, network.remotes.clone())).collect()).map_err(of_maps)?;
-        for (id, attached) in &mut self.networks {
-            attached.attach_to_ports(NamespaceKey::Network(*id), world, kernel)?;
+        let mesh = plan.mesh.as_ref().zip(index(kernel, world, NamespaceKey::Host, names::INGRESS));
+        let mut is_gone = |id: &NetworkId, known: &Attached| {
+            let key = NamespaceKey::Network(*id);
+            let is_wanted = world.has(key) && plan.networks.get(id).is_some_and(|network| network.vni == known.vni);
+            !is_wanted || kernel.cookie(key).ok() != Some(known.cookie)
+        };
+        let mut gone: Vec<u32> =
+            self.networks.extract_if(.., |id, known| is_gone(id, known)).map(|(_, known)| known.vni).collect();
+        gone.extend(self.mesh.map(|(_, vni)| vni).filter(|vni| mesh.is_none_or(|(mesh, _)| mesh.vni != *vni)));
+        gone.iter()
+            .try_for_each(|vni| self.maps.locals.replace(&vni.to_ne_bytes(), Content::new()))
+            .map_err(of_maps)?;
+        for (id, network) in plan.networks.iter().filter(|(id, _)| world.has(NamespaceKey::Network(**id))) {
+            self.connect(*id, network, (world, renewed), kernel)?;
         }
-        let mesh = mesh.map(|(index, mesh)| (index, mesh.vni));
-        if let Some((index, vni)) = mesh.filter(|_| mesh != self.mesh) {
-            let program = self.maps.load("mesh", vni).map_err(of_maps)?;
-            attach(kernel, NamespaceKey::Host, index, Side::Egress, &program)?;
+        if let Some((mesh, index)) = mesh {
+            let node = local(0, Some((0, index)), &Station { may_forward: true, ..Station::default() });
+            self.maps
+                .locals
+                .replace(&mesh.vni.to_ne_bytes(), [(station(mesh.vni, mesh.mac), node)].into())
+                .map_err(of_maps)?;
+            if self.mesh != Some((index, mesh.vni)) {
+                let program = self.maps.load("mesh", mesh.vni).map_err(of_maps)?;
+                attach(kernel, NamespaceKey::Host, index, Side::Egress, &program)?;
+            }
         }
-        self.mesh = mesh;
+        self.mesh = mesh.map(|(mesh, index)| (index, mesh.vni));
         self.set_uplinks(hops.values().flatten().map(|hop| hop.uplink).collect(), kernel)
     }
 
-    /// Attaches the programs of a network's pair, and adds its containers to `locals`.
+    /// Attaches the programs of a network, and updates the containers that have changed.
     fn connect(
         &mut self,
         id: NetworkId,
         network: &FastNetwork,
-        world: &World,
+        (world, renewed): (&World, &BTreeSet<TaskId>),
         kernel: &mut Kernel,
-        locals: &mut Content,
     ) -> Result<(), KernelError> {
         let (key, vni) = (NamespaceKey::Network(id), network.vni);
-        let cookie = kernel.cookie(key)?;
-        let mut attached = match self.networks.remove(&id).filter(|known| (known.cookie, known.vni) == (cookie, vni)) {
-            Some(known) => known,
-            None => {
-                let program = self.maps.load("port", vni).map_err(of_maps)?;
-                Attached { cookie, vni, program, pair: None, ports: BTreeSet::new(), tasks: BTreeMap::new() }
+        let is_new = !self.networks.contains_key(&id);
+        let attached = match self.networks.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let (cookie, program) = (kernel.cookie(key)?, self.maps.load("port", vni).map_err(of_maps)?);
+                new.insert(Attached {
+                    cookie,
+                    vni,
+                    program,
+                    pair: None,
+                    containers: OrdMap::new(),
+                    ports: BTreeMap::new(),
+                })
             }
         };
+        let mut due: BTreeSet<TaskId> = differing(&attached.containers, &network.containers).collect();
+        due.extend(renewed);
+        attached.containers = network.containers.clone();
         let on_host = index(kernel, world, NamespaceKey::Host, &names::fast_veth(id));
         let pair = index(kernel, world, key, names::FAST).zip(on_host);
-        if let Some((inner, outer)) = pair.filter(|_| pair != attached.pair) {
-            attach(kernel, key, inner, Side::Ingress, &self.deliver)?;
-            attach(kernel, NamespaceKey::Host, outer, Side::Ingress, &self.leave)?;
-        }
-        attached.pair = pair;
-        locals.insert(station(vni, network.mac), local(0, None, &Station::default()));
-        let mut tasks = BTreeMap::new();
-        for (task, container) in &network.containers {
-            let Some(port) = index(kernel, world, key, &container.port) else { continue };
-            if attached.tasks.get(&port) != Some(&(*task, container.mac)) {
-                // The bridge no longer sees the container's frames, and would forget its port. It would then send the
-                // remaining frames for this container to all ports.
-                let entry = messages::set_forwarding(port, container.mac, BEHIND_TAP, true);
-                if kernel.route_socket(key)?.request(&entry).is_err() {
-                    continue;
-                }
+        if std::mem::replace(&mut attached.pair, pair) != pair {
+            if let Some((inner, outer)) = pair {
+                attach(kernel, key, inner, Side::Ingress, &self.deliver)?;
+                attach(kernel, NamespaceKey::Host, outer, Side::Ingress, &self.leave)?;
             }
-            tasks.insert(port, (*task, container.mac));
-            locals.insert(station(vni, container.mac), local(port, pair, container));
+            due.extend(network.containers.keys());
         }
-        attached.tasks = tasks;
-        self.networks.insert(id, attached);
-        Ok(())
+        let locals = &mut self.maps.locals;
+        locals.insert(station(vni, network.mac), local(0, None, &Station::default())).map_err(of_maps)?;
+        for (port, mac) in due.iter().filter_map(|task| attached.ports.remove(task)) {
+            // Another container may have the address by now.
+            if locals.content.get(&station(vni, mac)).is_some_and(|value| value.starts_with(&port.to_ne_bytes())) {
+                locals.replace(&station(vni, mac), Content::new()).map_err(of_maps)?;
+            }
+        }
+        // The ports of unknown containers may still have the program and the maps of an earlier daemon.
+        let mut unattached = if is_new { ports(kernel, world, key) } else { BTreeSet::new() };
+        for (task, container) in due.iter().filter_map(|task| network.containers.get_key_value(task)) {
+            let Ok(port) = kernel.index(key, &names::network_veth(*task)) else { continue };
+            // The bridge no longer sees the container's frames, and would forget its port. It would then send the
+            // remaining frames for this container to all ports.
+            let entry = messages::set_forwarding(port, container.mac, BEHIND_TAP, true);
+            if kernel.route_socket(key)?.request(&entry).is_ok() {
+                locals.insert(station(vni, container.mac), local(port, pair, container)).map_err(of_maps)?;
+                attached.ports.insert(*task, (port, container.mac));
+                unattached.insert(port);
+            }
+        }
+        unattached.into_iter().try_for_each(|port| attach(kernel, key, port, Side::Ingress, &attached.program))
     }
 
     fn set_remotes(&mut self, wanted: BTreeMap<u32, Forwarding>) -> io::Result<()> {
@@ -272,7 +297,7 @@ impl Frames {
         for key in self.maps.untranslated.keys()? {
             for network in self.networks.values() {
                 let is_it = |port: &u32| key == [network.vni, *port].map(u32::to_ne_bytes).concat();
-                found.extend(network.tasks.iter().filter(|(port, _)| is_it(port)).map(|(_, (task, _))| *task));
+                found.extend(network.ports.iter().filter(|(_, (port, _))| is_it(port)).map(|(task, _)| *task));
             }
             self.maps.untranslated.remove(&key)?;
         }
@@ -287,19 +312,6 @@ impl Frames {
             FrameCount { name: (*name).to_owned(), is_fast: at < FAST_COUNTERS, frames }
         };
         COUNTERS.iter().enumerate().map(count).collect()
-    }
-}
-
-impl Attached {
-    /// Attaches the program to all ports. This includes those of unknown containers, which may still have the program
-    /// and the maps of an earlier daemon.
-    fn attach_to_ports(&mut self, key: NamespaceKey, world: &World, kernel: &mut Kernel) -> Result<(), KernelError> {
-        let ports = ports(kernel, world, key);
-        for port in ports.difference(&self.ports) {
-            attach(kernel, key, *port, Side::Ingress, &self.program)?;
-        }
-        self.ports = ports;
-        Ok(())
     }
 }
 

@@ -26,12 +26,12 @@ fn node(own: u8) -> (Frames, Program) {
     let other = IpAddr::from(NODES[usize::from(1 - own)]);
     let plan = FastPlan { data_path: Some(NODES[usize::from(own)].into()), udp_port: 4789, ..FastPlan::default() };
     let hops = Hops::from([(other, Ok(Hop { uplink: LOOPBACK, next: v4(other), mtu: 1_500 }))]);
-    frames.maps.peers.replace(peers(&plan, &hops)).unwrap();
+    frames.maps.peers.replace(&[], peers(&plan, &hops)).unwrap();
     let locals = [
         (station(VNI, here.mac), local(LOOPBACK, Some((8, 9)), &here)),
         (station(VNI, BRIDGE), local(0, None, &Station::default())),
     ];
-    frames.maps.locals.replace(locals.into()).unwrap();
+    frames.maps.locals.replace(&[], locals.into()).unwrap();
     frames.set_remotes([(VNI, Forwarding::unit((String::new(), there.mac), other))].into()).unwrap();
     let port = frames.maps.load("port", VNI).unwrap();
     (frames, port)
@@ -135,7 +135,7 @@ fn a_port_leaves_forged_and_unusual_frames_to_the_bridge() {
     assert_eq!(frames.maps.untranslated.keys().unwrap().len(), 0);
     assert_eq!(port.run(&changed(&changed(&v4, 23, &[132]), 0, &BRIDGE.0)).unwrap().0, DROP);
     assert_eq!(frames.maps.untranslated.keys().unwrap().len(), 1);
-    frames.maps.peers.replace(Content::new()).unwrap();
+    frames.maps.peers.replace(&[], Content::new()).unwrap();
     assert_passes(&frames, &port, &v4, Some("no-route"));
 }
 
