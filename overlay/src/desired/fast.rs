@@ -43,7 +43,7 @@ pub type Forwarding = OrdMap<(String, Mac), IpAddr>;
 pub type VirtualAddresses = OrdMap<IpAddr, (u32, Pool<IpAddr>)>;
 
 /// Content of the fast path's maps, with names instead of the kernel's numbers.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FastPlan {
     pub data_path: Option<IpAddr>,
     pub udp_port: u16,
@@ -61,7 +61,7 @@ pub struct FastPlan {
 }
 
 /// An overlay network on this node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FastNetwork {
     pub vni: u32,
     /// MAC address of the bridge, or of this node on the ingress network.
@@ -160,7 +160,7 @@ fn add_network(
     let namespace = desired.world.namespaces.get_mut(&key)?;
     let mut fast =
         FastNetwork { vni: network.vni, mac: namespace.links.get(names::BRIDGE)?.mac?, ..FastNetwork::default() };
-    // The bridge has the virtual addresses, so that it answers `ping`, and refuses connections if there is no backend.
+    // The namespace has the virtual addresses, so that it answers `ping`, and refuses connections if there is no backend.
     let addresses = reach.networks.get(&network.id).map(|remotes| &remotes.virtual_addresses.set);
     if let Some(addresses) = addresses.filter(|addresses| view.facts.fast.has_hooks && !addresses.is_empty()) {
         namespace.addresses = addresses.clone();
@@ -168,6 +168,11 @@ fn add_network(
             let (to, device) = (block.subnet.trunc(), names::BRIDGE.to_owned());
             Route { table: TABLE_MAIN, to, via: None, device, is_onlink: false, source: None }
         }));
+    }
+    if view.facts.fast.has_hooks {
+        // The namespace inherits these settings from the host, and must answer ARP for the addresses of all devices.
+        let settings = ["all", names::BRIDGE].map(|of| (format!("net/ipv4/conf/{of}/arp_ignore"), "0".to_owned()));
+        namespace.sysctls.extend(settings);
     }
     if network.encrypted || view.facts.data_path.is_ipv6() {
         return Some(fast);

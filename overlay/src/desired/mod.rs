@@ -221,7 +221,8 @@ impl Planner {
         self.here.follow(assignments, sandboxes);
         let view = View::new(assignments, facts, &self.here);
         self.reach.follow(&view);
-        self.redirections.retain(|task, (ports, _)| facts.dns.get(task) == Some(&*ports));
+        self.redirections
+            .retain(|task, (ports, _)| facts.dns.get(task) == Some(&*ports) && !facts.fast.is_hooked(*task));
         for (task, ports) in facts.dns.iter().filter(|(task, _)| !facts.fast.is_hooked(**task)) {
             self.redirections.entry(*task).or_insert_with(|| (*ports, Arc::new(rules::dns(*ports))));
         }

@@ -90,7 +90,7 @@ pub struct Remotes {
     pub neighbours: ClaimedMap<TaskId, (String, IpAddr), Mac>,
     /// Why nothing can be sent to a node.
     pub faults: ClaimedMap<TaskId, NodeId, String>,
-    /// The virtual addresses, as addresses of the bridge.
+    /// The virtual addresses, as addresses of the network's namespace.
     pub virtual_addresses: ClaimedSet<ServiceId, (String, IpNet)>,
 }
 
@@ -378,10 +378,11 @@ impl Reach {
         for (network, remotes) in &mut self.networks {
             let vips = service.and_then(|s| s.vips.iter().find(|(of, _)| of == network)).map(|(_, vips)| *vips);
             let vips = vips.unwrap_or_default();
-            remotes.virtual_addresses.set(id, vips.iter().map(|vip| (names::BRIDGE.to_owned(), IpNet::from(vip))));
-            let Some((service, vni)) = service.zip(view.assignments.networks.get(*network).map(|n| n.vni)) else {
-                continue;
-            };
+            let Some(of) = view.assignments.networks.get(*network) else { continue };
+            // A device loses its IPv4 neighbours with its last IPv4 address, so these addresses are not on the bridge.
+            let device = |vip: IpAddr| if vip.is_ipv4() { carrier_name(view, of) } else { names::BRIDGE }.to_owned();
+            remotes.virtual_addresses.set(id, vips.iter().map(|vip| (device(vip), IpNet::from(vip))));
+            let (Some(service), vni) = (service, of.vni) else { continue };
             for vip in vips.iter() {
                 let before = self.virtual_addresses.map.get(&vip).map(|(_, pool)| &pool.slots);
                 pools.push((vip, (vni, virtual_pool(view, service, *network, vip, open, before))));
@@ -465,6 +466,10 @@ impl Inside {
             self.pools.replace(before.as_ref().map(share), self.addresses.get(&address).map(share));
         }
     }
+}
+
+fn carrier_name(view: &View<'_>, network: &AssignedNetwork) -> &'static str {
+    if network.encrypted && !view.facts.is_sealed_by_kernel { names::TAP } else { names::VXLAN }
 }
 
 /// Returns the device that sends the network's frames to a node, and the destination address.

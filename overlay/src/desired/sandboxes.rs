@@ -147,12 +147,11 @@ impl Sandboxes {
                 && let Some(inside) = reach.sandboxes.get(networks)
             {
                 let fast = &view.facts.fast;
-                let is_due = match namespace.tables.contains_key(&names::balancer_table()) {
-                    true => is_reach_other,
-                    false => !fast.is_hooked(task.id) || fast.with_balancer.contains(&task.id) || inside.has_sctp(),
-                };
-                if is_due {
-                    add_balancer(namespace, inside);
+                let is_needed = !fast.is_hooked(task.id) || fast.with_balancer.contains(&task.id) || inside.has_sctp();
+                match (is_needed, namespace.tables.contains_key(&names::balancer_table())) {
+                    (true, has_it) if is_reach_other || !has_it => add_balancer(namespace, inside),
+                    (false, true) => remove_balancer(namespace),
+                    _ => {}
                 }
             }
         }
@@ -277,4 +276,10 @@ fn add_balancer(namespace: &mut Shared<Namespace>, inside: &Inside) {
         namespace.tables.insert(name, inside.balancer.clone());
         namespace.tables.insert(names::met_table(), met::table());
     }
+}
+
+fn remove_balancer(namespace: &mut Namespace) {
+    namespace.backends.clear();
+    namespace.tables.remove(&names::balancer_table());
+    namespace.tables.remove(&names::met_table());
 }

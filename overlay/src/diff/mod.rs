@@ -403,8 +403,6 @@ impl<'a> Plan<'a> {
         let links = &self.wanted(key).links;
         let on_gateway = |device: &String| links.get(device).is_some_and(|link| link.kind == LinkKind::on_gateway());
         self.remove_addresses(key, |device| !is_sandbox || on_gateway(device));
-        // A bridge loses its neighbours with its last virtual address.
-        self.add_entries(key);
         self.remove_links(key, |link| !is_sandbox || link.kind == LinkKind::on_gateway());
         let name = names::host_table();
         if is_last(key, &name, want) && self.is(key).tables.contains_key(&name) {

@@ -366,6 +366,16 @@ proptest! {
             let fresh = desired(&assignments, &facts, &sandboxes);
             prop_assert_eq!(without_spares(&followed.world), without_spares(&fresh.world));
             prop_assert_eq!((&followed.veths, &followed.failures), (&fresh.veths, &fresh.failures));
+            // The positions of backends depend on the order in which they came.
+            let fast = |desired: &Desired| {
+                let mut plan = desired.fast.clone();
+                for (vip, (vni, mut pool)) in desired.fast.virtual_addresses.clone() {
+                    pool.slots.sort();
+                    plan.virtual_addresses.insert(vip, (vni, pool));
+                }
+                plan
+            };
+            prop_assert_eq!(fast(&followed), fast(&fresh));
             last = followed;
             // Usually, only endpoints change.
             let next = shapes.next().unwrap_or_else(|| shape.clone());

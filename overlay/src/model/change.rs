@@ -319,12 +319,6 @@ impl Namespace {
                 if self.addresses.remove(&(device.clone(), *address)).is_none() {
                     return Err(format!("{device} has no {address}"));
                 }
-                // With its last IPv4 address, a device loses all its IPv4 routes and neighbours.
-                let is_v4 = |(of, net): &(String, IpNet)| of == device && net.addr().is_ipv4();
-                if address.addr().is_ipv4() && !self.addresses.iter().any(is_v4) {
-                    retain(&mut self.neighbours, |(of, address)| of != device || address.is_ipv6());
-                    retain_members(&mut self.routes, |route| route.device != *device || route.to.addr().is_ipv6());
-                }
             }
             Change::AddRoute(route) => {
                 if !self.has_up(&route.device) {
