@@ -68,8 +68,13 @@ pub const HOST_TESTS: &[Package] = &[
 ];
 
 /// Packages for any virtual machine. The emulator and the kernel are only unpacked, not installed.
-pub const MACHINE: &[Package] =
-    &[BUSYBOX, package("e2fsprogs", "mkfs.ext4"), package("iproute2", "ip"), package("kmod", "modprobe")];
+pub const MACHINE: &[Package] = &[
+    BUSYBOX,
+    package("e2fsprogs", "mkfs.ext4"),
+    package("iproute2", "ip"),
+    package("kmod", "modprobe"),
+    package("xz-utils", "xz"),
+];
 
 /// Additional packages for the tests with virtual machines.
 pub const VM: &[Package] = &[package("wireguard-tools", "wg")];

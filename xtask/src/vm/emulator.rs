@@ -42,6 +42,10 @@ impl Emulator {
             names => unpacked::folder("qemu", &names.iter().map(String::as_str).collect::<Vec<_>>())?,
         };
         let kernel = kernel::folder(version)?;
+        // Debian 13 has its modules in /usr/lib, where the `depmod` of Debian 12 does not look.
+        if !kernel.join("lib").exists() {
+            std::os::unix::fs::symlink("usr/lib", kernel.join("lib"))?;
+        }
         let version = only_entry(&kernel.join("lib/modules"))?;
         let modules = kernel.join("lib/modules").join(&version);
         let initrd = kernel.join("initrd");
@@ -130,9 +134,16 @@ fn write_initrd(modules: &Path, initrd: &Path) -> Result<()> {
     archive.folder("modules");
     archive.file("bin/busybox", &std::fs::read(sh::find("busybox").ok_or("no busybox")?)?);
     archive.file("init", INIT.as_bytes());
-    for path in load_order(&dependencies, FIRST_MODULES)? {
-        let name = path.rsplit('/').next().unwrap_or(path);
-        archive.file(&format!("modules/{name}"), &std::fs::read(modules.join(path))?);
+    let built_in = std::fs::read_to_string(modules.join("modules.builtin"))?;
+    let is_module = |name: &&str| !built_in.lines().any(|path| path.ends_with(&format!("/{name}.ko")));
+    for path in load_order(&dependencies, &FIRST_MODULES.iter().copied().filter(is_module).collect::<Vec<_>>())? {
+        let name = path.rsplit('/').next().unwrap_or(path).trim_end_matches(".xz");
+        // With `--force`, xz copies files that are not compressed.
+        let module = sh::command("xz", &["--decompress", "--stdout", "--force"]).arg(modules.join(path)).output()?;
+        if !module.status.success() {
+            return Err(format!("cannot unpack the kernel module {path}").into());
+        }
+        archive.file(&format!("modules/{name}"), &module.stdout);
         order.push_str(name);
         order.push('\n');
     }
@@ -156,7 +167,7 @@ fn load_order<'a>(dependencies: &'a str, names: &[&str]) -> Result<Vec<&'a str>>
         let ending = format!("/{name}.ko");
         let mut lines = dependencies.lines().filter_map(|line| line.split_once(':'));
         let (path, needs) = lines
-            .find(|(path, _)| path.ends_with(&ending))
+            .find(|(path, _)| path.trim_end_matches(".xz").ends_with(&ending))
             .ok_or_else(|| format!("the kernel has no module {name}"))?;
         // modules.dep lists direct dependencies first.
         for path in needs.split_whitespace().rev().chain([path]) {
