@@ -17,7 +17,7 @@ use prost::Message;
 use rswarm_api::{Reason, Wire, pb};
 use rswarm_metrics::recorded::RAFT_TRANSACTION;
 use rswarm_raft::{LogPosition, MemberId, ProposeError as RaftProposeError};
-use rswarm_store::Changed;
+use rswarm_store::{Changed, State};
 use rswarm_types::command::{Answer, Body, Caller, Command};
 use rswarm_types::limits::MANAGER_STALE_MS;
 use rswarm_types::{Refusal, RequestId, TimestampMs, level};
@@ -132,6 +132,7 @@ const DISOWNED: &str =
 
 struct Inner {
     engine: Arc<dyn Engine>,
+    member: MemberId,
     peers: Arc<dyn Peers>,
     current: watch::Receiver<Snapshot>,
     feed: Feed,
@@ -153,8 +154,9 @@ impl Consensus {
         stop: CancellationToken,
     ) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let clock = Mutex::default();
-        let inner = Arc::new(Inner { engine, peers, current, feed, environment, queue, clock, stop: stop.clone() });
+        let (clock, member) = (Mutex::default(), engine.status().member);
+        let inner =
+            Arc::new(Inner { engine, member, peers, current, feed, environment, queue, clock, stop: stop.clone() });
         tasks.spawn(stamp(Arc::clone(&inner), receiver, stop).boxed());
         Self { inner }
     }
@@ -164,13 +166,19 @@ impl Consensus {
         self.inner.current.borrow().clone()
     }
 
+    /// Reads something from the current state without copying it. No entry is applied meanwhile, so `read` must be
+    /// quick, and must not call other methods of this type.
+    pub fn peek<T>(&self, read: impl FnOnce(&Snapshot) -> T) -> T {
+        read(&self.inner.current.borrow())
+    }
+
     /// Returns this manager's state if it is the leader.
     ///
     /// The state contains every change that was acknowledged before the call, unless another manager has been elected
     /// in the meantime. Reconcilers can use it without asking a majority first, because their proposals need a majority
     /// anyway.
-    pub fn led(&self) -> Option<Snapshot> {
-        self.leads().then(|| self.local())
+    pub fn led(&self) -> Option<State> {
+        self.leads().then(|| self.peek(|snapshot| snapshot.state.clone()))
     }
 
     /// Returns this manager's state and everything that has changed since the last call with the same inbox.
@@ -300,7 +308,7 @@ impl Consensus {
     /// Waits until the cluster has the needed feature level. Returns an error if a node does not support it. If all
     /// nodes do, the leader is about to raise the level.
     async fn wait_for_level(&self, needed: u32, deadline: Instant) -> Result<(), ProposeError> {
-        if self.local().state.level() >= needed {
+        if self.peek(|snapshot| snapshot.state.level()) >= needed {
             return Ok(());
         }
         let state = self.read().await.map_err(|ReadError(why)| ProposeError::NoLeader(why))?.state;
@@ -460,6 +468,9 @@ impl Consensus {
     }
 
     async fn wait_applied(&self, index: u64, deadline: Instant) -> bool {
+        if self.peek(|snapshot| snapshot.at.index) >= index {
+            return true;
+        }
         let mut current = self.inner.current.clone();
         tokio::time::timeout_at(deadline, current.wait_for(|s| s.at.index >= index)).await.is_ok_and(|r| r.is_ok())
     }
@@ -550,7 +561,7 @@ impl Consensus {
 
     /// Returns this manager's Raft member id.
     pub fn member(&self) -> MemberId {
-        self.inner.engine.status().member
+        self.inner.member
     }
 }
 

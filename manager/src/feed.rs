@@ -41,8 +41,14 @@ impl Inbox {
     }
 
     fn put(&self, changed: &Changed) {
-        self.lock().merge(changed.clone());
-        self.woken.notify_one();
+        let mut pending = self.lock();
+        // The subscriber only waits while its inbox is empty.
+        let was_empty = pending.is_empty();
+        pending.merge(changed);
+        drop(pending);
+        if was_empty {
+            self.woken.notify_one();
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Changed> {
@@ -63,6 +69,7 @@ pub fn everything(state: &State) -> Changed {
         task_nodes: state.tasks().filter_map(|t| t.node).collect(),
         payloads: true,
         certificates: true,
+        routes: true,
     }
 }
 

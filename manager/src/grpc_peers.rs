@@ -92,15 +92,14 @@ impl GrpcPeers {
 
     /// Returns the message stream to a manager. `None`: the manager only supports single calls.
     fn line(&self, to: SocketAddr) -> Option<Line> {
-        let client = self.client(to);
         let Lines { by_address, by_call, tasks } = &mut *self.lines();
         if by_call.get(&to).is_some_and(|until| Instant::now() < *until) {
             return None;
         }
         while tasks.try_join_next().is_some() {}
-        let line = by_address.entry(to).or_insert_with(|| Line::open(client.clone(), tasks));
+        let line = by_address.entry(to).or_insert_with(|| Line::open(self.client(to), tasks));
         if line.is_over() {
-            *line = Line::open(client, tasks);
+            *line = Line::open(self.client(to), tasks);
         }
         Some(line.clone())
     }

@@ -116,7 +116,7 @@ impl StateMachine for Machine {
         };
         let (command, body_hash) = decode(bytes, has_cluster, level)?;
         let mut answer = None;
-        let before = is_told(&command.body).then(|| self.current.borrow().state.clone());
+        let before = is_told(&command.body).then(|| self.current.borrow().state.without_requests());
         // Publish the changes under the same lock as the state, so that readers always find both.
         self.current.send_modify(|snapshot| {
             let applied = snapshot.state.apply(at.index, &command, body_hash);
@@ -162,7 +162,7 @@ impl StateMachine for Machine {
             State::from_records(records::read(input)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
         self.current.send_modify(|snapshot| {
             let mut changed = everything(&snapshot.state);
-            changed.merge(everything(&state));
+            changed.merge(&everything(&state));
             if snapshot.state.cluster().is_some() {
                 // The snapshot replaces several log entries, so the exact times of their events are unknown.
                 let events = happened(&snapshot.state, &state, &changed, TimestampMs(0));

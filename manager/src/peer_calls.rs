@@ -15,7 +15,8 @@ impl Core {
     /// # Errors
     /// Returns the reason if the call is rejected.
     pub fn check_manager(&self, who: &Identity) -> Result<(), Denied> {
-        access::manager(&self.consensus.local(), self.consensus.member(), who)
+        let own = self.consensus.member();
+        self.consensus.peek(|snapshot| access::manager(snapshot, own, who))
     }
 
     /// Handles a Raft message and returns the reply.

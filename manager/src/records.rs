@@ -15,6 +15,8 @@ use rswarm_types::spec::ServiceSpec;
 
 /// Maximum size of a record in bytes. Real objects are much smaller.
 const RECORD_BYTES_MAX: usize = 16 << 20;
+/// Number of bytes that are collected for one write. Most records are so small that a checksum for each would be slow.
+const WRITE_BYTES: usize = 64 << 10;
 
 /// Writes all records of a state. If several tasks share a spec, only the first one contains it.
 ///
@@ -31,6 +33,7 @@ pub fn write(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
     // The number of each spec, by its address in memory. Addresses are unique here, because the state keeps all specs
     // in memory while it is written.
     let mut places: BTreeMap<*const ServiceSpec, u32> = BTreeMap::new();
+    let mut buffer = Vec::new();
     for mut record in state.records() {
         let mut shared_spec = None;
         if let Record::Task(task) = &mut record {
@@ -46,9 +49,13 @@ pub fn write(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
             task.spec = None;
         }
         pb.shared_spec = shared_spec;
-        out.write_all(&pb.encode_length_delimited_to_vec())?;
+        pb.encode_length_delimited(&mut buffer)?;
+        if buffer.len() >= WRITE_BYTES {
+            out.write_all(&buffer)?;
+            buffer.clear();
+        }
     }
-    Ok(())
+    out.write_all(&buffer)
 }
 
 /// Reads all records. Tasks share their specs again, as they did when the snapshot was written.

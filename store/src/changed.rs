@@ -20,6 +20,8 @@ pub struct Changed {
     pub payloads: bool,
     /// Whether a certificate or a key of the edge was created, changed or removed.
     pub certificates: bool,
+    /// Whether one of [`Self::services`] was created or removed, or has or had labels for the edge.
+    pub routes: bool,
 }
 
 impl Changed {
@@ -36,19 +38,20 @@ impl Changed {
 
     /// Returns whether the routes or certificates of the edge may have changed.
     pub fn concerns_edge(&self) -> bool {
-        self.cluster || self.payloads || self.certificates || !self.services.is_empty()
+        self.cluster || self.payloads || self.certificates || self.routes
     }
 
     /// Adds the changes of another entry.
-    pub fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, other: &Self) {
         self.cluster |= other.cluster;
-        self.nodes.extend(other.nodes);
-        self.networks.extend(other.networks);
-        self.services.extend(other.services);
-        self.tasks.extend(other.tasks);
-        self.task_services.extend(other.task_services);
-        self.task_nodes.extend(other.task_nodes);
+        self.nodes.extend(&other.nodes);
+        self.networks.extend(&other.networks);
+        self.services.extend(&other.services);
+        self.tasks.extend(&other.tasks);
+        self.task_services.extend(&other.task_services);
+        self.task_nodes.extend(&other.task_nodes);
         self.payloads |= other.payloads;
         self.certificates |= other.certificates;
+        self.routes |= other.routes;
     }
 }

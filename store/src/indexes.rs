@@ -140,6 +140,13 @@ impl Indexes {
     pub fn replace_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
         new.into_iter().flat_map(specs).for_each(|spec| self.use_files(spec));
         old.into_iter().flat_map(specs).for_each(|spec| self.leave_files(spec));
+        let is_held_alike = |(old, new): (&Service, &Service)| {
+            (&old.spec.name, old.removing, &old.ports, &old.vips)
+                == (&new.spec.name, new.removing, &new.ports, &new.vips)
+        };
+        if old.zip(new).is_some_and(is_held_alike) {
+            return;
+        }
         if let Some(service) = old {
             if !service.removing {
                 self.service_names.remove(&service.spec.name);

@@ -55,6 +55,15 @@ impl State {
         Self::default()
     }
 
+    /// Returns a copy without the answers to earlier requests. While a complete copy exists, each new request has to
+    /// copy a part of that table, which is the largest one in a busy cluster.
+    #[must_use]
+    pub fn without_requests(&self) -> Self {
+        let mut copy = self.clone();
+        (copy.requests, copy.indexes.requests_by_time) = Default::default();
+        copy
+    }
+
     /// Returns the log index of the last applied entry; 0 = none.
     pub fn index(&self) -> u64 {
         self.position.index

@@ -91,3 +91,28 @@ fn the_first_running_task_of_a_service_with_a_domain_changes_its_routes() {
     });
     assert_eq!(changes, [(3_000, true), (3_000, false)]);
 }
+
+#[test]
+fn only_services_that_come_go_or_have_labels_for_the_edge_change_routes() {
+    let mut cell = Cell::new();
+    let id = cell.service(1, spec("shop"));
+    assert!(cell.changed.concerns_edge());
+    for (key, expected) in [
+        ("colour", false),
+        ("rswarm.domain", true),
+        ("shape", true),
+        ("size", false),
+        ("Traefik.enable", true),
+        ("rswarm.edge", true),
+        ("colour", true),
+        ("size", false),
+    ] {
+        let spec = Arc::new(ServiceSpec { labels: [(key.into(), "a.test".into())].into(), ..spec("shop") });
+        let version = cell.state.service(id).expect("the service exists").meta.version;
+        let update = Body::UpdateService { id, version, spec, auth: None, rollback: false, revision: 0 };
+        cell.run(update).expect("the version is the latest");
+        assert_eq!(cell.changed.concerns_edge(), expected, "{key}");
+    }
+    cell.run(Body::RemoveService { id }).expect("the service exists");
+    assert!(cell.changed.concerns_edge());
+}

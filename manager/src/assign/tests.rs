@@ -31,7 +31,7 @@ impl Sessions {
         for node in state.nodes() {
             let new = || (SentTable::new(&snapshot, node), Changed::default());
             let (told, missed) = self.told.entry(node.id).or_insert_with(new);
-            missed.merge(changed.clone());
+            missed.merge(changed);
             if self.entries.is_multiple_of(node.number % 3 + 1) {
                 told.follow(&snapshot, node, &std::mem::take(missed));
                 assert_eq!(*told, new().0, "node {}", node.id);

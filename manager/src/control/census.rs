@@ -18,7 +18,7 @@ impl Core {
     /// Counts the cluster's objects. Returns `None` on other managers than the leader, so that each object is counted
     /// once, and on a leader without a majority, whose state may be outdated.
     pub fn census(&self) -> Option<Cluster> {
-        let snapshot = self.consensus.led().filter(|_| self.consensus.hears_leader())?;
+        let snapshot = (self.consensus.leads() && self.consensus.hears_leader()).then(|| self.consensus.local())?;
         let (status, standings) = (self.consensus.engine().status(), self.standings.all());
         let is_reachable = |member: &&RaftMember| {
             **member == status.member

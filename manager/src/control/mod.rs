@@ -75,7 +75,7 @@ impl ControlService {
         let led = self.core.consensus.led();
         let is_led = led.is_some();
         let state = match led {
-            Some(snapshot) => snapshot.state,
+            Some(state) => state,
             None => self.read().await?.state,
         };
         let is_known = request != RequestId::default()

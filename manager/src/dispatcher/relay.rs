@@ -27,7 +27,7 @@ pub async fn relay(core: Core, peers: Arc<dyn Peers>) {
     let Core { consensus, sessions, liveness, standings, .. } = &core;
     let stop = core.stopping();
     loop {
-        let period = if consensus.local().state.last_stop() == 0 { PERIOD } else { PERIOD_OF_STOPS };
+        let period = if consensus.peek(|snapshot| snapshot.state.last_stop()) == 0 { PERIOD } else { PERIOD_OF_STOPS };
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

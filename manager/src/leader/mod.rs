@@ -17,6 +17,7 @@ use crate::edge::keep_certificates;
 use crate::feed::everything;
 use crate::gossip_keys;
 use crate::liveness::Liveness;
+use crate::machine::Snapshot;
 use crate::orchestrate::{self, Scope, rebalance};
 use crate::roles;
 use crate::root_change;
@@ -127,10 +128,12 @@ async fn reconcile(consensus: &Consensus, term: u64) {
     let mut pause = RETRY_PAUSE;
     let mut memory = orchestrate::Memory::default();
     while reigns(consensus, term) {
-        let snapshot = consensus.local();
+        let Snapshot { state, .. } = consensus.local();
         let now = consensus.now();
         let mut fresh = || consensus.environment().random();
-        let plan = orchestrate::reconcile(&snapshot.state, &Scope::Dirty(&scope), now, &mut fresh, &mut memory);
+        let plan = orchestrate::reconcile(&state, &Scope::Dirty(&scope), now, &mut fresh, &mut memory);
+        // While a copy of the state exists, every log entry has to copy the parts that it changes.
+        drop(state);
         let is_idle = plan.changes.is_empty();
         let mut are_applied = true;
         for batch in plan.changes.chunks(BATCH_CHANGES_MAX) {
@@ -150,7 +153,7 @@ async fn reconcile(consensus: &Consensus, term: u64) {
         pause = RETRY_PAUSE;
         if !is_idle {
             scope = inbox.take();
-            scope.merge(plan.again);
+            scope.merge(&plan.again);
             continue;
         }
         tokio::select! {
@@ -220,7 +223,7 @@ async fn move_roles(consensus: &Consensus, term: u64) {
             roles::Looked::Waits => tokio::time::sleep(ROLES_LOOK).await,
             roles::Looked::Idle => {
                 // Check again when a node has changed, or after the timeout.
-                let _ = tokio::time::timeout(ROLES_PERIOD, news.changed()).await;
+                let _ = tokio::time::timeout(in_step(ROLES_PERIOD), news.changed()).await;
             }
         }
     }
@@ -229,10 +232,10 @@ async fn move_roles(consensus: &Consensus, term: u64) {
 async fn rotate_gossip_keys(consensus: &Consensus, term: u64) {
     let removals = consensus.subscribe_to_nodes();
     while reigns(consensus, term) {
-        let snapshot = consensus.local();
-        let (now, removed) = (consensus.now(), snapshot.state.last_removal());
+        let (cluster, removed) = consensus.peek(|at| (at.state.cluster().cloned(), at.state.last_removal()));
+        let now = consensus.now();
         let fresh = || consensus.environment().random();
-        let step = snapshot.state.cluster().and_then(|c| gossip_keys::next_step(&c.gossip, removed, now, fresh));
+        let step = cluster.and_then(|c| gossip_keys::next_step(&c.gossip, removed, now, fresh));
         if let Some(body) = step
             && let Err(error) = consensus.propose_own(body).await
         {
@@ -240,7 +243,7 @@ async fn rotate_gossip_keys(consensus: &Consensus, term: u64) {
         }
         let is_cutting = removed.is_some_and(|at| now.since(at) < KEYS_PERIOD * 2);
         tokio::select! {
-            () = tokio::time::sleep(if is_cutting { KEYS_LOOK } else { KEYS_PERIOD }) => {}
+            () = tokio::time::sleep(if is_cutting { KEYS_LOOK } else { in_step(KEYS_PERIOD) }) => {}
             _ = removals.changed() => {}
         }
     }

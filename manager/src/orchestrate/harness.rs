@@ -191,7 +191,7 @@ impl Lab {
         if let Some(watcher) = &mut self.watcher {
             watcher(&self.state, &applied.changed);
         }
-        self.dirty.merge(applied.changed);
+        self.dirty.merge(&applied.changed);
         applied.result
     }
 
@@ -242,7 +242,7 @@ impl Lab {
         for batch in plan.changes.chunks(self.batch) {
             self.run(Body::Reconcile(batch.to_vec())).expect("reconcilers are never refused");
         }
-        self.dirty.merge(plan.again);
+        self.dirty.merge(&plan.again);
         !plan.changes.is_empty()
     }
 

@@ -75,6 +75,7 @@ impl Draft {
             && !self.state.tasks_of_service(service.id).any(|other| has_run(other))
         {
             self.changed.services.insert(service.id);
+            self.changed.routes = true;
         }
     }
 

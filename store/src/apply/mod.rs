@@ -16,6 +16,7 @@ mod task;
 
 use rswarm_types::cluster::Meta;
 use rswarm_types::command::{Answer, Body, Command, RequestRecord};
+use rswarm_types::edge::has_labels;
 use rswarm_types::limits::{REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS};
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
@@ -233,6 +234,9 @@ impl Draft {
 
     fn put_service(&mut self, service: Service) {
         self.changed.services.insert(service.id);
+        // A route can name any service for its logins, so it matters whether a service without labels exists.
+        let is_plain = |service: &Service| !service.removing && !has_labels(&service.spec);
+        self.changed.routes |= !(is_plain(&service) && self.state.service(service.id).is_some_and(|old| is_plain(old)));
         self.state.put_service(service);
     }
 

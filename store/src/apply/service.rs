@@ -44,7 +44,7 @@ pub fn makes_same_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
         exchanged.for_each(|file| file.version = 0);
         ((container, resources, generic_resources, restart, networks, log_driver, force_update), (mode, ports))
     };
-    made_of(a) == made_of(b)
+    (&a.task, &a.endpoint) == (&b.task, &b.endpoint) || made_of(a) == made_of(b)
 }
 
 /// Sets whether the service's templates show the architecture as `uname` does, for example `x86_64` instead of `amd64`.

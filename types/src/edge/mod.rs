@@ -23,6 +23,13 @@ pub fn has_routes(spec: &ServiceSpec, edge: &EdgeSpec) -> bool {
     !edge.is_off && (has_domain || is_reached || edge.reads_traefik_labels && enables_traefik(spec))
 }
 
+/// Returns whether a service has a label that the edge reads, with any value.
+#[must_use]
+pub fn has_labels(spec: &ServiceSpec) -> bool {
+    let is_of_traefik = |key: &str| key.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("traefik."));
+    spec.labels.keys().any(|key| key.starts_with(domain::LABEL) || key == REACH_LABEL || is_of_traefik(key))
+}
+
 /// Returns whether a service has the label `traefik.enable=true`. Traefik ignores the case of keys.
 #[must_use]
 pub fn enables_traefik(spec: &ServiceSpec) -> bool {
