@@ -18,8 +18,8 @@ pub fn keep_in_step() {
     let _ = BEGAN.set(Instant::now());
 }
 
-/// Returns a pause of about the same length that ends together with other pauses. It is at most half a slot shorter or
-/// longer. Short pauses stay unchanged.
+/// Returns a pause of about the same length that ends together with other pauses. It is at most half a slot longer, or
+/// a slot and a half shorter. Short pauses stay unchanged.
 pub fn in_step(pause: Duration) -> Duration {
     BEGAN.get().map_or(pause, |began| until_slot(began.elapsed(), pause))
 }
@@ -29,7 +29,10 @@ fn until_slot(now: Duration, pause: Duration) -> Duration {
     if pause < SLOT * 3 / 2 {
         return pause;
     }
-    let slot = (now + pause + SLOT / 2).as_millis() / SLOT.as_millis();
+    // Pauses of about an even number of slots all end in even slots, so that repeated ones cannot take turns.
+    let slots = |time: Duration| (time + SLOT / 2).as_millis() / SLOT.as_millis();
+    let slot = slots(now + pause);
+    let slot = if slots(pause).is_multiple_of(2) { slot - slot % 2 } else { slot };
     let begins = SLOT * u32::try_from(slot).unwrap_or(u32::MAX);
     begins.saturating_sub(EARLY).checked_sub(now).unwrap_or(pause)
 }
@@ -44,10 +47,12 @@ mod tests {
         for pause in [100, 125, 250, 400, 500, 1_000].map(ms) {
             for now in (0..1_000).map(|step| Duration::from_micros(step * 331)) {
                 let end = now + until_slot(now, pause) + EARLY;
-                assert_eq!(end.as_nanos() % SLOT.as_nanos(), 0, "{now:?} {pause:?}");
-                assert!(end.abs_diff(now + pause) <= SLOT / 2 + ms(1), "{now:?} {pause:?} {end:?}");
+                assert_eq!(end.as_nanos() % (2 * SLOT).as_nanos(), 0, "{now:?} {pause:?}");
+                let allowed = now + pause - SLOT * 3 / 2..=now + pause + SLOT / 2;
+                assert!(allowed.contains(&end), "{now:?} {pause:?} {end:?}");
             }
         }
+        assert_eq!(until_slot(ms(0), ms(200)) + EARLY, ms(192));
         assert_eq!(until_slot(ms(7), ms(90)), ms(90));
         assert_eq!(in_step(ms(100)), ms(100), "nobody began");
         // The calculation must also work after years.
