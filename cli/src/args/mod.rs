@@ -378,14 +378,13 @@ fn switches(tree: Tree) -> Tree {
 /// Returns clap's error for printing, also for `--help` and `--version`.
 pub fn parse(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
     let line = help::asked(line.into_iter().collect());
-    let tree = command();
-    let matches = tree.clone().try_get_matches_from(&line).map_err(|error| match error.kind() {
+    let matches = command().try_get_matches_from(&line).map_err(|error| match error.kind() {
         // clap treats RSWARM_HOST as an argument and would therefore not show the help text.
         ErrorKind::MissingSubcommand => {
-            let bare = tree.clone().mut_args(|arg| arg.env(None::<&str>));
+            let bare = command().mut_args(|arg| arg.env(None::<&str>));
             bare.try_get_matches_from(line.iter().take(1)).err().unwrap_or(error)
         }
-        _ => mistake::translated(later::explain(error, &line), &line, &tree),
+        _ => mistake::translated(later::explain(error, &line), &line, &command()),
     })?;
     let is_typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
     if is_typed("host") && is_typed("context") {
