@@ -421,6 +421,14 @@ impl Host {
         process.write(&file)
     }
 
+    /// Returns the id of a process from [`Host::spawn`] outside of the host.
+    ///
+    /// # Errors
+    /// Returns an error if it was not started.
+    pub fn pid(&self, name: &str) -> Result<u32> {
+        Ok(self.process(name)?.pid)
+    }
+
     /// Kills a process from [`Host::spawn`] and waits until it has ended.
     ///
     /// # Errors

@@ -26,6 +26,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("leader", &["docker", "etcd"]),
     ("node", &["docker"]),
     ("writes", &["etcd"]),
+    ("idle", &[]),
     ("dns", &["dnsmasq"]),
     ("edge", &["nginx", "haproxy", "traefik"]),
     ("scheduler", &[]),

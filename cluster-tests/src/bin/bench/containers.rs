@@ -6,9 +6,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use rswarm_cluster_tests::lab;
 use rswarm_image::ImageConfig;
-use rswarm_runtime::{Backend, Defaults, NetNs, NodePaths, Runtime, RuntimeConfig, Sandbox, container_plan};
+use rswarm_runtime::{
+    Backend, ContainerPlan, Defaults, NetNs, NodePaths, Runtime, RuntimeConfig, Sandbox, container_plan,
+};
 use rswarm_types::spec::{LogDriver, ServiceSpec};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -17,8 +21,10 @@ use crate::{OURS, note, times};
 
 const ROUNDS: usize = 50;
 const KEY: &str = "container";
+/// Mount point of cgroup version 2 on hosts that also have version 1.
+const UNIFIED: &str = "/sys/fs/cgroup/unified";
 
-/// Measures rswarm's runtime: overlayfs, shim, reaper, log and removal.
+/// Measures rswarm's runtime with the container of a task: overlayfs, shim, reaper, log and removal.
 pub fn ours() -> Result<()> {
     let (folder, root) = folder_with_root()?;
     let parent = format!("/rswarm-bench-{}", std::process::id());
@@ -59,7 +65,7 @@ async fn cycles(folder: &Path, root: &Path, parent: &str) -> Result<Vec<Duration
         let node = NodePaths { volumes: &volumes, payloads: folder };
         let began = Instant::now();
         let plan = container_plan(&id, &service, &ImageConfig::default(), &layers, &sandbox, node, runtime.defaults())?;
-        runtime.start(plan).await?;
+        runtime.start(ContainerPlan { runs_once: true, ..plan }).await?;
         while exits.recv().await?.id != id {}
         runtime.delete(&id, true).await?;
         if round > 0 {
@@ -88,12 +94,9 @@ pub fn theirs(program: &str) -> Result<()> {
         let id = format!("bench-{}-{round}", std::process::id());
         run(Command::new(program).arg("--root").arg(&state).args(["run", &id]).current_dir(&bundle))
     };
-    if program == "crun"
-        && let Err(error) = cycle(ROUNDS + 1)
-    {
-        // crun does not support machines on which both versions of cgroups are mounted.
-        note(&format!("crun does not run on this machine: {error:#}"));
-        return Ok(());
+    if program == "crun" && Path::new(UNIFIED).exists() {
+        hide_unified()?;
+        note(&format!("crun refuses hosts with both versions of cgroups, so it ran without {UNIFIED}"));
     }
     for round in 0..=ROUNDS {
         let began = Instant::now();
@@ -104,6 +107,14 @@ pub fn theirs(program: &str) -> Result<()> {
     }
     times(KEY, program, &measured);
     Ok(())
+}
+
+/// Moves this process to a mount namespace in which an empty folder covers the cgroups of version 2.
+fn hide_unified() -> Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+    // crun still writes to this folder. With a file system of its own, nothing stays on the host.
+    Ok(mount(Some("tmpfs"), UNIFIED, Some("tmpfs"), MsFlags::empty(), None::<&str>)?)
 }
 
 fn run(command: &mut Command) -> Result<()> {

@@ -9,7 +9,7 @@ use rswarm_cluster_tests::lab::cluster::{self, HTTPD};
 
 use crate::rswarm::Rswarm;
 use crate::swarm::{Quorum as _, Swarm as _, await_until};
-use crate::{OURS, note, times, values};
+use crate::{OURS, cpu_time, note, times, values};
 
 /// Number of tasks per service.
 const TASKS: usize = 20;
@@ -19,8 +19,6 @@ const SERVICES_MAX: usize = 40;
 const ROUNDS: u32 = 5;
 /// How long the idle daemon is observed.
 const IDLE: Duration = Duration::from_secs(20);
-/// Unit of the kernel's CPU times.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Starts this many containers on the host.
 pub fn run(swarm: &Rswarm, containers: usize) -> Result<()> {
@@ -138,8 +136,5 @@ fn available_bytes() -> Result<u64> {
 }
 
 fn processor_seconds(pid: u32) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = |index: usize| fields.get(index).and_then(|text| text.parse::<u32>().ok()).context("no times");
-    Ok(f64::from(ticks(11)? + ticks(12)?) / TICKS_PER_SECOND)
+    Ok(cpu_time(pid)?.as_secs_f64())
 }

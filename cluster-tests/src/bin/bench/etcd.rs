@@ -81,6 +81,7 @@ impl Etcd {
     pub fn writes(&self) -> Result<()> {
         note("etcd: 3 members without TLS, 1 KiB values, asked over gRPC at the leader's unix socket; so is rswarm");
         let leader = self.leader(HOSTS[0])?;
+        let members: Vec<u32> = HOSTS.iter().map(|host| self.lab.find(host)?.pid(PROCESS)).collect::<Result<_>>()?;
         for count in CLIENTS {
             self.runtime.block_on(async {
                 let meter = Meter::default();
@@ -99,7 +100,7 @@ impl Etcd {
                         }
                     });
                 }
-                writes::measure("etcd", clients, meter).await
+                writes::measure("etcd", &members, clients, meter).await
             })?;
         }
         Ok(())

@@ -17,6 +17,7 @@ mod etcd;
 mod exec;
 mod failover;
 mod http;
+mod idle;
 mod lists;
 mod rswarm;
 mod stack;
@@ -29,6 +30,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
 use self::docker::Docker;
 use self::etcd::Etcd;
@@ -41,7 +44,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, containers, dns, edge or disk
+    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, containers, dns, edge or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -92,6 +95,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("node", "docker") => failover::node(&Docker::new(3, 2)?, 3),
         ("writes", "rswarm") => Rswarm::new(3, 0)?.writes(),
         ("writes", "etcd") => Etcd::new()?.writes(),
+        ("idle", "rswarm") => idle::run(&Rswarm::new(3, 0)?),
         ("containers", "rswarm") => containers::ours(),
         ("containers", "runc" | "crun") => containers::theirs(who),
         ("dns", "rswarm") => dns::ours(),
@@ -100,6 +104,11 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("disk", _) => disk::run(),
         _ => bail!("nothing is measured for row {row:?} of {who:?}"),
     }
+}
+
+/// Returns the CPU time that all threads of a process have used so far.
+fn cpu_time(pid: u32) -> Result<Duration> {
+    Ok(ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into()?))?.now()?.into())
 }
 
 /// Prints the values of a measurement in milliseconds.

@@ -47,6 +47,8 @@ impl Rswarm {
     /// Measures writes. Each client changes a label of its own service.
     pub fn writes(&self) -> Result<()> {
         let leader = self.leader("m1")?;
+        let daemon = |name: &String| self.cluster.host(name).daemon_pid();
+        let members: Vec<u32> = self.managers.iter().map(daemon).collect::<Result<_>>()?;
         for count in CLIENTS {
             self.runtime.block_on(async {
                 let meter = Meter::default();
@@ -57,7 +59,7 @@ impl Rswarm {
                     let control = control(channels[number % channels.len()].clone());
                     clients.spawn(relabel(control, format!("writes-{count}-{number}"), meter.clone()));
                 }
-                writes::measure(OURS, clients, meter).await
+                writes::measure(OURS, &members, clients, meter).await
             })?;
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use tokio::task::JoinSet;
 
-use crate::values;
+use crate::{cpu_time, values};
 
 /// Numbers of simultaneous clients.
 pub const CLIENTS: [usize; 3] = [1, 64, 256];
@@ -32,16 +32,19 @@ impl Meter {
     }
 }
 
-/// Prints the rate of changes in several time windows.
-pub async fn measure(who: &str, mut clients: JoinSet<Result<()>>, meter: Meter) -> Result<()> {
+/// Prints the rate of changes in several time windows, and the CPU time that the processes `members` need for each.
+pub async fn measure(who: &str, members: &[u32], mut clients: JoinSet<Result<()>>, meter: Meter) -> Result<()> {
     let count = clients.len();
     tokio::time::sleep(WARM_UP).await;
-    let mut rates = Vec::new();
+    let spent = || members.iter().map(|pid| cpu_time(*pid)).sum::<Result<Duration>>();
+    let (mut rates, mut costs) = (Vec::new(), Vec::new());
     for _ in 0..WINDOWS {
         let (began, before) = (Instant::now(), meter.written.load(Ordering::Relaxed));
+        let spent_before = spent()?;
         tokio::time::sleep(WINDOW).await;
         let written = meter.written.load(Ordering::Relaxed) - before;
         rates.push(written as f64 / began.elapsed().as_secs_f64());
+        costs.push((spent()? - spent_before).as_secs_f64() * 1e6 / written as f64);
     }
     meter.is_over.store(true, Ordering::Relaxed);
     while let Some(client) = clients.join_next().await {
@@ -49,5 +52,6 @@ pub async fn measure(who: &str, mut clients: JoinSet<Result<()>>, meter: Meter) 
     }
     eprintln!("{who}: {count} clients: {rates:.0?}");
     values(&format!("writes-{count}"), who, "/s", rates.into_iter());
+    values(&format!("writes-{count}-cpu"), who, "us", costs.into_iter());
     Ok(())
 }
