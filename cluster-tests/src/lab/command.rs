@@ -53,7 +53,6 @@ pub fn run(command: &mut Command, line: &str, deadline: Duration) -> Result<Outp
         .process_group(0)
         .spawn()
         .with_context(|| format!("cannot run `{line}`"))?;
-    let mut pause = Duration::from_millis(1);
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break status;
@@ -64,8 +63,7 @@ pub fn run(command: &mut Command, line: &str, deadline: Duration) -> Result<Outp
             let said = read(&mut stderr)?;
             bail!("`{line}` did not end within {:.0} s: {}", deadline.as_secs_f64(), said.trim());
         }
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(20));
+        std::thread::sleep((began.elapsed() / 16).clamp(Duration::from_millis(2), Duration::from_millis(20)));
     };
     let (stdout, stderr) = (read(&mut stdout)?, read(&mut stderr)?);
     Ok(Output { line: line.to_owned(), status, stdout, stderr, took: began.elapsed() })

@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// How often a condition is checked.
+/// Shortest and longest pause between two checks. Most checks run a command, which takes CPU time from the clusters, so
+/// the pause grows with the time that has passed.
 const PERIOD: Duration = Duration::from_millis(25);
+const PERIOD_MAX: Duration = Duration::from_millis(250);
 
 /// Factor for all time limits, from `RSWARM_TEST_PATIENCE`. Emulated machines need more time.
 pub(super) fn patience() -> u32 {
@@ -29,7 +31,7 @@ pub fn until(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool
         if began.elapsed() >= deadline {
             bail!("{what}: not within {:.1} s", deadline.as_secs_f64());
         }
-        std::thread::sleep(PERIOD);
+        std::thread::sleep((began.elapsed() / 8).clamp(PERIOD, PERIOD_MAX));
     }
 }
 

@@ -18,8 +18,10 @@ struct Counts {
     failed: u32,
 }
 
-/// Number of clusters that run at the same time. Two CPUs are enough for this many.
-const LABS_AT_ONCE: &str = "4";
+/// Number of clusters that run at the same time. A typical one waits for timeouts, and needs a fifth of a CPU.
+const LABS_AT_ONCE: &str = "6";
+/// Number of other tests with rights that run at the same time. They mostly wait for the kernel and for timeouts.
+const WITH_RIGHTS_AT_ONCE: &str = "4";
 
 /// Command that runs another one as root without any rights, except to read and write the files of other users.
 const WITHOUT_RIGHTS: &[&str] =
@@ -156,7 +158,8 @@ fn nextest(rights: Rights, is_quick: bool) -> Vec<Command> {
     if !allowed.is_empty() {
         // A program may also contain tests that need more rights than this process has.
         let forbidden = Selection::by_rights(|needed| needed > rights);
-        runs.push(run(&[], &format!("({}) & not ({})", allowed.filter(), forbidden.filter()), &[]));
+        let filter = format!("({}) & not ({})", allowed.filter(), forbidden.filter());
+        runs.push(run(&[], &filter, &["--test-threads", WITH_RIGHTS_AT_ONCE]));
     }
     if !is_quick && rights == Rights::Hosts {
         runs.push(run(&[], &format!("binary({LABS})"), &["--test-threads", LABS_AT_ONCE]));
