@@ -273,11 +273,14 @@ impl Draft {
         {
             return Err(clash(base, &spec.name));
         }
+        if !spec.is_stateful {
+            return Ok(());
+        }
         let is_replica = |name: &str| {
             let rest = name.strip_prefix(spec.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
             rest.is_some_and(is_number)
         };
-        let mut others = self.state.services().filter(|other| spec.is_stateful && other.id != id && !other.removing);
+        let mut others = self.state.services().filter(|other| other.id != id && !other.removing);
         match others.find(|other| is_replica(&other.spec.name)) {
             Some(other) => Err(clash(&spec.name, &other.spec.name)),
             None => Ok(()),
