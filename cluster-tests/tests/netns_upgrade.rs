@@ -90,6 +90,8 @@ fn a_cluster_of_0_2_0_opens_completely_and_is_upgraded_host_by_host() {
     finds_everything(&cluster, &release, services);
     assert_eq!(must(m1, "secret ls --format '{{.Name}}'"), "key\n");
     assert!(must(m1, "config inspect --pretty hello").contains("hello"));
+    // Until the nodes report, `service ls` still counts the tasks from before the power failure.
+    cluster.until("vault runs again", || cluster.container("m1", "vault").is_some());
     let vault = cluster.container("m1", "vault").unwrap();
     let copied = |path: &str| must(m1, &format!("cp {vault}:{path} -"));
     assert!(copied("/run/secrets/key").contains("hunter2") && copied("/hello").contains("hello"));
