@@ -6,7 +6,7 @@ mod support;
 use std::io::Cursor;
 use std::path::Path;
 
-use rswarm_image::{Digest, ImageError, ImageStore, RegistryPolicy, Removed, Writes, mount_rootfs, unmount_rootfs};
+use rswarm_image::{Digest, ImageError, ImageStore, RegistryPolicy, Removed, mount_rootfs, unmount_rootfs};
 use support::{Built, build, chain, gzip, host_arch, refused, simple, store, tar_of};
 
 async fn load(store: &ImageStore, archive: Vec<u8>) -> Result<Vec<String>, ImageError> {
@@ -50,14 +50,7 @@ async fn docker_archives_are_loaded_plain_and_packed_and_can_be_mounted() {
             std::fs::create_dir(folder.path().join(name)).unwrap();
         }
         let root = Mounted(folder.path().join("root"));
-        mount_rootfs(
-            &image.layers,
-            &folder.path().join("upper"),
-            &folder.path().join("work"),
-            &root.0,
-            Writes::Durable,
-        )
-        .unwrap();
+        mount_rootfs(&image.layers, &folder.path().join("upper"), &folder.path().join("work"), &root.0, false).unwrap();
         assert_eq!(std::fs::read_to_string(root.0.join("etc/name")).unwrap(), "loaded");
         assert_eq!(std::fs::read_to_string(root.0.join("etc/keep")).unwrap(), "kept");
     }

@@ -41,9 +41,6 @@ pub struct ContainerPlan {
     pub netns: NetNs,
     pub mounts: Vec<PlannedMount>,
     pub read_only: bool,
-    /// Whether the container is never started again, so that its root file system need not survive a power failure.
-    #[serde(default)]
-    pub runs_once: bool,
     pub tty: bool,
     pub open_stdin: bool,
     /// Whether rswarm's own init process runs as process 1.
@@ -455,7 +452,6 @@ pub(crate) mod tests {
             stop_signal: 15,
             devices: Vec::new(),
             hooks: Vec::new(),
-            runs_once: false,
             host: PlannedHost::default(),
         }
     }

@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
 use nix::unistd::Pid;
-use rswarm_image::{Writes, is_disk_full, mount_rootfs};
+use rswarm_image::{is_disk_full, mount_rootfs};
 use rustix::fs::CWD;
 use rustix::mount::{MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree};
 
@@ -71,7 +71,7 @@ impl UserMap {
             unshare(CloneFlags::CLONE_NEWNS)?;
             mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)?;
             namespace.mount(&layer, &layer, false)?;
-            mount_rootfs(&[layer], &upper, &work, &root, Writes::Refused).map_err(io::Error::other)
+            mount_rootfs(&[layer], &upper, &work, &root, true).map_err(io::Error::other)
         };
         // The mounts disappear with the thread's own mount namespace.
         let mounted = std::thread::scope(|scope| scope.spawn(mount).join());

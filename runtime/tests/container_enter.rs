@@ -9,8 +9,8 @@ use std::time::Duration;
 use container_support::{Lab, PATIENCE};
 use rswarm_runtime::volume::{VolumeStore, VolumeWish, anonymous_name};
 use rswarm_runtime::{
-    AttachOrder, Backend, ContainerPlan, ContainerState, EnterOrder, Entered, ExecError, ExecOrder, Inward, NetNs,
-    Outcome, Outward, WindowSize, WriteOrder,
+    AttachOrder, Backend, ContainerState, EnterOrder, Entered, ExecError, ExecOrder, Inward, NetNs, Outcome, Outward,
+    WindowSize, WriteOrder,
 };
 use rswarm_types::host_access::ProcessorChange;
 use rswarm_types::spec::{Mount, MountKind, Resources, ServiceSpec};
@@ -277,11 +277,7 @@ async fn files_go_in_and_out(lab: Lab) {
         .unwrap()
         .create(&anonymous_name("t", "/v"), &VolumeWish::default())
         .unwrap();
-    // The files of an ended task are mounted again, although its own mount was volatile.
-    lab.runtime().start(ContainerPlan { runs_once: true, ..lab.plan_of("t", &service, NetNs::None) }).await.unwrap();
-    let mounts = lab.runtime().exec("t", words(&["grep", " / ", "/proc/mounts"]), Vec::new(), None, PATIENCE).await;
-    let root = String::from_utf8(mounts.unwrap().output).unwrap();
-    assert!(root.contains("volatile"), "{root}");
+    lab.runtime().start(lab.plan_of("t", &service, NetNs::None)).await.unwrap();
     lab.until("it wrote", async || {
         let read = lab.runtime().exec("t", words(&["cat", "/v/note"]), Vec::new(), None, PATIENCE).await.unwrap();
         read.output == b"mine\n"

@@ -9,7 +9,7 @@ use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, UnmountFlags, fsconfig_create,
-    fsconfig_set_fd, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount, move_mount, unmount,
+    fsconfig_set_fd, fsconfig_set_string, fsmount, fsopen, mount, move_mount, unmount,
 };
 
 /// A root file system could not be mounted or unmounted.
@@ -60,22 +60,11 @@ fn open_folders(layers: &[PathBuf]) -> Result<Vec<OwnedFd>, MountError> {
     layers.iter().rev().map(|layer| open_folder(layer)).collect()
 }
 
-/// What happens to writes to a mounted root file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writes {
-    /// The mount is read-only.
-    Refused,
-    /// `fsync` works. The unmount flushes the whole file system that contains `upper`, including the files of others.
-    Durable,
-    /// Neither `fsync` nor the unmount waits for the disk, so a power failure can damage the files in `upper`.
-    Volatile,
-}
-
 /// Mounts layers at `target` in the caller's mount namespace, with `upper` on top. The layers are in the order of
 /// [`Image::layers`](super::Image), bottom first.
 ///
-/// `upper` and `work` are empty folders on the same file system, which is not overlayfs itself. With
-/// [`Writes::Refused`], create mount points in `upper` first.
+/// `upper` and `work` are empty folders on the same file system, which is not overlayfs itself. With `read_only`,
+/// nothing can be written through `target`, so create mount points in `upper` first.
 ///
 /// # Errors
 /// If a folder cannot be opened, or if the kernel rejects the mount. The error contains the kernel's messages.
@@ -84,18 +73,15 @@ pub fn mount_rootfs(
     upper: &Path,
     work: &Path,
     target: &Path,
-    writes: Writes,
+    read_only: bool,
 ) -> Result<(), MountError> {
     if layers.is_empty() {
         return Err(MountError::NoLayers);
     }
-    // A volatile mount leaves this folder, and the kernel rejects further mounts while it exists. Usually there is none;
-    // if it cannot be removed, the mount reports the error.
-    let _ = std::fs::remove_dir_all(work.join("work/incompat/volatile"));
-    match mount_by_descriptor(layers, upper, work, target, writes) {
+    match mount_by_descriptor(layers, upper, work, target, read_only) {
         // Linux before 6.5 does not support "lowerdir+".
         Err(MountError::Overlay { source, log, .. }) if is_unknown_parameter(&source, &log) => {
-            mount_by_options(layers, upper, work, target, writes)
+            mount_by_options(layers, upper, work, target, read_only)
         }
         other => other,
     }
@@ -111,7 +97,7 @@ fn mount_by_descriptor(
     upper: &Path,
     work: &Path,
     target: &Path,
-    writes: Writes,
+    read_only: bool,
 ) -> Result<(), MountError> {
     let context = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).map_err(|errno| MountError::Overlay {
         layers: layers.len(),
@@ -129,9 +115,6 @@ fn mount_by_descriptor(
     // Without redirects, the container's own layer contains complete copies of changed files, so that an image can be
     // created from it.
     fsconfig_set_string(&context, "redirect_dir", "off").map_err(refused)?;
-    if writes == Writes::Volatile {
-        fsconfig_set_flag(&context, "volatile").map_err(refused)?;
-    }
     for lower in open_folders(layers)? {
         // Pass descriptors, because fsconfig limits strings to 256 bytes. Linux 6.5 to 6.12 only accepts strings.
         match fsconfig_set_fd(&context, "lowerdir+", &lower) {
@@ -148,8 +131,7 @@ fn mount_by_descriptor(
             .map_err(refused)?;
     }
     fsconfig_create(&context).map_err(refused)?;
-    let attributes =
-        if writes == Writes::Refused { MountAttrFlags::MOUNT_ATTR_RDONLY } else { MountAttrFlags::empty() };
+    let attributes = if read_only { MountAttrFlags::MOUNT_ATTR_RDONLY } else { MountAttrFlags::empty() };
     let mounted = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes).map_err(refused)?;
     move_mount(&mounted, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).map_err(refused)
 }
@@ -161,7 +143,7 @@ fn mount_by_options(
     upper: &Path,
     work: &Path,
     target: &Path,
-    writes: Writes,
+    read_only: bool,
 ) -> Result<(), MountError> {
     let lowers = open_folders(layers)?;
     let (upper, work) = (open_folder(upper)?, open_folder(work)?);
@@ -173,10 +155,7 @@ fn mount_by_options(
         options.push_str(&short_name(lower));
     }
     let _ = write!(options, ",redirect_dir=off,upperdir={},workdir={}", short_name(&upper), short_name(&work));
-    if writes == Writes::Volatile {
-        options.push_str(",volatile");
-    }
-    let flags = if writes == Writes::Refused { MountFlags::RDONLY } else { MountFlags::empty() };
+    let flags = if read_only { MountFlags::RDONLY } else { MountFlags::empty() };
     let options = std::ffi::CString::new(options).expect("descriptor numbers have no NUL");
     mount("overlay", target, "overlay", flags, Some(options.as_c_str())).map_err(|errno| MountError::Overlay {
         layers: layers.len(),

@@ -53,8 +53,8 @@ impl Stack {
         names
     }
 
-    fn mount(&self, writes: Writes) -> Result<(), MountError> {
-        mount_rootfs(&self.layers, &self.at("upper"), &self.at("work"), &self.at("root"), writes)
+    fn mount(&self, read_only: bool) -> Result<(), MountError> {
+        mount_rootfs(&self.layers, &self.at("upper"), &self.at("work"), &self.at("root"), read_only)
     }
 }
 
@@ -91,7 +91,7 @@ fn whiteouts_hide_what_is_below_and_only_that() {
         (".wh.early", ""),
         (".wh..wh.plnk/1.2", "aufs"),
     ]);
-    stack.mount(Writes::Durable).unwrap();
+    stack.mount(false).unwrap();
     assert_eq!(stack.names("."), ["again", "dir", "early", "keep", "opaque", "twice"]);
     assert_eq!(stack.names("dir"), ["b"]);
     assert_eq!(stack.names("opaque"), ["new"]);
@@ -106,7 +106,7 @@ fn the_last_layer_is_on_top_and_writes_go_to_the_upper_folder() {
     for content in ["bottom", "middle", "top"] {
         stack.layer(&[("same", content), (content, content)]);
     }
-    stack.mount(Writes::Durable).unwrap();
+    stack.mount(false).unwrap();
     assert_eq!(fs::read_to_string(stack.at("root/same")).unwrap(), "top");
     assert_eq!(stack.names("."), ["bottom", "middle", "same", "top"]);
     fs::write(stack.at("root/same"), "written").unwrap();
@@ -118,7 +118,7 @@ fn the_last_layer_is_on_top_and_writes_go_to_the_upper_folder() {
 fn a_read_only_root_cannot_be_written() {
     let mut stack = Stack::new();
     stack.layer(&[("a", "a")]);
-    stack.mount(Writes::Refused).unwrap();
+    stack.mount(true).unwrap();
     let error = fs::write(stack.at("root/a"), "b").unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
 }
@@ -132,7 +132,7 @@ fn as_many_layers_as_an_image_may_have_can_be_mounted() {
         fs::write(path.join(format!("{number}")), "").unwrap();
         stack.layers.push(path);
     }
-    stack.mount(Writes::Durable).unwrap();
+    stack.mount(false).unwrap();
     assert_eq!(stack.names(".").len(), 499);
 }
 
@@ -144,12 +144,12 @@ fn a_refusal_carries_the_kernels_own_words() {
         fs::create_dir(&path).unwrap();
         stack.layers.push(path);
     }
-    let error = stack.mount(Writes::Durable).unwrap_err().to_string();
+    let error = stack.mount(false).unwrap_err().to_string();
     assert!(error.contains("501 layers") && error.contains("limit is 500"), "{error}");
     stack.layers.clear();
-    assert!(matches!(stack.mount(Writes::Durable), Err(MountError::NoLayers)));
+    assert!(matches!(stack.mount(false), Err(MountError::NoLayers)));
     stack.layers.push(stack.at("missing"));
-    let error = stack.mount(Writes::Durable).unwrap_err().to_string();
+    let error = stack.mount(false).unwrap_err().to_string();
     assert!(error.ends_with("/missing"), "{error}");
 }
 
@@ -159,18 +159,16 @@ fn kernels_without_the_new_call_get_the_old_one() {
     for content in ["bottom", "top"] {
         stack.layer(&[("same", content), (content, content)]);
     }
-    mount_by_options(&stack.layers, &stack.at("upper"), &stack.at("work"), &stack.at("root"), Writes::Volatile)
-        .unwrap();
+    mount_by_options(&stack.layers, &stack.at("upper"), &stack.at("work"), &stack.at("root"), false).unwrap();
     assert_eq!(fs::read_to_string(stack.at("root/same")).unwrap(), "top");
     assert_eq!(stack.names("."), ["bottom", "same", "top"]);
-    assert!(stack.at("work/work/incompat/volatile").exists());
 }
 
 #[test]
 fn unmounting_is_idempotent_and_works_while_in_use() {
     let mut stack = Stack::new();
     stack.layer(&[("a", "a")]);
-    stack.mount(Writes::Durable).unwrap();
+    stack.mount(false).unwrap();
     let held = fs::File::open(stack.at("root/a")).unwrap();
     unmount_rootfs(&stack.at("root")).unwrap();
     assert_eq!(stack.names("."), [""; 0]);

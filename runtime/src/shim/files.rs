@@ -20,7 +20,7 @@ use crate::enter::{FRAME_BYTES_MAX, Inward, Outward, WriteOrder};
 use crate::plan::MountSource;
 use crate::state::{LAID_OUT, Order, StateDir};
 use rswarm_image::rootfs::Root;
-use rswarm_image::{CopyError, Destination, Writes, mount_rootfs, pack_files, unpack_files};
+use rswarm_image::{CopyError, Destination, mount_rootfs, pack_files, unpack_files};
 
 /// Maximum time to wait for another process that has locked a stopped container.
 const LOCK_MAX: Duration = Duration::from_secs(10);
@@ -95,7 +95,7 @@ impl Files {
         rustix::mount::mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
             .map_err(|e| Failure::of("cannot make the mounts private", &e))?;
         let rootfs = dir.rootfs();
-        mount_rootfs(&order.plan.layers, &dir.join("upper"), &dir.join("work"), &rootfs, Writes::Durable)
+        mount_rootfs(&order.plan.layers, &dir.join("upper"), &dir.join("work"), &rootfs, false)
             .map_err(|e| Failure::of("cannot mount the root file system", &e))?;
         if dir.join(LAID_OUT).exists() {
             prepare::lay_out(dir, &rootfs, &order.plan)?;

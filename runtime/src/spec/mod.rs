@@ -130,7 +130,6 @@ pub fn container_plan(
         netns: sandbox.netns.clone(),
         mounts: mounts(id, spec, image, node),
         read_only: spec.read_only,
-        runs_once: false,
         tty: spec.tty,
         open_stdin: spec.open_stdin,
         init: spec.init.unwrap_or(false),

@@ -137,7 +137,6 @@ impl RealHost {
         let node = NodePaths { volumes: self.volumes.path(), payloads: &payloads };
         let (id, defaults) = (task.id.to_string(), self.runtime.defaults());
         let mut plan = container_plan(&id, &task.spec, &image.config, &image.layers, sandbox, node, defaults)?;
-        plan.runs_once = !task.is_standalone();
         plan.host.users = self.runtime.user_map().filter(|_| !task.shares_users()).cloned();
         if plan.host.users.is_some()
             && let Some(conflict) = task.host.remap_conflict(&task.spec.task, sandbox.netns == NetNs::Host)

@@ -10,9 +10,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use rswarm_cluster_tests::lab;
 use rswarm_image::ImageConfig;
-use rswarm_runtime::{
-    Backend, ContainerPlan, Defaults, NetNs, NodePaths, Runtime, RuntimeConfig, Sandbox, container_plan,
-};
+use rswarm_runtime::{Backend, Defaults, NetNs, NodePaths, Runtime, RuntimeConfig, Sandbox, container_plan};
 use rswarm_types::spec::{LogDriver, ServiceSpec};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -24,7 +22,7 @@ const KEY: &str = "container";
 /// Mount point of cgroup version 2 on hosts that also have version 1.
 const UNIFIED: &str = "/sys/fs/cgroup/unified";
 
-/// Measures rswarm's runtime with the container of a task: overlayfs, shim, reaper, log and removal.
+/// Measures rswarm's runtime: overlayfs, shim, reaper, log and removal.
 pub fn ours() -> Result<()> {
     let (folder, root) = folder_with_root()?;
     let parent = format!("/rswarm-bench-{}", std::process::id());
@@ -65,7 +63,7 @@ async fn cycles(folder: &Path, root: &Path, parent: &str) -> Result<Vec<Duration
         let node = NodePaths { volumes: &volumes, payloads: folder };
         let began = Instant::now();
         let plan = container_plan(&id, &service, &ImageConfig::default(), &layers, &sandbox, node, runtime.defaults())?;
-        runtime.start(ContainerPlan { runs_once: true, ..plan }).await?;
+        runtime.start(plan).await?;
         while exits.recv().await?.id != id {}
         runtime.delete(&id, true).await?;
         if round > 0 {
