@@ -44,7 +44,7 @@ pub fn makes_same_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
         exchanged.for_each(|file| file.version = 0);
         ((container, resources, generic_resources, restart, networks, log_driver, force_update), (mode, ports))
     };
-    made_of(a) == made_of(b)
+    (&a.task, &a.endpoint) == (&b.task, &b.endpoint) || made_of(a) == made_of(b)
 }
 
 /// Sets whether the service's templates show the architecture as `uname` does, for example `x86_64` instead of `amd64`.
@@ -273,11 +273,14 @@ impl Draft {
         {
             return Err(clash(base, &spec.name));
         }
+        if !spec.is_stateful {
+            return Ok(());
+        }
         let is_replica = |name: &str| {
             let rest = name.strip_prefix(spec.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
             rest.is_some_and(is_number)
         };
-        let mut others = self.state.services().filter(|other| spec.is_stateful && other.id != id && !other.removing);
+        let mut others = self.state.services().filter(|other| other.id != id && !other.removing);
         match others.find(|other| is_replica(&other.spec.name)) {
             Some(other) => Err(clash(&spec.name, &other.spec.name)),
             None => Ok(()),
