@@ -20,6 +20,7 @@ use rswarm_image::{
     Digest, ImageStore, Layer, NeighbourError, Neighbours, Piece, WantedPart, can_run, is_same_platform,
 };
 use rswarm_types::NodeId;
+use rswarm_types::level::BUILD_LEVEL;
 use rswarm_types::parse::ImageName;
 use rswarm_worker::{Caller, Worker};
 use serde::{Deserialize, Serialize};
@@ -38,9 +39,6 @@ use crate::failure::{Failure, Result, blocking};
 use crate::limits::{CACHE_NODES_MAX, CLUSTER_TIMEOUT, IMAGE_POLL, PIECE_BYTES, TRANSFER_SILENCE_MAX};
 use crate::progress::StepLog;
 use crate::request::platform;
-
-/// Feature level of nodes that can build.
-const BUILD_LEVEL: u32 = 3;
 
 /// The other nodes of the cluster. Cheap to clone.
 #[derive(Clone)]

@@ -30,6 +30,9 @@ use crate::template;
 /// First version that supports each level, starting with level 1.
 const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0"];
 
+/// Feature level of nodes that can build, and serve the builds of other nodes.
+pub const BUILD_LEVEL: u32 = 3;
+
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];

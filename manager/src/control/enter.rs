@@ -6,6 +6,7 @@ use rswarm_api::pb;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_store::State;
+use rswarm_types::level::BUILD_LEVEL;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
@@ -21,8 +22,6 @@ use crate::dispatcher::{Entry, call};
 
 /// Feature level of nodes that support this.
 const ENTER_LEVEL: u32 = 2;
-/// Feature level of nodes that serve the builds of other nodes.
-const BUILD_LEVEL: u32 = 3;
 /// Maximum number of messages that wait for the client. Each contains up to 64 KiB.
 const QUEUE_LENGTH: usize = 4;
 
