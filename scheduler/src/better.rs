@@ -24,7 +24,7 @@ impl Cluster {
         // Rebalancing moves no tasks away from paused, drained or unavailable nodes.
         self.slots[from as usize].node.as_ref().filter(|node| node.is_schedulable())?;
         let wants = Wants::new(&group.spec);
-        let pass = Pass { group, wants: &wants, faulty: self.faulty(group, now) };
+        let pass = Pass::new(self, group, &wants, now);
         self.remove_task(task);
         let chosen = if group.spec.task.placement.preferences.is_empty() {
             self.place_evenly(&pass, &[task])

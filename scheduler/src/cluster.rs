@@ -199,6 +199,11 @@ impl Cluster {
         self.tasks.get(&task).map(|placed| placed.at)
     }
 
+    /// Returns the node of a task that should run.
+    pub(crate) fn place_of_wanted(&self, task: TaskId) -> Option<Index> {
+        self.tasks.get(&task).filter(|placed| placed.is_wanted).map(|placed| placed.at)
+    }
+
     pub(crate) fn service_of(&self, task: TaskId) -> Option<ServiceId> {
         self.tasks.get(&task).map(|placed| placed.service)
     }

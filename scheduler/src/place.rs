@@ -29,13 +29,32 @@ pub(crate) struct Pass<'a> {
     pub wants: &'a Wants,
     /// Nodes with too many recent failures, and the number of these failures. They are used only as a last resort.
     pub faulty: BTreeMap<Index, usize>,
+    /// Number of the tasks in [`Group::replaced`] on each node.
+    replaced: BTreeMap<Index, u64>,
 }
 
-impl Pass<'_> {
+impl<'a> Pass<'a> {
+    pub fn new(cluster: &Cluster, group: &'a Group, wants: &'a Wants, now: TimestampMs) -> Self {
+        let mut replaced: BTreeMap<Index, u64> = BTreeMap::new();
+        for at in group.replaced.iter().filter_map(|task| cluster.place_of_wanted(*task)) {
+            *replaced.entry(at).or_default() += 1;
+        }
+        Self { group, wants, faulty: cluster.faulty(group, now), replaced }
+    }
+
+    /// Returns the number of the service's tasks that stay on a node.
+    pub fn staying(&self, cluster: &Cluster, at: Index) -> u64 {
+        cluster.tasks_of(self.group.service, at).saturating_sub(self.replaced_on(at))
+    }
+
+    fn replaced_on(&self, at: Index) -> u64 {
+        self.replaced.get(&at).copied().unwrap_or_default()
+    }
+
     pub fn rank(&self, cluster: &Cluster, at: Index) -> Rank {
         let slot = &cluster.slots[at as usize];
         let failures = self.faulty.get(&at).copied().unwrap_or_default();
-        (failures, cluster.tasks_of(self.group.service, at), slot.wanted, slot.id, at)
+        (failures, self.staying(cluster, at), slot.wanted.saturating_sub(self.replaced_on(at)), slot.id, at)
     }
 
     pub fn takes(&self, cluster: &Cluster, at: Index) -> bool {
@@ -95,7 +114,7 @@ impl Cluster {
         now: TimestampMs,
         decisions: &mut Vec<Decision>,
     ) -> Vec<TaskId> {
-        let pass = Pass { group, wants, faulty: self.faulty(group, now) };
+        let pass = Pass::new(self, group, wants, now);
         // Skip tasks that are already counted: an earlier call placed them, and its log entry has not been applied yet.
         for (task, node) in &group.preassigned {
             if !self.is_counted(*task) {
@@ -194,7 +213,7 @@ impl Cluster {
     }
 
     /// Returns the nodes on which the service has failed too often recently, with the number of failures.
-    pub(crate) fn faulty(&self, group: &Group, now: TimestampMs) -> BTreeMap<Index, usize> {
+    fn faulty(&self, group: &Group, now: TimestampMs) -> BTreeMap<Index, usize> {
         let mut failures: BTreeMap<Index, usize> = BTreeMap::new();
         for (node, at) in &group.failures {
             if now.0.saturating_sub(at.0) <= FAULT_WINDOW_MS

@@ -19,6 +19,9 @@ pub struct Group {
     pub preassigned: Vec<(TaskId, NodeId)>,
     /// Preferred nodes for some of [`Self::tasks`], usually because the task's data is there.
     pub homes: BTreeMap<TaskId, NodeId>,
+    /// Tasks of the service that keep running until their replacements run. They use resources, but do not count for
+    /// spreading.
+    pub replaced: Vec<TaskId>,
     /// Node and cluster time of each failure of the service's tasks.
     pub failures: Vec<(NodeId, TimestampMs)>,
 }

@@ -39,7 +39,7 @@ fn place_on(cluster: &mut Cluster, pass: &Pass<'_>, tasks: &[TaskId], uses_fault
     let spreads: Vec<Spread> = preferences.iter().filter_map(|p| Spread::parse(&p.descriptor).ok()).collect();
     for (at, slot) in (0..).zip(&cluster.slots) {
         let Some(node) = &slot.node else { continue };
-        let running = cluster.tasks_of(pass.group.service, at);
+        let running = pass.staying(cluster, at);
         let mut tree = &mut root;
         tree.tasks += running;
         for spread in &spreads {

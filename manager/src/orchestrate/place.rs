@@ -1,6 +1,6 @@
 //! Assigns nodes to waiting tasks, with the scheduler.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 use std::sync::Arc;
 
@@ -43,13 +43,13 @@ pub(super) fn place(p: &Proposal<'_>, memory: &mut Memory) -> Vec<Decision> {
         tasks.sort_by_key(|task| (task.created, task.slot, task.id));
         for task in tasks {
             let bond = bond_of(task.id, task.service, task.slot, task.created);
-            batch_of(p.state, &mut batches, *batch, task.created, &task.spec).add(task.id, task.node, &bond);
+            batch_of(p, &mut batches, *batch, task.created, &task.spec).add(task.id, task.node, &bond);
         }
     }
     for (task, spec) in &p.born {
         let batch = (task.service, task.spec_version);
         let bond = bond_of(task.id, task.service, task.slot, p.now);
-        batch_of(p.state, &mut batches, batch, p.now, spec).add(task.id, task.node, &bond);
+        batch_of(p, &mut batches, batch, p.now, spec).add(task.id, task.node, &bond);
     }
     let mut waiting: Vec<(Batch, Waiting)> = batches.into_iter().collect();
     waiting.sort_by_key(|(batch, waiting)| (waiting.since, *batch));
@@ -79,7 +79,7 @@ fn presume_stopped(p: &Proposal<'_>, memory: &mut Memory) {
 }
 
 fn batch_of<'b>(
-    state: &State,
+    p: &Proposal<'_>,
     batches: &'b mut BTreeMap<Batch, Waiting>,
     batch: Batch,
     since: TimestampMs,
@@ -93,9 +93,19 @@ fn batch_of<'b>(
             tasks: Vec::new(),
             preassigned: Vec::new(),
             homes: BTreeMap::new(),
-            failures: failures(state, batch.0),
+            replaced: replaced(p, batch.0),
+            failures: failures(p.state, batch.0),
         },
     })
+}
+
+/// Returns the tasks of a service that have a replacement, including the replacements that this pass creates.
+fn replaced(p: &Proposal<'_>, service: ServiceId) -> Vec<TaskId> {
+    let stored = p.state.tasks_of_service(service).filter(|task| task.is_live() && !p.stopped.contains(&task.id));
+    let born = p.born.iter().map(|(task, _)| task).filter(|task| task.service == service);
+    let all: BTreeSet<TaskId> =
+        stored.filter_map(|task| task.replaces).chain(born.filter_map(|task| task.replaces)).collect();
+    all.into_iter().collect()
 }
 
 /// Returns the failures of a service's tasks, with their nodes and cluster times.

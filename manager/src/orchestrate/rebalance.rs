@@ -97,6 +97,7 @@ fn group(state: &State, service: &Service) -> Group {
         tasks: Vec::new(),
         preassigned: Vec::new(),
         homes: Default::default(),
+        replaced: Vec::new(),
         failures: failures(state, service.id),
     }
 }

@@ -46,6 +46,30 @@ pub(super) fn extremes(lab: &mut Lab, id: ServiceId) -> (usize, usize) {
 }
 
 #[test]
+fn tasks_that_are_being_replaced_do_not_count_for_spreading() {
+    let by_node = vec![SpreadPreference { descriptor: "node.id".into() }];
+    for (workers, replicas, parallelism, preferences) in
+        [(2, 2, 1, vec![]), (3, 3, 1, vec![]), (3, 6, 2, vec![]), (2, 2, 1, by_node)]
+    {
+        let mut spec = with_update(
+            replicas,
+            UpdateConfig { order: UpdateOrder::StartFirst, parallelism, ..UpdateConfig::default() },
+        );
+        spec.task.placement.preferences = preferences;
+        let mut lab = Lab::new(workers);
+        let web = lab.create(50, spec);
+        lab.settle();
+        let even = lab.running_nodes(web);
+        for _ in 0..3 {
+            bump(&mut lab, web);
+            assert_eq!(extremes(&mut lab, web).0, even.len());
+            lab.settle();
+            assert_eq!(lab.running_nodes(web), even, "{replicas} replicas, {parallelism} at a time");
+        }
+    }
+}
+
+#[test]
 fn a_node_without_space_for_the_new_image_is_avoided_and_no_failure_of_the_update() {
     let zones = vec![SpreadPreference { descriptor: "node.labels.zone".into() }];
     for preferences in [Vec::new(), zones] {
