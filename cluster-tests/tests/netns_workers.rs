@@ -334,12 +334,13 @@ fn a_node_that_joins_gets_its_global_task_and_one_that_drains_keeps_none() {
     cluster.until("the new node runs one", || cluster.nodes_of("every").contains("client"));
     assert_eq!(cluster.running("every").len(), 4);
 
-    cluster.create(&format!("--name web --replicas 4 --constraint node.role==worker {BUSYBOX} {HTTPD}"));
+    let check = "--health-cmd true --health-interval 500ms";
+    cluster.create(&format!("--name web --replicas 4 --constraint node.role==worker {check} {BUSYBOX} {HTTPD}"));
     let elsewhere: BTreeSet<String> =
         cluster.running("web").iter().filter(|t| t.node != "w1").map(|t| t.id.clone()).collect();
     cluster.run("node update --availability drain --wait w1");
     assert!(cluster.host("w1").container_processes("httpd").is_empty(), "w1 is empty");
-    cluster.await_running("web", 4);
+    assert_eq!(cluster.running("web").len(), 4, "the replacements run");
     assert!(!cluster.nodes_of("web").contains("w1") && !cluster.nodes_of("every").contains("w1"));
     let after: BTreeSet<String> = cluster.running("web").into_iter().map(|t| t.id).collect();
     assert!(elsewhere.is_subset(&after), "other nodes' tasks stay");

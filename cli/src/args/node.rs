@@ -47,7 +47,7 @@ pub struct Update {
     /// Availability of the node: active, pause (no new tasks) or drain (no tasks)
     #[arg(long, value_name = "AVAILABILITY")]
     pub availability: Option<String>,
-    /// With --availability drain, wait until the node has no more tasks
+    /// With --availability drain, wait until the node's tasks have moved to other nodes
     #[arg(long, requires = "availability")]
     pub wait: bool,
     /// Add or update a node label

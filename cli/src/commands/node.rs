@@ -1,10 +1,13 @@
 //! The `node` commands.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
+use rswarm_types::TaskId;
 use rswarm_types::spec::{Availability, NodeSpec, Role};
-use rswarm_types::task::Task;
+use rswarm_types::task::{Task, TaskStatus};
+use rswarm_types::task_state::TaskState;
 use tokio::time::{Instant, sleep};
 
 use super::{names_for, nodes, placement};
@@ -98,20 +101,21 @@ async fn change(
 async fn update(client: &Client, args: Update) -> Result<()> {
     change(client, &args.node, |_, spec| specs::change_node(&args, spec).map(|()| true)).await?;
     if args.wait {
-        until_empty(client, &args.node).await?;
+        let ended = until_empty(client, &args.node).await?;
+        until_replaced(client, &ended).await?;
     }
     line(&args.node)
 }
 
-/// Waits until all tasks of a drained node have ended.
-async fn until_empty(client: &Client, name: &str) -> Result<()> {
+/// Waits until all tasks of a drained node have ended, and returns them.
+async fn until_empty(client: &Client, name: &str) -> Result<Vec<Task>> {
     loop {
         let request = pb::ListTasksRequest { node: name.to_owned(), ..Default::default() };
         let list = client.read(request, async |mut c, r| c.list_tasks(r).await).await?;
         let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
         let left = tasks.iter().filter(|task| !task.status.state.is_terminal()).count();
         if left == 0 {
-            return Ok(());
+            return Ok(tasks);
         }
         let node = node_named(client, name).await?.node;
         if node.spec.availability != Availability::Drain {
@@ -123,6 +127,36 @@ async fn until_empty(client: &Client, name: &str) -> Result<()> {
             )));
         }
         waits_for(format!("{name} still has {left} of its tasks"));
+        sleep(LOOK).await;
+    }
+}
+
+/// Maximum time to wait for the replacements of a drained node's tasks. The node is empty even if this time runs out.
+const REPLACED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Waits until the replacements of these tasks run, and warns about those that cannot start.
+async fn until_replaced(client: &Client, ended: &[Task]) -> Result<()> {
+    let ids: BTreeSet<TaskId> = ended.iter().map(|task| task.id).collect();
+    let is_awaited = |task: &Task| {
+        let is_replacement = task.replaces.is_some_and(|old| ids.contains(&old));
+        // A task with a start time is a delayed restart, which the drain did not cause.
+        is_replacement && task.is_live() && task.status.state < TaskState::Running && task.start_after.0 == 0
+    };
+    let deadline = Instant::now() + REPLACED_WITHIN;
+    loop {
+        let list = client.read(pb::ListTasksRequest::default(), async |mut c, r| c.list_tasks(r).await).await?;
+        let mut tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
+        tasks.retain(is_awaited);
+        let starting = tasks.iter().filter(|task| task.status.error.is_empty()).count();
+        if starting == 0 || Instant::now() >= deadline {
+            for task in &tasks {
+                let TaskStatus { state, error, .. } = &task.status;
+                let why = if error.is_empty() { format!("it is still {state}") } else { error.clone() };
+                note(&format!("warning: {} does not run on another node yet: {why}\n", task.short_name()));
+            }
+            return Ok(());
+        }
+        waits_for(format!("{starting} tasks are starting on other nodes"));
         sleep(LOOK).await;
     }
 }
