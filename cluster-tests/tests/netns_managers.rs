@@ -215,9 +215,10 @@ fn managers_are_lost_replaced_promoted_and_demoted_in_every_order() {
     must(cluster.host("m3"), "node rm --force w1");
     join_as_manager(&cluster, "w1", "m3");
     write("w1", "joined");
-    must(cluster.host("m3"), "node demote m1");
+    // Like `docker node demote`, this command does not wait, so the removal must.
+    must(cluster.host("m3"), "node update --role worker m1");
+    must(cluster.host("m3"), "node rm --force m1");
     await_managers(&cluster, "m3", &["m2", "m3", "w1"]);
-    cluster.until("the dead one can be removed", || rswarm(cluster.host("m3"), "node rm --force m1").is_success());
     // The new manager has a vote, so another one may be lost.
     cluster.host("m2").sigkill_daemon().unwrap();
     write("w1", "without-m2");

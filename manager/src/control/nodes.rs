@@ -1,9 +1,12 @@
 //! API calls for nodes.
 
+use std::time::Duration;
+
 use rswarm_api::{Wire, pb, roots, status};
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::node::{Node, NodeState, Roots};
+use rswarm_types::spec::Role;
 use rswarm_types::{NodeId, Refusal, validate};
 use tonic::{Request, Status};
 
@@ -11,6 +14,9 @@ use super::authorize::{Ask, Need};
 use super::{ControlService, node_named, refuse};
 use crate::machine::Snapshot;
 use crate::standings::{self, Standing};
+
+/// Maximum time to wait for a demoted node to leave the managers.
+const DEMOTED_WITHIN: Duration = Duration::from_secs(5);
 
 impl ControlService {
     fn node_view(&self, snapshot: &Snapshot, node: &Node, (this, roots): (NodeId, Option<&Roots>)) -> pb::NodeView {
@@ -68,11 +74,25 @@ impl ControlService {
         let permit = self.permit_removal(&request, &request.get_ref().name)?;
         let ask = Ask::new(permit, "RemoveNode", request.get_ref());
         let (this, message) = (ask.permit.node, request.into_inner());
+        self.await_demotion(&message.name, this).await;
         let decide = |state: &State| {
             let node = node_named(state, &message.name, this)?.id;
             Ok(Body::RemoveNode { node, force: message.force })
         };
         self.change(ask, decide).await?;
         Ok(pb::Empty {})
+    }
+
+    /// Waits until a node that was demoted has left the managers. Scripts remove a node right after demoting it.
+    async fn await_demotion(&self, name: &str, this: NodeId) {
+        let is_leaving = |node: &Node| {
+            node.spec.role == Role::Worker && (node.membership.role == Role::Manager || node.membership.member.0 != 0)
+        };
+        let has_left =
+            |snapshot: &Snapshot| !node_named(&snapshot.state, name, this).is_ok_and(|node| is_leaving(node));
+        // Without a current state or after the time limit, the command is rejected with the reason.
+        if self.read().await.is_ok() {
+            let _ = tokio::time::timeout(DEMOTED_WITHIN, self.core.consensus.watch().wait_for(has_left)).await;
+        }
     }
 }
