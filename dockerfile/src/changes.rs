@@ -10,7 +10,7 @@ use crate::setting::{self, Config, Setting};
 use crate::words;
 
 /// Instructions that Docker accepts for `commit` and `import`.
-const ALLOWED: &str = "CMD, ENTRYPOINT, ENV, EXPOSE, HEALTHCHECK, LABEL, ONBUILD, USER, VOLUME and WORKDIR";
+const ALLOWED: &str = "CMD, ENTRYPOINT, ENV, EXPOSE, HEALTHCHECK, LABEL, ONBUILD, STOPSIGNAL, USER, VOLUME and WORKDIR";
 
 /// An instruction is not valid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,6 +106,7 @@ mod tests {
                 "Healthcheck",
                 json!({"Interval": 5_000_000_000_u64, "Retries": 2, "Test": ["CMD-SHELL", "true || false"]}),
             ),
+            (&["STOPSIGNAL SIGQUIT"], "StopSignal", json!("SIGQUIT")),
             (&["# a word", "", "ENV A=2 \\", "B=3"], "Env", json!(["PATH=/bin", "A=2", "B=3"])),
         ] {
             let config = changed(changes).unwrap();
@@ -117,7 +118,7 @@ mod tests {
     fn what_cannot_be_followed_is_named() {
         for (change, words) in [
             ("RUN make", "run is not a valid change command"),
-            ("STOPSIGNAL 9", "not a valid change command"),
+            ("SHELL [\"sh\"]", "not a valid change command"),
             ("ENV", "needs a name"),
             ("ENV A", "needs a value"),
             ("ENV A='b", "quote is not closed"),
