@@ -112,6 +112,12 @@ impl Session {
         }))
     }
 
+    /// Returns whether the client has loaded a build policy. buildx offers to check one even if it has found none.
+    pub(super) async fn has_policy(&self) -> bool {
+        // Without a policy, buildx allows every request. Each policy rejects this empty one, which names no source.
+        self.ask::<Empty>("/moby.buildkit.v1.sourcepolicy.policysession.PolicyVerifier/CheckPolicy", "").await.is_err()
+    }
+
     pub(super) async fn has_agent(&self, id: &str) -> bool {
         // Clients report an unknown id as an error without a code.
         matches!(self.ask::<Empty>("/moby.sshforward.v1.SSH/CheckAgent", id).await, Ok(Some(_)))

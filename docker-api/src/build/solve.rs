@@ -138,10 +138,8 @@ impl Solver {
 
     async fn build(&self, job: &Job, mut plan: Plan) -> Result<FrontendResult, Status> {
         let solve = &job.solve;
-        // For contexts other than folders, buildx offers to check a policy even if there is none.
-        let context = plan.request.context.as_ref().and_then(|context| context.source.as_ref());
-        if !solve.policy_session.is_empty() && matches!(context, Some(Source::Folder(_))) {
-            return Err(needs_buildkit("a build policy"));
+        if !solve.policy_session.is_empty() && self.builds.session(&solve.policy_session).await?.has_policy().await {
+            return Err(needs_buildkit("a build policy (--policy)"));
         }
         plan.request.entitlements.clone_from(&solve.entitlements);
         let session = Some(self.builds.session(&solve.session).await?);
