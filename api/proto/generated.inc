@@ -2651,6 +2651,10 @@ pub struct HostAccess {
     pub ipc: ::prost::alloc::string::String,
     #[prost(string, tag = "923")]
     pub pid: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "1400")]
+    pub cpu_period_us: u64,
+    #[prost(uint64, tag = "1401")]
+    pub cpu_quota_us: u64,
 }
 /// Absent is another thing than empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3491,6 +3495,7 @@ pub struct ReadFilesOrder {
 }
 /// The input is a tar archive of one file or folder, which may get another name. is_whole: of anything, into a folder that is there.
 /// keeps_owner: else all is the container's root's. replaces_folders: a file may take the place of a folder, and a folder that of a file.
+/// is_for_user: if the container has a user, the files belong to it. Since 0.3.0.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteFilesOrder {
     #[prost(string, tag = "1")]
@@ -3501,6 +3506,8 @@ pub struct WriteFilesOrder {
     pub is_whole: bool,
     #[prost(bool, tag = "850")]
     pub replaces_folders: bool,
+    #[prost(bool, tag = "1400")]
+    pub is_for_user: bool,
 }
 /// port: a TCP port. 0: only check that the container is running.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3567,6 +3574,11 @@ pub struct UpdateContainerRequest {
     pub cpus: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "851")]
     pub memory_nodes: ::core::option::Option<::prost::alloc::string::String>,
+    /// Since 0.3.0. The CPU limit as a quota per period, instead of `cpu`. A quota of 0 removes the limit.
+    #[prost(uint64, optional, tag = "1400")]
+    pub cpu_period_us: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "1401")]
+    pub cpu_quota_us: ::core::option::Option<u64>,
 }
 /// Returns a part of an image, starting at `offset`.
 /// digest: empty = the manifest.
@@ -7790,6 +7802,9 @@ pub struct NodeInfo {
     /// Since 0.3.0. Whether containers run in user namespaces (userns-remap).
     #[prost(bool, tag = "1200")]
     pub remaps_users: bool,
+    /// Since 0.3.0. The addresses that the host uses to reach other machines.
+    #[prost(message, optional, tag = "1400")]
+    pub network: ::core::option::Option<HostNetwork>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
@@ -8242,6 +8257,7 @@ pub struct PullImageRequest {
     pub all_tags: bool,
 }
 /// layer: the layer's digest, or the tag that is being pulled. Empty: the message concerns the whole image.
+/// done: the result, in the last message. After a push, `total` is then the size of the manifest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageProgress {
     #[prost(string, tag = "1")]

@@ -470,6 +470,8 @@ fn records_of_containers_survive() {
                 shared_memory: Bytes(5),
                 domain: "a.b".into(),
                 cpu_shares: 2,
+                cpu_period_us: 50_000,
+                cpu_quota_us: 20_000,
                 cpus: "0-1".into(),
                 memory_nodes: "0".into(),
                 volumes_from: vec!["data:ro".into()],

@@ -10,6 +10,7 @@ mod id;
 mod keys;
 mod retry;
 mod slot;
+mod subnets;
 
 pub use connection::{channel, socket_channel};
 pub use container::{ContainerStream, INPUT_BYTES, message};

@@ -78,8 +78,7 @@ fn containers_of_a_machine_need_no_swarm_and_live_on_when_it_joins_and_leaves() 
         sh(host, &format!("timeout 1 rswarm leave; rswarm leave && {swarm}")),
         "Node left the swarm.\ninactive\n"
     );
-    until("its own containers are looked after", PATIENCE, || must(host, "ps --format '{{.Names}}'") == "guest\nweb\n")
-        .unwrap();
+    assert_eq!(must(host, "ps --format '{{.Names}}'"), "guest\nweb\n", "the list is complete at once");
     until("it is visited out of the swarm", PATIENCE, visit).unwrap();
     assert_eq!(host.container_processes("httpd"), before, "it was never restarted");
     assert_eq!(host.container_processes("sleep").len(), 1, "the service's is gone");

@@ -87,6 +87,8 @@ fn every_node_that_may_give_orders_gets_into_every_container() {
     cluster.run("network create --driver overlay --attachable open");
     must(w1, &format!("run -d --name box --network open --publish 18081:80 {BUSYBOX} sleep 100000"));
     assert_eq!(must(m2, "port box 80"), "0.0.0.0:18081\n[::]:18081\n");
+    refused(m2, "container update --cpus 9999 box").says(2, &["invalid cpus \"9999\"", "CPUs of this node"]);
+    refused(w1, &format!("run --cpus 9999 {BUSYBOX} true")).says(125, &["invalid cpus \"9999\""]);
     must(m2, "container update --memory 64m --cpuset-cpus 0 box");
     assert_eq!(must(m3, "exec box grep Cpus_allowed_list /proc/self/status"), "Cpus_allowed_list:\t0\n");
     must(m2, "rename box other");

@@ -186,7 +186,8 @@ fn force_with_flags(cluster: &Cluster) {
     m1.exec(&["umount", in_the_way]).unwrap().text().unwrap();
     let key = key(&must(m1, force));
     lock_out(cluster, "m1");
-    unlock(m1, &key).text().unwrap();
+    assert_eq!(docker(m1, &["--data", &format!(r#"{{"UnlockKey":"{key}"}}"#), "http://docker/swarm/unlock"]), "200");
+    assert!(docker(m1, &["http://docker/info"]).contains(r#""LocalNodeState":"active""#));
     await_manager(cluster, "m1");
     assert_eq!(cluster.node("m1").map(|node| node.availability).as_deref(), Some("Pause"));
     assert!(docker(m1, &["http://docker/swarm"]).contains("\"TaskHistoryRetentionLimit\":3"));

@@ -129,6 +129,16 @@ fn a_nodes_own_networks_are_its_own_and_need_no_manager() {
     ] {
         refused(worker, line).says(code, &[words]);
     }
+    // All hosts are on 10.99.0.0/24.
+    for (host, flags, is_warned) in [
+        (worker, "--subnet 10.99.0.128/25", true),
+        (manager, "--driver overlay --subnet 10.98.0.0/15", true),
+        (worker, "--subnet 10.97.0.0/24", false),
+    ] {
+        let made = rswarm(host, &format!("network create {flags} near"));
+        assert_eq!(made.stderr.contains("overlaps with the route to 10.99.0.0/24"), is_warned, "{}", made.stderr);
+        must(host, "network rm near");
+    }
     services_use_networks_of_their_nodes(&cluster);
 
     // The networks still exist after a restart of the daemon, and no manager is needed.

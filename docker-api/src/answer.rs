@@ -22,6 +22,8 @@ pub type Answer = Response<Body>;
 /// Docker's error message on a node that is not in a swarm.
 const NO_SWARM: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node \
                         to swarm and try again.";
+const NO_LEADER: &str = "The swarm does not have a leader. It's possible that too few managers are online. Make sure \
+                         more than half of the managers are online.";
 /// Docker's error message on a worker.
 const WORKER: &str = "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run \
                           this command on a manager node or promote the current node to a manager.";
@@ -143,6 +145,9 @@ impl From<Status> for Refused {
                     text.replace("rswarm unlock", "docker swarm unlock"),
                 );
             }
+            Code::Unavailable if reason == Some(Reason::NoLeader) => {
+                return Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("{NO_LEADER}\n{text}"));
+            }
             Code::FailedPrecondition | Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
@@ -210,6 +215,12 @@ pub fn stream(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cluster_without_a_leader_says_so_as_docker_does() {
+        let refused = Refused::from(Reason::NoLeader.on(Status::unavailable("no leader: 1 of 3 managers reachable")));
+        assert!(refused.text.starts_with(NO_LEADER) && refused.text.ends_with("reachable"), "{}", refused.text);
+    }
 
     #[test]
     fn refusals_have_the_codes_and_words_that_clients_look_for() {

@@ -79,6 +79,7 @@ pub use neighbours::{NeighbourError, Neighbours, Piece, WantedPart};
 pub use platform::{can_run, host_platform, is_same_platform};
 pub use policy::RegistryPolicy;
 pub use pull::Resolved;
+pub use push::Pushed;
 pub use reference::{Reference, ReferenceError, ReferenceProblem};
 pub use registry_error::RegistryError;
 pub use remove::Removed;

@@ -18,8 +18,15 @@ use super::registry::{News, Purpose, Session};
 use super::store::{Activity, ImageStore, Inner, PullProgress, PullStep, Report};
 use super::unpack::LayerError;
 
+/// The manifest of an image that was uploaded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pushed {
+    pub digest: String,
+    pub manifest_bytes: u64,
+}
+
 impl ImageStore {
-    /// Pushes an image to the registry in its name, as in Docker. Returns the digest for pulling it.
+    /// Pushes an image to the registry in its name, as in Docker. Returns the manifest for pulling it.
     ///
     /// # Errors
     ///
@@ -33,7 +40,7 @@ impl ImageStore {
         reference: &str,
         auth: Option<&RegistryAuth>,
         progress: impl Fn(PullProgress) + Send + Sync,
-    ) -> Result<String, ImageError> {
+    ) -> Result<Pushed, ImageError> {
         let reference = Reference::parse(reference)?;
         if reference.digest().is_some() {
             return Err(ImageError::Pinned(reference.familiar()));
@@ -41,7 +48,7 @@ impl ImageStore {
         let activity = self.begin().await;
         let pushed = self.push_in(&reference, auth, &activity, &progress).await;
         self.end(activity).await;
-        pushed.map(|digest| digest.to_string())
+        pushed
     }
 
     async fn push_in(
@@ -50,7 +57,7 @@ impl ImageStore {
         auth: Option<&RegistryAuth>,
         activity: &Activity,
         report: Report<'_>,
-    ) -> Result<Digest, ImageError> {
+    ) -> Result<Pushed, ImageError> {
         let name = reference.familiar();
         let record = self.inner.find(&name)?;
         let troubles = troubles(report);
@@ -61,7 +68,7 @@ impl ImageStore {
             inner.for_registry(&image)
         })
         .await??;
-        let pushed = Digest::of(&manifest);
+        let (pushed, manifest_bytes) = (Digest::of(&manifest), manifest.len() as u64);
         blobs.push(record.id.0);
         blobs.sort();
         blobs.dedup();
@@ -103,7 +110,7 @@ impl ImageStore {
         })
         .await??;
         report(PullProgress { layer: None, step: PullStep::Done });
-        Ok(pushed)
+        Ok(Pushed { digest: pushed.to_string(), manifest_bytes })
     }
 }
 

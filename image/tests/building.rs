@@ -63,7 +63,7 @@ async fn a_built_image_can_be_saved_pushed_and_pulled_again_without_losing_its_d
     loader.load(Cursor::new(archive)).await.unwrap();
     assert_eq!(listing(&loader.get(&name).unwrap().layers[0]), "app app/main bin");
 
-    let pushed = here.push(&name, None, |_| {}).await.unwrap();
+    let pushed = here.push(&name, None, |_| {}).await.unwrap().digest;
     assert_ne!(pushed, image.manifest.to_string(), "the pushed layers are compressed");
     assert_eq!(puller.pull(&name, None, |_| {}).await.unwrap().id, image.id);
     here.pull(&name, None, |_| {}).await.unwrap();

@@ -26,7 +26,7 @@ async fn put(
     auth: Option<&RegistryAuth>,
 ) -> Result<String, ImageError> {
     store.load(Cursor::new(built.oci_layout(Some(reference)))).await.unwrap();
-    store.push(reference, auth, |_| {}).await
+    store.push(reference, auth, |_| {}).await.map(|pushed| pushed.digest)
 }
 
 fn content(image: &rswarm_image::Image) -> String {
@@ -285,7 +285,7 @@ async fn a_registry_that_asks_for_a_certificate_gets_the_one_in_its_folder() {
         std::fs::write(certs.join(format!("{name}.cert")), certificate.pem()).unwrap();
         std::fs::write(certs.join(format!("{name}.key")), key.serialize_pem()).unwrap();
     }
-    assert_eq!(store.push(&image, None, |_| {}).await.unwrap(), built.digest());
+    assert_eq!(store.push(&image, None, |_| {}).await.unwrap().digest, built.digest());
 }
 
 #[tokio::test]

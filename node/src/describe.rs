@@ -51,17 +51,12 @@ pub fn memory() -> u64 {
     kib.unwrap_or(0) * 1_024
 }
 
-/// Returns the number of processors that the daemon may use.
-pub fn cpus() -> u64 {
-    std::thread::available_parallelism().map_or(1, |n| n.get() as u64)
-}
-
 /// Returns the complete description.
 pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -> NodeDescription {
     NodeDescription {
         hostname: hostname(),
         platform: platform(),
-        cpus: NanoCpus(cpus() * 1_000_000_000),
+        cpus: NanoCpus(rswarm_worker::cpus() * 1_000_000_000),
         memory: Bytes(memory()),
         engine_version: VERSION.into(),
         engine_labels: settings.labels.clone(),

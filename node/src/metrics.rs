@@ -88,7 +88,7 @@ impl Daemon {
             kernel: describe::kernel(),
             operating_system: describe::operating_system(),
             os_release: read_to_string("/etc/os-release").unwrap_or_default(),
-            cpus: describe::cpus(),
+            cpus: rswarm_worker::cpus(),
             memory_bytes: describe::memory(),
             running: running.len() - paused,
             paused,

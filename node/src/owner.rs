@@ -31,7 +31,7 @@ use crate::{autolock, leaving, renewal};
 /// Free space in bytes that a manager needs to start after a full disk: for another log segment and a snapshot.
 const ROOM_BYTES: u64 = 32 << 20;
 /// Folder for the records of standalone containers, below the data folder.
-const STANDALONE: &str = "standalone";
+pub(crate) const STANDALONE: &str = "standalone";
 
 /// A request that has no answer yet.
 struct Call {
@@ -407,13 +407,12 @@ impl Shell for Owner {
             is_key_sealed: self.manager.is_some() && data.has_sealed_key().unwrap_or_default(),
         };
         let advertise = self.identity.as_ref().map(|identity| identity.file.advertise);
-        let mut standalone = std::fs::read_dir(data.join(STANDALONE)).into_iter().flatten();
         Facts {
             now_ms: self.daemon.membership.now_ms(),
             is_first_since_boot: self.is_first_since_boot,
             files,
             has_own_worker: self.own_worker.is_some(),
-            has_own_containers: standalone.next().is_some(),
+            has_own_containers: self.daemon.has_own_containers(),
             worker: worker.map(|worker| worker_facts(worker, advertise)),
             manager: self.manager.as_ref().map(OwnManager::facts),
         }

@@ -1,6 +1,7 @@
 //! Requests of the rest of the daemon to the task that owns this node's membership ([`crate::owner`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rswarm_api::identity::Identity;
 use rswarm_manager::consensus::Consensus;
@@ -15,11 +16,14 @@ use crate::daemon::Daemon;
 use crate::joining::Joining;
 use crate::life::{Event, Failure, Request, State, Ticket, Way};
 use crate::membership::{Init, Join, Joined, MembershipError, Restore, port_warnings};
+use crate::owner::STANDALONE;
 use crate::prepared::Prepared;
 use crate::view::{Member, View};
 
 /// Number of messages that may wait for the owner.
 const INBOX_SIZE: usize = 64;
+/// Maximum time to wait for a worker that replaces another one.
+const WORKER_WITHIN: Duration = Duration::from_secs(5);
 
 /// A request with all its parameters. The core only gets a [`Request`], which contains fewer details.
 pub enum Order {
@@ -141,8 +145,29 @@ impl Daemon {
             return Ok(worker);
         }
         self.membership.ask(Order::UseWorker).await?;
+        // While the node joins or leaves a cluster, one worker replaces another.
+        let mut views = self.membership.view.subscribe();
+        let _ = tokio::time::timeout(WORKER_WITHIN, views.wait_for(|view| view.worker().is_some())).await;
         let stopped = || Arc::new(MembershipError::Refused("this node's worker has just stopped; try again".into()));
         self.running_worker().ok_or_else(stopped)
+    }
+
+    /// Returns the worker, or `None` if none runs and there are no containers outside services. Waits for a worker that
+    /// is being replaced, so that its containers do not seem to be gone.
+    ///
+    /// # Errors
+    ///
+    /// Like [`Self::worker`].
+    pub async fn worker_of_containers(&self) -> Result<Option<Worker>, Failure> {
+        match self.running_worker() {
+            None if self.has_own_containers() => self.worker().await.map(Some),
+            running => Ok(running),
+        }
+    }
+
+    /// Returns whether the node has containers outside services.
+    pub fn has_own_containers(&self) -> bool {
+        std::fs::read_dir(self.data.join(STANDALONE)).into_iter().flatten().next().is_some()
     }
 
     /// Returns the worker, if it is running.

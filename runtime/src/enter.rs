@@ -63,6 +63,9 @@ pub struct WriteOrder {
     /// See [`rswarm_image::Destination::replaces_folders`].
     #[serde(default)]
     pub replaces_folders: bool,
+    /// Whether the files belong to the container's user, if it has one. This overrides `keeps_owner`.
+    #[serde(default)]
+    pub is_for_user: bool,
 }
 
 /// Options for an additional process.

@@ -28,6 +28,11 @@ pub struct HostAccess {
     pub domain: String,
     /// CPU weight relative to other containers, 2 to 262144; 0 = 1024.
     pub cpu_shares: u64,
+    /// Period to which `cpu_quota_us` applies; 0 = 100 ms.
+    pub cpu_period_us: u64,
+    /// CPU time per period, from which the container's CPU limit was computed; 0 = the limit, if there is one, was given
+    /// as a number of CPUs.
+    pub cpu_quota_us: u64,
     /// CPUs that the container may use, e.g. `0-2,5`; empty = all.
     pub cpus: String,
     /// NUMA nodes whose memory the container may use, in the same format as `cpus`.
@@ -137,6 +142,10 @@ impl HostAccess {
 pub struct ProcessorChange {
     /// See [`HostAccess::cpu_shares`].
     pub shares: Option<u64>,
+    /// See [`HostAccess::cpu_period_us`].
+    pub period_us: Option<u64>,
+    /// See [`HostAccess::cpu_quota_us`].
+    pub quota_us: Option<u64>,
     /// See [`HostAccess::cpus`].
     pub cpus: Option<String>,
     /// See [`HostAccess::memory_nodes`].
@@ -147,6 +156,8 @@ impl ProcessorChange {
     /// Makes the changes.
     pub fn apply(self, host: &mut HostAccess) {
         host.cpu_shares = self.shares.unwrap_or(host.cpu_shares);
+        host.cpu_period_us = self.period_us.unwrap_or(host.cpu_period_us);
+        host.cpu_quota_us = self.quota_us.unwrap_or(host.cpu_quota_us);
         if let Some(cpus) = self.cpus {
             host.cpus = cpus;
         }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::limits::HOST_ROUTES_MAX;
-use crate::network::Network;
+use crate::network::{Network, overlap};
 
 /// Addresses that a host uses to reach other machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +52,14 @@ impl HostNetwork {
         let gateways = self.gateways.iter().map(|address| HostUse::Gateway(*address));
         let routes = self.routes.iter().map(|net| HostUse::Route(*net));
         resolvers.chain(gateways).chain(routes).filter(move |part| subnet.contains(&part.subnet()))
+    }
+
+    /// Returns the first route, DNS server or gateway of the host that overlaps with a subnet, even a route to a larger
+    /// subnet.
+    #[must_use]
+    pub fn overlapping(&self, subnet: IpNet) -> Option<HostUse> {
+        let route = self.routes.iter().find(|net| overlap(**net, subnet));
+        route.map(|net| HostUse::Route(*net)).or_else(|| self.used_in(subnet).next())
     }
 }
 

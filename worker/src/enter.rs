@@ -367,8 +367,8 @@ fn question_of(what: What) -> Result<Question, String> {
             EnterOrder::Attach(AttachOrder { has_input, closes_input, window: size.map(window) })
         }
         What::ReadFiles(pb::ReadFilesOrder { path, follows }) => EnterOrder::ReadFiles { path, follows },
-        What::WriteFiles(pb::WriteFilesOrder { path, keeps_owner, is_whole, replaces_folders }) => {
-            EnterOrder::WriteFiles(WriteOrder { path, keeps_owner, is_whole, replaces_folders })
+        What::WriteFiles(pb::WriteFilesOrder { path, keeps_owner, is_whole, replaces_folders, is_for_user }) => {
+            EnterOrder::WriteFiles(WriteOrder { path, keeps_owner, is_whole, replaces_folders, is_for_user })
         }
         What::Connect(pb::ConnectOrder { port }) => {
             EnterOrder::Connect { port: u16::try_from(port).map_err(|_| "invalid port; allowed are 1-65535")? }

@@ -50,6 +50,7 @@ pub use build_sandbox::BuildSandbox;
 pub use enter::{BuildOrder, Caller, ENTER_QUEUE};
 pub use health::{CheckLog, CheckRun};
 pub use ledger::{LedgerError, LedgerPlace, MemoryLedger};
+pub use local::cpus;
 pub use network::taken_ports;
 pub use news::WorkerEvent;
 pub use rswarm_overlay::{AddressNews, Narrow, has_run_since_boot, host_network, mac_on, narrow_paths_from};

@@ -129,7 +129,7 @@ async fn read(client: &Client, args: &Cp, name: &str, path: String, to: End) -> 
 /// Copies to a container, and returns the number of bytes sent.
 async fn send(client: &Client, args: &Cp, from: End, name: &str, path: String) -> Result<u64> {
     let order =
-        WriteFilesOrder { path, keeps_owner: args.archive, is_whole: from == End::Archive, replaces_folders: false };
+        WriteFilesOrder { path, keeps_owner: args.archive, is_whole: from == End::Archive, ..Default::default() };
     let (sender, mut chunks) = mpsc::channel::<Result<Vec<u8>>>(QUEUE);
     let follows = args.follow_link;
     let source = match &from {

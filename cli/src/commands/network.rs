@@ -16,7 +16,7 @@ use crate::docker_json::{self, Attached, OnNetwork};
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
 use crate::json::Json;
-use crate::output::{line, out};
+use crate::output::{line, note, out};
 use crate::view::ServiceView;
 use crate::{inspect, render, specs};
 
@@ -51,14 +51,19 @@ pub async fn run(client: &Client, command: Network) -> Result<()> {
 
 async fn create(client: &Client, args: Create) -> Result<()> {
     let spec = specs::network_spec(&args)?;
-    if spec.is_of_node() {
-        let made = client.node(spec.to_pb(), async |mut c, r| c.create_network(r).await).await?;
-        let id: NetworkId = Wire::from_pb(made.id)?;
-        return line(&id.to_string());
+    let request = spec.to_pb();
+    let id = if spec.is_of_node() {
+        let made = client.node(request, async |mut c, r| c.create_network(r).await).await?;
+        NetworkId::from_pb(made.id)?.to_string()
+    } else {
+        local_networks::check_name(client, &spec.name).await?;
+        let client = client.making([&request].into_iter());
+        client.change(request, async |mut c, r| c.create_network(r).await).await?.name
+    };
+    for warning in client.daemon().subnet_warnings(&spec).await {
+        note(&format!("warning: {warning}\n"));
     }
-    local_networks::check_name(client, &spec.name).await?;
-    let spec = spec.to_pb();
-    line(&client.making([&spec].into_iter()).change(spec, async |mut c, r| c.create_network(r).await).await?.name)
+    line(&id)
 }
 
 /// Returns the cluster's services. Without an overlay network, returns none, because this node is then not in a

@@ -42,6 +42,8 @@ pub fn host_access(flags: &HostFlags, privileges: &mut Privileges, problems: &mu
         shared_memory: problems.read("--shm-size", flags.shm_size.as_ref(), parse_bytes).unwrap_or(Bytes(0)),
         domain: text(&flags.domainname),
         cpu_shares: flags.cpu_shares.unwrap_or_default(),
+        cpu_period_us: flags.cpu_period.unwrap_or_default(),
+        cpu_quota_us: flags.cpu_quota.unwrap_or_default().max(0).unsigned_abs(),
         cpus: text(&flags.cpuset_cpus),
         memory_nodes: text(&flags.cpuset_mems),
         volumes_from: flags.volumes_from.clone(),

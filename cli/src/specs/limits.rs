@@ -22,6 +22,8 @@ pub fn container_update(args: &Update) -> Result<pb::UpdateContainerRequest> {
         swap: problems.read("--memory-swap", args.memory_swap.as_ref(), flags::swap),
         pids: args.pids_limit.map(|limit| u64::try_from(limit).unwrap_or(0)),
         cpu_shares: args.cpu_shares,
+        cpu_period_us: None,
+        cpu_quota_us: None,
         cpus: args.cpuset_cpus.clone(),
         memory_nodes: args.cpuset_mems.clone(),
         restart: args.restart.as_deref().map(|text| run::restart_rule(text, &mut problems).to_pb()),

@@ -76,7 +76,8 @@ def usual_commands(project, cli, progress, cached):
     assert image in project.run(f"{cli} build -q --build-arg WORD={project.name} --label by=me .").splitlines()
     # The base of this build is only in the registry, which needs a password.
     project.login()
-    project.run(f"{cli} tag {name}:1 {name}:2; {cli} push {name}:2; {cli} rmi {name}:1 {name}:2")
+    project.run(f"{cli} tag {name}:1 {name}:2; {cli} push --all-tags {name}", "1: digest: sha256:", "2: digest: sha256:")
+    project.run(f"{cli} rmi {name}:1 {name}:2")
     project.write("other/Second", f"FROM {name}:2\nRUN cat /word\n")
     project.run(f"{OLD} logout {REGISTRY}; {cli} build -f other/Second .", "login", fails=True)
     project.login()
@@ -133,6 +134,10 @@ def test_buildx_extras(project):
     project.run(f"{NEW} build .", "SecretsUsedInArgOrEnv")
     if "--check" in project.run(f"{NEW} build --help"):
         project.run(f"{NEW} build --check .", "1 warning has been found", "2 | >>> ENV API_TOKEN=1", fails=True)
+    if "--policy" in project.run(f"{NEW} build --help"):
+        project.write("allow.rego", 'package docker\ndecision := {"allow": true}\n')
+        for context in [".", f"{served.URL}/app.git#main", "- <Dockerfile"]:
+            project.run(f"{NEW} build --policy filename=cwd://allow.rego {context}", "a build policy", fails=True)
     project.run(f"{NEW} build --build-arg BUILDKIT_SYNTAX=other/frontend .", "other/frontend", "--driver docker-container", fails=True)
 
 

@@ -19,12 +19,12 @@ IMAGE = os.environ.get("CASES_IMAGE", "busybox:1.35")
 PREFIX = "case-"
 
 
-def archive(name, content):
+def archive(name, content, owner=0):
     """Returns a tar archive with one file."""
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         entry = tarfile.TarInfo(name)
-        entry.size = len(content)
+        entry.size, entry.uid, entry.gid = len(content), owner, owner
         tar.addfile(entry, io.BytesIO(content))
     return out.getvalue()
 
@@ -66,6 +66,17 @@ def files_go_into_a_container_before_it_starts(client):
     assert box.logs() == b"copied\n"
     pieces, about = box.get_archive("/data/note")
     assert about["size"] == 7 and b"copied" in b"".join(pieces)
+
+
+def copied_files_get_the_owner_that_was_asked_for(client):
+    """Compose copies secrets with `copyUIDGID`."""
+    for turn, (user, expected) in enumerate([(None, b"1005:1005\n"), ("nobody:7", b"65534:7\n")]):
+        box = client.containers.create(IMAGE, "stat -c %u:%g /note", name=f"{PREFIX}owner{turn}", user=user)
+        url = client.api._url("/containers/{0}/archive", box.id)
+        client.api._put(url, params={"path": "/", "copyUIDGID": "true"}, data=archive("note", b"", 1005)).raise_for_status()
+        box.start()
+        box.wait()
+        assert box.logs() == expected, box.logs()
 
 
 def exec_tells_streams_apart(client):
@@ -180,6 +191,28 @@ def a_container_is_as_it_was_asked_for(client):
     assert box.attrs["HostConfig"]["CpuShares"] == 256
     assert "stop the container before" in refused(docker.errors.APIError, box.remove)
     box.kill()
+
+
+def settings_come_back_as_they_were_written(client):
+    """Ansible replaces a container whose settings differ from those that it sent."""
+    mounts = [{"Type": "volume", "Source": PREFIX + "mounted", "Target": "/a"}, {"Type": "tmpfs", "Target": "/b"}]
+    given = {
+        "Binds": [PREFIX + "bound:/c"], "Mounts": mounts, "Tmpfs": {"/d": "rw,noexec,size=65536k"}, "CapAdd": ["sys_time"],
+        "CapDrop": ["all"], "PublishAllPorts": True, "PortBindings": {"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": ""}]},
+        "SecurityOpt": ["no-new-privileges:true"], "CpuPeriod": 50_000, "CpuQuota": 25_000, "NanoCpus": 0, "CgroupParent": "",
+        "NetworkMode": "bridge"}
+    config = {"Image": IMAGE, "Cmd": ["sleep", "1000"], "ExposedPorts": {"80/tcp": {}, "81/tcp": {}}, "HostConfig": given}
+    box = client.containers.get(client.api.create_container_from_config(config, PREFIX + "given")["Id"])
+    box.update(cpu_quota=10_000)
+    client.api.disconnect_container_from_network(box.id, "bridge")
+    box.reload()
+    assert {name: box.attrs["HostConfig"].get(name) for name in given} == {**given, "CpuQuota": 10_000}, box.attrs["HostConfig"]
+    assert sorted(one["Destination"] for one in box.attrs["Mounts"]) == ["/a", "/b", "/c"], box.attrs["Mounts"]
+    assert box.attrs["Config"]["Volumes"] is None, box.attrs["Config"]
+    assert box.attrs["NetworkSettings"]["Networks"] == {}, box.attrs["NetworkSettings"]
+    too_many = client.info()["NCPU"] + 1
+    assert "CPUs" in refused(docker.errors.APIError, client.containers.create, IMAGE, nano_cpus=too_many * 10**9)
+    client.containers.create(IMAGE, "true", name=PREFIX + "quota", cpu_quota=too_many * 100_000)
 
 
 def volumes_and_ports_of_an_image_are_told(client):
@@ -309,7 +342,8 @@ def images_have_parents_and_bad_archives_are_told(client):
     image = box.commit(conf={"Cmd": ["ls", "/made"]})
     assert image.attrs["Parent"] == client.images.get(IMAGE).id, image.attrs
     assert client.containers.run(image, remove=True) == b"/made\n"
-    client.images.remove(image.id)
+    # Compose and other clients in Go send `noprune` unless they are told otherwise.
+    client.images.remove(image.id, noprune=True)
     try:
         client.images.load(b"no archive")
     except docker.errors.ImageLoadError:
@@ -334,7 +368,7 @@ def services_are_made_changed_and_told(client):
     reference = docker.types.SecretReference(secret.id, PREFIX + "pw")
     service = client.services.create(
         IMAGE, "sh -c 'cat /run/secrets/case-pw; echo; sleep 1000'", name=PREFIX + "web", labels={"a": "b"}, secrets=[reference],
-        endpoint_spec=docker.types.EndpointSpec(ports={18081: 80}))
+        endpoint_spec=docker.types.EndpointSpec(ports={18081: 80}), mounts=[docker.types.Mount("/t", None, type="tmpfs")])
     spec = service.attrs["Spec"]["TaskTemplate"]["ContainerSpec"]
     assert spec["Secrets"] == [reference], spec
     running = lambda: [t for t in service.tasks({"desired-state": "running"}) if t["Status"]["State"] == "running"]
@@ -342,6 +376,7 @@ def services_are_made_changed_and_told(client):
     task = running()[0]
     both = client.api.inspect_container(task["ID"])
     assert (both["Id"], both["NodeID"]) == (task["Status"]["ContainerStatus"]["ContainerID"], task["NodeID"]), both
+    assert both["HostConfig"]["Mounts"] == [{"Type": "tmpfs", "Target": "/t"}], both["HostConfig"]
     until("its log is told", lambda: b"hunter2" in b"".join(service.logs(stdout=True)))
     assert service.scale(2)
     until("two tasks run", lambda: len(running()) == 2)
@@ -355,6 +390,20 @@ def services_are_made_changed_and_told(client):
     until("the secret is free", lambda: remove(secret))
 
 
+def a_task_names_its_container_before_it_is_healthy(client):
+    check = docker.types.Healthcheck(test=["CMD", "false"], start_period=600 * 10**9)
+    service = client.services.create(IMAGE, "sleep 1000", name=PREFIX + "slow", healthcheck=check, stop_grace_period=1)
+    until("the task starts", lambda: [t["Status"]["State"] for t in service.tasks()] == ["starting"])
+    assert service.tasks()[0]["Status"]["ContainerStatus"]["ContainerID"]
+    service.remove()
+
+
+def the_last_manager_stays(client):
+    node = client.nodes.get(client.info()["Swarm"]["NodeID"])
+    words = refused(docker.errors.APIError, node.update, {**node.attrs["Spec"], "Role": "worker"})
+    assert "attempting to demote the last manager of the swarm" in words, words
+
+
 def remove(thing):
     try:
         thing.remove()
@@ -366,6 +415,8 @@ def remove(thing):
 def what_is_not_there_is_not_found(client):
     for get in (client.containers.get, client.images.get, client.networks.get, client.volumes.get, client.services.get, client.nodes.get):
         refused(docker.errors.NotFound, get, "no-such-thing")
+    # `docker inspect` asks for a volume with the name of a missing image.
+    refused(docker.errors.NotFound, client.volumes.get, "no-such-image:1")
 
 
 def events_are_told_from_then_to_now(client):
@@ -407,6 +458,7 @@ def clean(client):
 CASES = [
     run_shows_output_and_tells_the_code,
     files_go_into_a_container_before_it_starts,
+    copied_files_get_the_owner_that_was_asked_for,
     exec_tells_streams_apart,
     a_connection_is_raw_without_an_upgrade,
     events_tell_of_commands,
@@ -416,6 +468,7 @@ CASES = [
     a_container_finds_its_own_id,
     monitoring_finds_counters,
     a_container_is_as_it_was_asked_for,
+    settings_come_back_as_they_were_written,
     volumes_and_ports_of_an_image_are_told,
     networks_give_the_addresses_that_were_asked_for,
     a_network_is_refused_by_what_is_wrong,
@@ -427,6 +480,8 @@ CASES = [
     images_have_parents_and_bad_archives_are_told,
     tasks_of_jobs_are_to_complete,
     services_are_made_changed_and_told,
+    a_task_names_its_container_before_it_is_healthy,
+    the_last_manager_stays,
     what_is_not_there_is_not_found,
     events_are_told_from_then_to_now,
     a_removal_by_force_asks_nobody_to_stop,

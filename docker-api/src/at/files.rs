@@ -153,11 +153,10 @@ pub async fn read(engine: &Engine, asked: &Asked, name: &str) -> Result<Answer, 
 pub async fn write(engine: &Engine, asked: Asked, name: &str) -> Result<Answer, Refused> {
     let path = asked.option("path").to_owned();
     let (id, _) = facts(&details(engine, name).await?);
-    // With `copyUIDGID`, the files belong to the container's root user. Otherwise, they keep the owner from the
-    // archive.
     let order = pb::WriteFilesOrder {
         path: path.clone(),
-        keeps_owner: !asked.is("copyUIDGID"),
+        keeps_owner: true,
+        is_for_user: asked.is("copyUIDGID"),
         is_whole: true,
         replaces_folders: !asked.is("noOverwriteDirNonDir"),
     };

@@ -1,11 +1,14 @@
 //! Handles `/images`, for the images of this node.
 
+use std::future::ready;
+
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use rswarm_api::{Reason, pb};
-use rswarm_client::reference;
+use rswarm_client::{Daemon, reference};
 use serde_json::Value;
 use tonic::{Code, Status, Streaming};
 
@@ -88,9 +91,7 @@ pub async fn inspect(engine: &Engine, name: &str) -> Result<Answer, Refused> {
 }
 
 pub async fn remove(engine: &Engine, asked: &Asked, name: &str) -> Result<Answer, Refused> {
-    if asked.is("noprune") {
-        return Err(Refused::not_yet("noprune (--no-prune) is not built yet"));
-    }
+    // `noprune` needs no work, because removing an image never removes its parent.
     let request = pb::RemoveImageRequest { reference: name.to_owned(), force: asked.is("force") };
     let reply = engine.daemon.node(request, |mut c, r| async move { c.remove_image(r).await }).await;
     let reply = reply.map_err(|status| if status.code() == Code::NotFound { no_such(name) } else { status.into() })?;
@@ -112,7 +113,8 @@ pub async fn create(engine: &Engine, asked: &Asked) -> Result<Answer, Refused> {
     let request = pb::PullImageRequest { reference, registry_auth: asked.registry_auth(), all_tags };
     let name = request.reference.clone();
     let steps = engine.daemon.node(request, |mut c, r| async move { c.pull_image(r).await }).await?;
-    progress(steps).await.map_err(|status| not_pulled(status, &name))
+    let steps = begun(steps).await.map_err(|status| not_pulled(status, &name))?;
+    Ok(lines(steps.try_filter(|step| ready(!step.status.is_empty())).map_ok(|step| step_line(&step)).boxed()))
 }
 
 /// Rejects platforms of other machines, because a node only runs and stores images for its own platform.
@@ -169,15 +171,60 @@ pub async fn push(engine: &Engine, asked: &Asked, name: &str) -> Result<Answer, 
     // The `tag` option replaces the tag in the name.
     let repository =
         name.rsplit_once(':').filter(|(_, end)| !end.contains('/')).map_or(name, |(repository, _)| repository);
-    let reference = if tag.is_empty() { name.to_owned() } else { format!("{repository}:{tag}") };
-    let request = pb::PullImageRequest { reference, registry_auth: asked.registry_auth(), all_tags: false };
-    let steps = engine.daemon.node(request, |mut c, r| async move { c.push_image(r).await }).await?;
-    Ok(progress(steps).await?)
+    let images = all(engine).await?;
+    let mut names: Vec<String> = match (tag, has_tag(name)) {
+        // Docker's clients leave out the tag to push all tags.
+        ("", false) => {
+            let names = images.iter().flat_map(|image| image.tags.iter().cloned());
+            let wanted = image_name(name);
+            names.filter(|one| image_name(one).rsplit_once(':').is_some_and(|(own, _)| own == wanted)).collect()
+        }
+        ("", true) => vec![name.to_owned()],
+        _ => vec![format!("{repository}:{tag}")],
+    };
+    names.retain(|name| find_image(&images, name).is_some());
+    names.sort();
+    let missing =
+        || Refused::not_found(format!("An image does not exist locally with the tag: {}", image_name(repository)));
+    let (first, others) = names.split_first().ok_or_else(missing)?;
+    let (daemon, registry_auth) = (engine.daemon.clone(), asked.registry_auth());
+    let push = move |reference: String| push_one(daemon.clone(), reference, registry_auth.clone());
+    let first = push(first.clone()).await?;
+    let start = Object::new().with("status", format!("The push refers to repository [{repository}]"));
+    let others = stream::iter(others.to_vec()).then(push).try_flatten();
+    Ok(lines(stream::iter([Ok(start)]).chain(first).chain(others).boxed()))
 }
 
-/// Streams the progress of a pull or a push. If the transfer fails before its first layer, the response has the status
-/// code of the error, as clients expect.
-async fn progress(mut steps: Streaming<pb::ImageProgress>) -> Result<Answer, Status> {
+/// Starts to push one tag. The last two lines contain the digest, which scripts and libraries look for.
+async fn push_one(daemon: Daemon, reference: String, registry_auth: String) -> Result<Lines, Status> {
+    let tag = reference.rsplit(':').next().unwrap_or_default().to_owned();
+    let request = pb::PullImageRequest { reference, registry_auth, all_tags: false };
+    let steps = daemon.node(request, |mut c, r| async move { c.push_image(r).await }).await?;
+    let of_step = move |step: pb::ImageProgress| {
+        let lines = if step.done.is_empty() {
+            // The line with the digest replaces the one about the whole image.
+            Vec::from_iter((digest(&step).is_some() || step.status != "Pushed").then(|| step_line(&step)))
+        } else {
+            let result = Object::new().with("Tag", &tag).with("Digest", &step.done).with("Size", step.total);
+            vec![
+                Object::new().with("status", format!("{tag}: digest: {} size: {}", step.done, step.total)),
+                Object::new().with("progressDetail", Object::new()).with("aux", result),
+            ]
+        };
+        stream::iter(lines).map(Ok)
+    };
+    let has_text = |step: &pb::ImageProgress| ready(!step.status.is_empty() || !step.done.is_empty());
+    Ok(begun(steps).await?.try_filter(has_text).map_ok(of_step).try_flatten().boxed())
+}
+
+/// Lines of progress. An error ends them.
+type Lines = BoxStream<'static, Result<Object, Status>>;
+
+/// Waits until a pull or a push has reached its first layer. If it fails earlier, the response has the status code of the
+/// error, as clients expect.
+async fn begun(
+    mut steps: Streaming<pb::ImageProgress>,
+) -> Result<BoxStream<'static, Result<pb::ImageProgress, Status>>, Status> {
     let mut told = Vec::new();
     loop {
         match steps.message().await {
@@ -192,18 +239,20 @@ async fn progress(mut steps: Streaming<pb::ImageProgress>) -> Result<Answer, Sta
             Err(status) => return Err(status),
         }
     }
-    let lines = stream::iter(told).chain(steps).map(|step: Result<pb::ImageProgress, Status>| {
-        let line = match step {
-            Ok(step) if step.status.is_empty() => return Ok(Bytes::new()),
-            Ok(step) => step_line(&step),
-            Err(status) => failure(status.message()),
+    Ok(stream::iter(told).chain(steps).boxed())
+}
+
+/// Streams the lines, up to and including the first error.
+fn lines(lines: Lines) -> Answer {
+    let encoded = stream::unfold(Some(lines), |lines| async move {
+        let mut lines = lines?;
+        let (line, rest) = match lines.next().await? {
+            Ok(line) => (line, Some(lines)),
+            Err(status) => (failure(status.message()), None),
         };
-        Ok(Bytes::from(Json::from(line).compact() + "\r\n"))
+        Some((Ok(Bytes::from(Json::from(line).compact() + "\r\n")), rest))
     });
-    Ok(streamed(
-        "application/json",
-        lines.filter(|line| std::future::ready(!matches!(line, Ok(line) if line.is_empty()))),
-    ))
+    streamed("application/json", encoded)
 }
 
 /// Converts an error of a pull. A missing or private image is not an internal error, and clients recognize it by

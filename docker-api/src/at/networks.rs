@@ -202,7 +202,8 @@ pub async fn create(engine: &Engine, mut asked: Asked) -> Result<Answer, Refused
         })?
         .name
     };
-    Ok(json(StatusCode::CREATED, &Json::from(Object::new().with("Id", id).with("Warning", ""))))
+    let warning = engine.daemon.subnet_warnings(&spec).await.join("\n");
+    Ok(json(StatusCode::CREATED, &Json::from(Object::new().with("Id", id).with("Warning", warning))))
 }
 
 async fn drop_one(engine: &Engine, found: &Found) -> Result<(), Refused> {

@@ -16,6 +16,7 @@ use crate::trust::Trusts;
 use crate::view::NodeView;
 
 const FILTERS: [&str; 6] = ["id", "name", "label", "node.label", "role", "membership"];
+const LAST_MANAGER: &str = "attempting to demote the last manager of the swarm";
 
 pub async fn all(engine: &Engine) -> Result<Vec<NodeView>, Refused> {
     let list = engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.list_nodes(r).await }).await?;
@@ -72,7 +73,9 @@ pub async fn update(engine: &Engine, mut asked: Asked, name: &str) -> Result<Ans
     let request = pb::UpdateNodeRequest { name: view.node.id.to_string(), version, spec: Some(spec.to_pb()) };
     let changed = engine.daemon.change(request, |mut c, r| async move { c.update_node(r).await }).await;
     changed.map_err(|status| {
-        let refused = Refused::from(status);
+        let mut refused = Refused::from(status);
+        // Ansible looks for Docker's words.
+        refused.text = refused.text.replacen("it can't be demoted", LAST_MANAGER, 1);
         if is_demotion { refused.into_invalid() } else { refused }
     })?;
     Ok(empty(StatusCode::OK))

@@ -1,6 +1,7 @@
 //! Handles `/swarm`: the cluster's settings, and how this node joins and leaves it.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use bollard_stubs::models::{SwarmInitRequest, SwarmJoinRequest, SwarmSpec, SwarmUnlockRequest};
 use http::StatusCode;
@@ -27,6 +28,9 @@ const IN_A_SWARM: &str =
 const NOT_IN_A_SWARM: &str = "This node is not part of a swarm";
 const MANAGER_LEAVES: &str = "You are attempting to leave the swarm on a node that is participating as a manager.";
 const NO_TOKEN: &str = "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster";
+/// Maximum time to wait until an unlocked manager is active, and the pause between two checks.
+const ACTIVE_WITHIN: Duration = Duration::from_secs(5);
+const ACTIVE_POLL: Duration = Duration::from_millis(20);
 
 fn unavailable(text: impl Into<String>) -> Refused {
     Refused::new(StatusCode::SERVICE_UNAVAILABLE, text)
@@ -257,6 +261,13 @@ pub async fn unlock(engine: &Engine, mut asked: Asked) -> Result<Answer, Refused
         Code::FailedPrecondition => unavailable(NOT_IN_A_SWARM),
         _ => status.into(),
     })?;
+    // Clients expect the node to be active now. It stays pending while most of the other managers are locked.
+    let active = async {
+        while engine.daemon.info().await.is_ok_and(|info| info.swarm_state == "pending") {
+            tokio::time::sleep(ACTIVE_POLL).await;
+        }
+    };
+    let _ = tokio::time::timeout(ACTIVE_WITHIN, active).await;
     Ok(empty(StatusCode::OK))
 }
 

@@ -71,9 +71,10 @@ pub async fn inspect(engine: &Engine, name: &str) -> Result<Answer, Refused> {
     Ok(ok(volume(&found.map_err(|status| missing(name, status.into()))?)))
 }
 
-/// Uses Docker's message if the volume does not exist.
+/// Uses Docker's message if the volume does not exist. This includes names that no volume can have, because
+/// `docker inspect` asks for a volume with the name of any missing object, such as `nginx:1`.
 fn missing(name: &str, refused: Refused) -> Refused {
-    if refused.code == StatusCode::NOT_FOUND {
+    if matches!(refused.code, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
         Refused::not_found(format!("get {name}: no such volume"))
     } else {
         refused

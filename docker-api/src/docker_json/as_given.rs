@@ -1,12 +1,15 @@
-//! Returns services in the form in which the client wrote them, as Docker does.
+//! Returns services and containers in the form in which the client wrote them, as Docker does.
 //!
 //! rswarm stores specs in its own form. For example, it stores capabilities without `CAP_`, and does not distinguish a
 //! missing `DNSConfig` from an empty one. Clients that compare this form with their own spec would see a difference,
 //! and update the service each time. [`ServiceSpec::as_given`] therefore contains such parts in both forms: the
 //! client's and the usual one. The client's form is only returned if the usual form is still the same, because other
 //! programs may have changed the service in the meantime.
+//!
+//! A standalone container has only the client's form, of those fields of `HostConfig` that can never change. Clients that
+//! see a difference there replace the container.
 
-use bollard_stubs::models::ServiceSpec as GivenSpec;
+use bollard_stubs::models::{HostConfig, ServiceSpec as GivenSpec};
 use rswarm_types::spec::{PortConfig, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -46,6 +49,24 @@ const WITH_ZERO: [&str; 7] = ["SwapBytes", "MemorySwappiness", "Delay", "MaxAtte
 const MAPS: [&str; 2] = ["Labels", "Options"];
 /// Maximum size of the stored text in bytes. Clients get larger specs back in the usual form.
 const BYTES_MAX: usize = 16 * 1_024;
+
+/// Fields of a container's `HostConfig` that clients get back as they wrote them. The second column contains Docker's
+/// value for an empty field; empty = Docker leaves the field out.
+const HOST_FIELDS: [(&str, &str); 11] = [
+    ("Binds", "null"),
+    ("Mounts", ""),
+    ("Tmpfs", ""),
+    ("VolumesFrom", "null"),
+    (PORT_BINDINGS, "{}"),
+    ("PublishAllPorts", "false"),
+    ("CapAdd", "null"),
+    ("CapDrop", "null"),
+    ("SecurityOpt", "null"),
+    ("ExtraHosts", "null"),
+    ("DeviceRequests", "null"),
+];
+const PORT_BINDINGS: &str = "PortBindings";
+const NETWORK_MODE: &str = "NetworkMode";
 
 /// A part in the client's form. The client's value is null if the part was missing.
 type Part = (String, Value, Value);
@@ -92,6 +113,52 @@ pub(super) fn restored(mut shown: Object, as_given: &str, defaults: Defaults) ->
     for (path, usual, given) in parts(as_given) {
         if printed(&shown, &path) == usual && (defaults == Defaults::LeftOut || !given.is_null()) {
             shown.replace(&path, Some(given).filter(|given| !given.is_null()).map(Json::from));
+        }
+    }
+    shown
+}
+
+/// Returns the value of [`ServiceSpec::as_given`] for a standalone container: an object with the [`HOST_FIELDS`] that
+/// are not empty, and `NetworkMode`.
+pub fn host_as_given(given: &HostConfig) -> String {
+    let Ok(Value::Object(mut fields)) = serde_json::to_value(given) else { return String::new() };
+    let empty = [Value::Null, json!([]), json!({}), json!(false)];
+    let is_kept = |name: &str| name == NETWORK_MODE || HOST_FIELDS.iter().any(|(field, _)| *field == name);
+    fields.retain(|name, value| is_kept(name) && !empty.contains(value));
+    if let Some(mounts) = fields.get_mut("Mounts") {
+        *mounts = without_zeros(mounts);
+    }
+    let ports =
+        fields.get_mut(PORT_BINDINGS).and_then(Value::as_object_mut).into_iter().flat_map(|all| all.values_mut());
+    for binding in ports.filter_map(Value::as_array_mut).flatten() {
+        let text = |name: &str| binding.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+        *binding = json!({ "HostIp": text("HostIp"), "HostPort": text("HostPort") });
+    }
+    Some(Value::Object(fields).to_string()).filter(|text| text.len() <= BYTES_MAX).unwrap_or_default()
+}
+
+/// Returns the network with which a client created a container, if the container is now on no network although the
+/// client did not ask for `none`. rswarm stores such a container like one with `--network none`.
+pub(super) fn former_network(spec: &ServiceSpec) -> Option<String> {
+    spec.task.networks.first().filter(|network| network.target == "none")?;
+    let Ok(Value::Object(given)) = serde_json::from_str(&spec.as_given) else { return None };
+    match given.get(NETWORK_MODE).and_then(Value::as_str).unwrap_or_default() {
+        "none" => None,
+        "" | "default" => Some("bridge".into()),
+        name => Some(name.into()),
+    }
+}
+
+/// Replaces the [`HOST_FIELDS`] with the client's form, if a client of Docker's API has created the container.
+pub(super) fn host_restored(mut shown: Object, as_given: &str) -> Object {
+    let Ok(Value::Object(mut given)) = serde_json::from_str(as_given) else { return shown };
+    for (name, empty) in HOST_FIELDS {
+        let value = given.remove(name).or_else(|| serde_json::from_str(empty).ok());
+        let is_left_out = value.is_none();
+        // Templates also see the value of a field that is left out.
+        shown.replace(name, Some(value.map_or(Json::Null, Json::from)));
+        if is_left_out {
+            shown.replace(name, None);
         }
     }
     shown

@@ -9,6 +9,7 @@ use rswarm_types::parse::mount::LOCAL_DRIVER;
 use rswarm_types::spec::{ContainerSpec, Mount, MountKind, PortConfig, Resources};
 use rswarm_types::standalone::{RestartRule, Standalone, link_parts};
 
+use super::as_given::{former_network, host_restored};
 use super::container::mount;
 use super::standalone::bound;
 use crate::json::{Json, Object, list};
@@ -18,13 +19,15 @@ const SHARED_MEMORY_BYTES: u64 = 64 << 20;
 
 pub fn host_config(details: &pb::ContainerDetails, record: &Standalone) -> Result<Object, WireError> {
     let (container, host) = (&record.spec.task.container, &record.host);
-    let shown = general(record, network_mode(details, record)?);
-    Ok(with_mounts(with_limits(shown, record), container)
+    let former = former_network(&record.spec);
+    let shown = general(record, former.as_deref().unwrap_or(network_mode(details, record)?));
+    let shown = with_mounts(with_limits(shown, record), container)
         .with_some("Sysctls", &container.sysctls)
         .with_some("Annotations", &host.annotations)
         // `None` stands for Docker's default paths, and an empty list for no paths.
         .with_given("MaskedPaths", host.masked_paths.as_ref())
-        .with_given("ReadonlyPaths", host.read_only_paths.as_ref()))
+        .with_given("ReadonlyPaths", host.read_only_paths.as_ref());
+    Ok(host_restored(shown, &record.spec.as_given))
 }
 
 /// Returns the name of the first network.
@@ -53,7 +56,7 @@ fn general(record: &Standalone, mode: &str) -> Object {
     let log_name = if log.name.is_empty() { "json-file" } else { &log.name };
     let size = if host.shared_memory == Bytes(0) { SHARED_MEMORY_BYTES } else { host.shared_memory.0 };
     Object::new()
-        .with("Binds", list(container.mounts.iter().filter_map(bind), |text| text))
+        .with("Binds", list(container.mounts.iter().filter(|_| !is_task(container)).filter_map(bind), |text| text))
         .with("LogConfig", Object::new().with("Type", log_name).with("Config", &log.options))
         .with("NetworkMode", mode)
         .with("PortBindings", bound(&bindings, ""))
@@ -96,7 +99,10 @@ fn with_limits(shown: Object, record: &Standalone) -> Object {
     let devices: Vec<Object> = container.devices.iter().filter_map(mapped).collect();
     resources(shown, &record.spec.task.resources)
         .with("CpuShares", host.cpu_shares)
-        .with_some("CgroupParent", &host.cgroup_parent)
+        .with("NanoCpus", if host.cpu_quota_us == 0 { record.spec.task.resources.limit_cpu.0 } else { 0 })
+        .with("CpuPeriod", host.cpu_period_us)
+        .with("CpuQuota", host.cpu_quota_us)
+        .with("CgroupParent", &host.cgroup_parent)
         .with_some("OomKillDisable", host.keeps_out_of_memory)
         .with_some("StorageOpt", storage(host))
         .with("CpusetCpus", &host.cpus)
@@ -121,11 +127,19 @@ fn with_limits(shown: Object, record: &Standalone) -> Object {
 
 /// Adds the mounts that `Binds` cannot describe.
 fn with_mounts(shown: Object, container: &ContainerSpec) -> Object {
+    if is_task(container) {
+        return shown.with_some("Mounts", list(&container.mounts, mount)).with_some("Tmpfs", Object::new());
+    }
     let tmpfs = container.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs);
     let tmpfs = tmpfs.fold(Object::new(), |all, mount| all.with(mount.target.clone(), memory(mount)));
     // Anonymous volumes are listed in `Config`.
     let is_other = |mount: &&Mount| mount.kind != MountKind::Tmpfs && !mount.is_anonymous() && bind(mount).is_none();
     shown.with_some("Mounts", list(container.mounts.iter().filter(is_other), mount)).with_some("Tmpfs", tmpfs)
+}
+
+/// Returns whether the container belongs to a service. Docker describes all mounts of such a container in `Mounts`.
+fn is_task(container: &ContainerSpec) -> bool {
+    container.labels.contains_key("com.docker.swarm.task.id")
 }
 
 fn storage(host: &HostAccess) -> Object {
@@ -161,7 +175,6 @@ fn resources(shown: Object, resources: &Resources) -> Object {
         .with("MemoryReservation", resources.reserve_memory.0)
         .with("MemorySwap", memory_swap(resources))
         .with("MemorySwappiness", resources.swappiness.map_or(Json::Null, Json::from))
-        .with("NanoCpus", resources.limit_cpu.0)
         .with("PidsLimit", Some(resources.limit_pids).filter(|limit| *limit > 0))
 }
 

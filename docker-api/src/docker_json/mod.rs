@@ -26,7 +26,7 @@ mod standalone;
 mod task;
 mod volume;
 
-pub use as_given::as_given;
+pub use as_given::{as_given, host_as_given};
 pub use cluster::cluster;
 pub use event::{EVENT_FILTERS, event, is_wanted};
 pub use image::{Step, find_image, fits_reference, image, image_listed, image_name, parent, steps};

@@ -28,6 +28,14 @@ impl MountPoint {
         self.mount.kind != MountKind::Tmpfs
     }
 
+    /// Returns a mount that was given with `--mount`. Docker then shows no mode, except `z` for volumes.
+    pub fn shown_as_mount(&self) -> Object {
+        let mut shown = self.shown();
+        let is_local_volume = self.mount.kind == MountKind::Volume && self.mount.volume.driver.is_empty();
+        shown.replace("Mode", Some(if is_local_volume { "z" } else { "" }.into()));
+        shown
+    }
+
     pub fn shown(&self) -> Object {
         let Self { mount, path } = self;
         let is_volume = mount.kind == MountKind::Volume;

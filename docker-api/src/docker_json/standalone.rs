@@ -14,6 +14,7 @@ use rswarm_types::standalone::{
 };
 use serde_json::Value;
 
+use super::as_given::former_network;
 use super::container::health;
 use super::host_config::host_config;
 use super::mount_point::MountPoint;
@@ -44,6 +45,12 @@ pub fn standalone(details: pb::ContainerDetails, image: &[u8]) -> Result<Json, W
         false => details.argv.clone(),
     };
     let mounts = MountPoint::read(details.mounted.clone())?;
+    let host = host_config(&details, &record)?;
+    let mounts = mounts.iter().filter_map(|point| match is_in_mounts(&host, &point.mount.target) {
+        true => Some(point.shown_as_mount()),
+        false => point.is_listed().then(|| point.shown()),
+    });
+    let mounts = list(mounts, |shown| shown);
     let shown = Object::new()
         .with("Id", record.id.to_string())
         // Docker's templates also accept the name of the field in Go.
@@ -62,11 +69,17 @@ pub fn standalone(details: pb::ContainerDetails, image: &[u8]) -> Result<Json, W
         .with("GraphDriver", graph_driver(&details.folders))
         .with("Platform", std::env::consts::OS)
         .with("AppArmorProfile", &container.privileges.apparmor)
-        .with("HostConfig", host_config(&details, &record)?)
-        .with("Mounts", list(mounts.iter().filter(|mount| mount.is_listed()), MountPoint::shown))
+        .with("HostConfig", host)
+        .with("Mounts", mounts)
         .with("Config", config.shown)
         .with("NetworkSettings", network_settings(&details, &record, &exposed)?);
     Ok(shown.into())
+}
+
+/// Returns whether a mount is in `Mounts` of a `HostConfig`, and not in the fields for `-v` and `--tmpfs`.
+fn is_in_mounts(host: &Object, target: &str) -> bool {
+    let is_it = |mount: &Json| matches!(mount, Json::Object(mount) if mount.get("Target") == Some(&Json::from(target)));
+    matches!(host.get("Mounts"), Some(Json::List(mounts)) if mounts.iter().any(is_it))
 }
 
 fn writes_json_file(record: &Standalone) -> bool {
@@ -175,7 +188,7 @@ fn config(record: &Standalone, image: &Value, exposed: &[String]) -> Config {
         .with("Cmd", &cmd)
         .with_some("Healthcheck", check)
         .with("Image", &record.image)
-        .with_some("Volumes", set(&volumes))
+        .with("Volumes", (!volumes.is_empty()).then(|| set(&volumes)))
         .with("WorkingDir", or_image(&container.dir, "WorkingDir"))
         .with("Entrypoint", &entrypoint)
         .with("Labels", &container.labels)
@@ -238,6 +251,7 @@ fn network_settings(
     }
     let exclusive = record.spec.task.networks.iter().filter(|n| is_exclusive(&n.target));
     let networks = exclusive.fold(networks, |all, network| match network.target.as_str() {
+        "none" if former_network(&record.spec).is_some() => all,
         name @ ("host" | "none") => all.with(name.to_owned(), nowhere()),
         _ => all,
     });

@@ -3,6 +3,7 @@
 use rswarm_types::network::Addresses;
 use rswarm_types::spec::PublishMode;
 use rswarm_types::task::{Slot, Task};
+use rswarm_types::task_state::TaskState;
 use rswarm_types::{NetworkId, NodeId};
 
 use super::as_given::PortNames;
@@ -31,8 +32,9 @@ pub fn task(task: &Task, networks: &Networks) -> Json {
 
 fn status(task: &Task) -> Object {
     let status = &task.status;
-    // A task has a container as soon as it was started.
-    let container = (status.pid != 0 || status.exit_code.is_some()).then(|| {
+    // A task that waits for its first health check has a container, although its node has not reported the PID yet.
+    let has_container = status.state == TaskState::Starting || status.pid != 0 || status.exit_code.is_some();
+    let container = has_container.then(|| {
         Object::new()
             .with("ContainerID", task.id.to_string())
             .with("PID", status.pid)

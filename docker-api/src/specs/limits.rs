@@ -39,9 +39,20 @@ pub fn refuse_unknown(host: &HostConfig) -> Read<()> {
 /// # Errors
 /// On numbers below 0.
 fn cpu_limit(host: &HostConfig) -> Read<NanoCpus> {
-    let quota = host.cpu_quota.unwrap_or_default().max(0).unsigned_abs();
-    let quota = NanoCpus::of_quota(quota, count("CpuPeriod", host.cpu_period)?);
+    let quota = NanoCpus::of_quota(cpu_quota_us(host)?, count("CpuPeriod", host.cpu_period)?);
     Ok(NanoCpus(count("NanoCpus", host.nano_cpus)?).max(quota))
+}
+
+/// Reads the CPU quota. 0 means that there is none.
+///
+/// # Errors
+/// If the limit is also given as a number of CPUs.
+pub fn cpu_quota_us(host: &HostConfig) -> Read<u64> {
+    let quota = host.cpu_quota.unwrap_or_default().max(0).unsigned_abs();
+    if quota > 0 && is_set(host.nano_cpus.as_ref()) {
+        return Err(Refused::invalid("Conflicting options: Nano CPUs and CPU Quota cannot both be set"));
+    }
+    Ok(quota)
 }
 
 /// Reads the limits that services also support.
@@ -131,7 +142,10 @@ pub fn container_update(name: &str, given: HostConfig) -> Read<pb::UpdateContain
         given.restart_policy.clone().filter(|policy| policy.name.is_some_and(|name| !name.as_ref().is_empty()));
     Ok(pb::UpdateContainerRequest {
         name: name.to_owned(),
-        cpu: Some(cpu_limit(&given)?.0).filter(|cpu| *cpu > 0),
+        cpu: Some(count("NanoCpus", given.nano_cpus)?).filter(|cpu| *cpu > 0),
+        cpu_period_us: Some(count("CpuPeriod", given.cpu_period)?).filter(|period| *period > 0),
+        // -1 removes the limit.
+        cpu_quota_us: number(given.cpu_quota).and(Some(cpu_quota_us(&given)?)),
         memory: size(given.memory),
         memory_reservation: size(given.memory_reservation),
         swap: number(given.memory_swap),

@@ -48,6 +48,7 @@ pub struct Wanted {
 pub fn standalone_spec(name: &str, mac: &str, mut given: ContainerCreateBody) -> Read<Wanted> {
     let mut host = given.host_config.clone().unwrap_or_default();
     refuse_later(&host)?;
+    let as_given = crate::docker_json::host_as_given(&host);
     let mut privileges = Privileges::default();
     let access = host_access(&given, &mut host, &mut privileges)?;
     let endpoints = given.networking_config.take().and_then(|config| config.endpoints_config).unwrap_or_default();
@@ -79,6 +80,7 @@ pub fn standalone_spec(name: &str, mac: &str, mut given: ContainerCreateBody) ->
     super::device::add(&mut task, devices, requests)?;
     let mut spec = ServiceSpec { name: name.trim_start_matches('/').to_owned(), task, ..ServiceSpec::default() };
     spec.endpoint.ports = ports;
+    spec.as_given = as_given;
     let publishes_all = host.publish_all_ports.unwrap_or_default();
     Ok(Wanted { spec, host: access, publishes_all, restart, auto_remove, closes_input })
 }
@@ -209,6 +211,8 @@ fn host_access(given: &ContainerCreateBody, host: &mut HostConfig, privileges: &
         shared_memory: Bytes(count("ShmSize", host.shm_size)?),
         domain: given.domainname.clone().unwrap_or_default(),
         cpu_shares: count("CpuShares", host.cpu_shares)?,
+        cpu_period_us: count("CpuPeriod", host.cpu_period)?,
+        cpu_quota_us: super::limits::cpu_quota_us(host)?,
         cpus: host.cpuset_cpus.take().unwrap_or_default(),
         memory_nodes: host.cpuset_mems.take().unwrap_or_default(),
         volumes_from: host.volumes_from.take().unwrap_or_default(),

@@ -178,10 +178,6 @@ const ON_NETWORKS: Idle = &[
     ("DNSNames", SHOWN),
 ];
 const SHOWN: &str = "Docker only shows it, and clients send it back";
-const IN_MOUNTS: Idle = &[
-    ("Consistency", "for Docker Desktop"),
-    ("ReadOnlyForceRecursive", "a container never starts if a mount cannot be read-only with all mounts below it"),
-];
 const MANIFESTS: &str = "only Docker's containerd image store has them";
 
 /// Values for options where 1 is invalid or the default.
@@ -219,7 +215,6 @@ pub fn calls() -> Vec<Call> {
             .of::<ContainerCreateBody>()
             .with::<CreateContainerOptions>()
             .idle(IN_CONTAINERS)
-            .idle(IN_MOUNTS)
             .idle(ON_NETWORKS),
         ask("POST /containers/box/update").of::<ContainerUpdateBody>(),
         call("POST /containers/box/exec", command()).then("POST /exec/ID/start", none()).of::<ExecConfig>(),
@@ -261,7 +256,7 @@ pub fn calls() -> Vec<Call> {
         ask("GET /images/busybox/history").with::<ImageHistoryOptions>(),
         ask("GET /images/busybox/get").with::<ExportImageOptions>(),
         ask("GET /images/get?names=busybox").with::<ExportImagesOptions>(),
-        ask("DELETE /images/busybox").with::<RemoveImageOptions>(),
+        ask("DELETE /images/busybox").with::<RemoveImageOptions>().idle(&[("?noprune", "parents always stay")]),
         ask("POST /images/busybox/push").with::<PushImageOptions>(),
         ask("POST /images/busybox/tag?repo=a").with::<TagImageOptions>(),
         ask("POST /build")

@@ -73,6 +73,11 @@ impl LocalApi {
         self.daemon.worker().await.map_err(|error| Status::failed_precondition(chain(&*error)))
     }
 
+    /// Returns the worker, unless the node has no containers.
+    pub(super) async fn worker_of_containers(&self) -> Result<Option<Worker>, Status> {
+        self.daemon.worker_of_containers().await.map_err(|error| Status::failed_precondition(chain(&*error)))
+    }
+
     /// Returns the worker and the id of a container, which may belong to a service. Only managers know on which node a
     /// slot such as `web.1` runs. If this node may not ask them, the name means the container of that slot on this
     /// node.
@@ -155,6 +160,9 @@ impl LocalApi {
         let host: HostAccess = Wire::from_pb(request.host.clone()).map_err(status::from_wire)?;
         let mut violations = validate::standalone_spec(&spec);
         violations.extend(validate::host_access(&host));
+        if host.cpu_quota_us == 0 {
+            violations.extend(validate::cpu_limit(spec.task.resources.limit_cpu, rswarm_worker::cpus()));
+        }
         if !violations.is_empty() {
             return Err(status::from_refusal(&rswarm_types::Refusal::Invalid(violations)));
         }

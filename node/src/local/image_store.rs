@@ -126,7 +126,7 @@ impl LocalApi {
     }
 
     pub(super) async fn prune(&self, request: pb::PruneImagesRequest) -> Result<pb::PruneImagesReply, Status> {
-        let used: BTreeSet<ImageId> = self.images_in_use().await.into_iter().collect();
+        let used: BTreeSet<ImageId> = self.images_in_use().await?.into_iter().collect();
         let store = self.daemon.images.clone();
         let meant = blocking(move || {
             let images = store.list().into_iter().filter(|image| !used.contains(&image.id));

@@ -165,7 +165,7 @@ impl LocalApi {
         let reference = Reference::parse(&request.reference).map_err(|e| refused(&ImageError::Reference(e)))?;
         let api = self.clone();
         let (tell, reports) = Self::reports("Pull complete");
-        Ok(self.run(reports, async move {
+        let pulled = async move {
             if !request.all_tags {
                 return api.pull_one(&reference, auth.as_ref(), &tell).await;
             }
@@ -173,7 +173,8 @@ impl LocalApi {
                 api.pull_one(&Reference::parse(&name)?, auth.as_ref(), &tell).await?;
             }
             Ok(reference.name())
-        }))
+        };
+        Ok(self.run(reports, pulled.map(|done| done.map(|done| pb::ImageProgress { done, ..Default::default() }))))
     }
 
     /// Pulls an image, reports the progress, and returns its complete name.
@@ -218,7 +219,8 @@ impl LocalApi {
         let images = self.daemon.images.clone();
         let (tell, reports) = Self::reports("Pushed");
         Ok(self.run(reports, async move {
-            images.push(&request.reference, auth.as_ref(), move |step| tell.tell(step)).await
+            let pushed = images.push(&request.reference, auth.as_ref(), move |step| tell.tell(step)).await?;
+            Ok(pb::ImageProgress { done: pushed.digest, total: pushed.manifest_bytes, ..Default::default() })
         }))
     }
 
@@ -231,15 +233,12 @@ impl LocalApi {
     fn run(
         &self,
         reports: Reports,
-        transfer: impl Future<Output = Result<String, ImageError>> + Send + 'static,
+        transfer: impl Future<Output = Result<pb::ImageProgress, ImageError>> + Send + 'static,
     ) -> ProgressStream {
         let Reports { sender, receiver } = reports;
         self.daemon.tasks.spawn(
             async move {
-                let last = match transfer.await {
-                    Ok(done) => Ok(pb::ImageProgress { done, ..Default::default() }),
-                    Err(error) => Err(refused(&error)),
-                };
+                let last = transfer.await.map_err(|error| refused(&error));
                 // Ignore errors: the client may have disconnected.
                 let _ = sender.send(last).await;
             }
@@ -286,7 +285,7 @@ impl LocalApi {
     }
 
     pub(super) async fn drop_image(&self, request: pb::RemoveImageRequest) -> Result<pb::RemoveImageReply, Status> {
-        let used = self.images_in_use().await;
+        let used = self.images_in_use().await?;
         let images = self.daemon.images.clone();
         let removed = rswarm_runtime::blocking(move || {
             images.remove(&request.reference, request.force, &|id: &ImageId| used.contains(id))
@@ -310,14 +309,14 @@ impl LocalApi {
         Ok(reply)
     }
 
-    pub(super) async fn images_in_use(&self) -> Vec<ImageId> {
-        let containers = match self.daemon.running_worker() {
+    pub(super) async fn images_in_use(&self) -> Result<Vec<ImageId>, Status> {
+        let containers = match self.worker_of_containers().await? {
             Some(worker) => worker.containers().await,
             None => Vec::new(),
         };
         let named =
             |c: &rswarm_worker::ContainerView| if c.image_id.is_empty() { c.image.clone() } else { c.image_id.clone() };
-        containers.iter().filter_map(|c| self.daemon.images.get(&named(c))).map(|image| image.id).collect()
+        Ok(containers.iter().filter_map(|c| self.daemon.images.get(&named(c))).map(|image| image.id).collect())
     }
 
     pub(super) async fn login(&self, request: pb::LoginRequest) -> Result<pb::LoginReply, Status> {

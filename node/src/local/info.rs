@@ -57,7 +57,7 @@ impl LocalApi {
             data_dir: daemon.data.path().display().to_string(),
             runtime: settings.runtime.as_ref().map_or_else(|| "embedded".into(), |p| p.display().to_string()),
             cgroup_version: describe::cgroup_version().into(),
-            cpus: describe::cpus(),
+            cpus: rswarm_worker::cpus(),
             memory: describe::memory(),
             kernel: describe::kernel(),
             operating_system: describe::operating_system(),
@@ -71,6 +71,7 @@ impl LocalApi {
             default_capabilities: settings.default_capabilities.names().into_iter().map(str::to_owned).collect(),
             no_new_privileges: settings.no_new_privileges,
             remaps_users: settings.userns_remap.is_some(),
+            network: rswarm_worker::host_network().unwrap_or_default().to_pb(),
             log_driver: settings.log_driver.name.clone(),
             joining: daemon.membership.joining.waits_for(),
             engine: daemon.data.engine_id(daemon.environment.random()),
@@ -116,7 +117,7 @@ impl LocalApi {
     }
 
     pub(super) async fn container_list(&self, request: pb::ContainersRequest) -> Result<pb::ContainerList, Status> {
-        let Some(worker) = self.daemon.running_worker() else { return Ok(pb::ContainerList::default()) };
+        let Some(worker) = self.worker_of_containers().await? else { return Ok(pb::ContainerList::default()) };
         let views = worker.containers().await;
         let volumes = self.volumes_of(views.iter().flat_map(|view| &view.mounts)).await;
         let mut images: BTreeMap<String, Option<Image>> = BTreeMap::new();

@@ -116,7 +116,7 @@ impl LocalApi {
 
     pub(super) async fn drop_volume(&self, request: pb::RemoveVolumeRequest) -> Result<pb::Empty, Status> {
         // Only the worker knows containers that were never started.
-        if let Some(worker) = self.daemon.running_worker() {
+        if let Some(worker) = self.worker_of_containers().await? {
             let standings = worker.standings();
             let records = standings.values().map(|standing| &standing.record);
             let users = records.filter(|record| used_by([*record].into_iter()).contains(&request.name));

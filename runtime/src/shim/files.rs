@@ -37,7 +37,13 @@ pub(super) fn read(dir: &StateDir, order: &Order, path: &str, follows: bool, lin
 
 pub(super) fn write(dir: &StateDir, order: &Order, wanted: &WriteOrder, line: &mut Line) -> Result<(), Failure> {
     let tree = Files::of(dir, order)?;
-    let owner = (!wanted.keeps_owner).then_some((0, 0));
+    let owner = if wanted.is_for_user && !order.plan.user.is_empty() {
+        let root = Root::open(&tree.root).map_err(|e| Failure::of("cannot open the container's files", &e))?;
+        let user = prepare::find_user(&root, &order.plan)?;
+        Some((user.uid, user.gid))
+    } else {
+        (!wanted.keeps_owner).then_some((0, 0))
+    };
     let WriteOrder { path, is_whole, replaces_folders, .. } = wanted;
     let to = Destination { root: &tree.root, path, is_whole: *is_whole, owner, replaces_folders: *replaces_folders };
     unpack_files(to, Source { line, rest: Vec::new(), has_ended: false }).map_err(|e| refused(&e))?;

@@ -23,7 +23,7 @@ pub use name::{image_reference, node_hostname, stack_name};
 pub use network::network_spec;
 pub use payload::{payload, payload_content};
 pub use service::service_spec;
-pub use standalone::{container_name, host_access, standalone_spec};
+pub use standalone::{container_name, cpu_limit, host_access, standalone_spec};
 pub use task::task_spec;
 pub use volume::{SIZE_OPTION, volume_driver};
 

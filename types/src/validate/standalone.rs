@@ -7,6 +7,7 @@ use crate::host_access::{HostAccess, is_device_rule, is_number_list};
 use crate::limits;
 use crate::parse::network::{CONTAINER_PREFIX, is_exclusive};
 use crate::spec::{NetworkAttachment, PublishMode, ServiceSpec};
+use crate::units::NanoCpus;
 
 /// Returns all violations in the spec of a standalone container.
 ///
@@ -49,6 +50,14 @@ pub fn host_access(host: &HostAccess) -> Vec<Violation> {
         }
     }
     found.0
+}
+
+/// Returns the violation if a container's `--cpus` is more than its node has. As in Docker, a quota may be higher.
+#[must_use]
+pub fn cpu_limit(limit: NanoCpus, node_cpus: u64) -> Option<Violation> {
+    let is_too_high = limit.0 > node_cpus.saturating_mul(1_000_000_000);
+    is_too_high
+        .then(|| Violation::of_value("cpus", limit, format!("the maximum is {node_cpus}, the CPUs of this node")))
 }
 
 /// Returns the violation in a container's CPU weight, if any. The limits are the kernel's.

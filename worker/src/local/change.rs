@@ -13,6 +13,12 @@ use rswarm_types::{Refusal, TaskId, validate};
 use crate::agent::{CallError, ContainerChange};
 use crate::worker::Worker;
 
+/// Returns the number of CPUs that this node can use.
+#[must_use]
+pub fn cpus() -> u64 {
+    std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
+}
+
 impl Worker {
     /// Carries out an order for the container itself, and returns its published ports if the order asks for them.
     /// Returns `None` if the order concerns the container's processes or files.
@@ -82,12 +88,12 @@ impl Worker {
             .transpose()
             .map_err(|error: rswarm_api::WireError| CallError::Invalid(error.to_string()))?;
         let standing = self.standing(id).await.ok_or_else(|| CallError::NotFound(id.to_string()))?;
-        let resources = changed(standing.record.spec.task.resources, wanted);
-        let (cpus, memory_nodes) = (wanted.cpus.clone(), wanted.memory_nodes.clone());
-        let processors = ProcessorChange { shares: wanted.cpu_shares, cpus, memory_nodes };
-        let mut host = HostAccess::default();
+        let processors = processors(wanted);
+        let mut host = standing.record.host.as_ref().clone();
         processors.clone().apply(&mut host);
-        let violations = validate::host_access(&host);
+        let resources = changed(standing.record.spec.task.resources, wanted, &host);
+        let mut violations = validate::host_access(&host);
+        violations.extend(wanted.cpu.and_then(|limit| validate::cpu_limit(NanoCpus(limit), cpus())));
         if !violations.is_empty() {
             return Err(CallError::Invalid(Refusal::Invalid(violations).to_string()));
         }
@@ -107,12 +113,27 @@ impl Worker {
     }
 }
 
-/// Returns the limits after the request. As in Docker, the swap limit in the request is the sum of memory and swap.
-fn changed(now: Resources, request: &pb::UpdateContainerRequest) -> Resources {
+fn processors(request: &pb::UpdateContainerRequest) -> ProcessorChange {
+    // A number of CPUs replaces a quota and its period.
+    let unless_replaced = |given: Option<u64>| if request.cpu.is_some() { Some(0) } else { given };
+    ProcessorChange {
+        shares: request.cpu_shares,
+        period_us: unless_replaced(request.cpu_period_us),
+        quota_us: unless_replaced(request.cpu_quota_us),
+        cpus: request.cpus.clone(),
+        memory_nodes: request.memory_nodes.clone(),
+    }
+}
+
+/// Returns the limits after the request. `host` already contains the request's changes. As in Docker, the swap limit in
+/// the request is the sum of memory and swap.
+fn changed(now: Resources, request: &pb::UpdateContainerRequest, host: &HostAccess) -> Resources {
+    let has_quota = host.cpu_quota_us > 0 || request.cpu_quota_us.is_some();
+    let of_quota = has_quota.then(|| NanoCpus::of_quota(host.cpu_quota_us, host.cpu_period_us));
     let limit_memory = request.memory.map_or(now.limit_memory, Bytes);
     let memory = i64::try_from(limit_memory.0).unwrap_or(i64::MAX);
     Resources {
-        limit_cpu: request.cpu.map_or(now.limit_cpu, NanoCpus),
+        limit_cpu: request.cpu.map(NanoCpus).or(of_quota).unwrap_or(now.limit_cpu),
         limit_memory,
         limit_swap: request
             .swap
@@ -131,9 +152,29 @@ mod tests {
     fn what_is_not_named_stays() {
         let now = Resources { limit_memory: Bytes(100), limit_pids: 5, ..Resources::default() };
         let request = pb::UpdateContainerRequest { memory: Some(200), swap: Some(250), ..Default::default() };
+        let changed = |now, request| changed(now, request, &HostAccess::default());
         let next = changed(now, &request);
         assert_eq!((next.limit_memory, next.limit_swap, next.limit_pids), (Bytes(200), Some(50), 5));
         let none = pb::UpdateContainerRequest { swap: Some(-1), pids: Some(0), ..Default::default() };
         assert_eq!((changed(now, &none).limit_swap, changed(now, &none).limit_pids), (Some(-1), 0));
+    }
+
+    #[test]
+    fn a_quota_and_its_period_change_separately() {
+        let (mut host, mut limits) = (HostAccess::default(), Resources::default());
+        for (cpu, cpu_period_us, cpu_quota_us, expected) in [
+            (None, Some(50_000), None, 0),
+            (None, None, Some(25_000), 500_000_000),
+            (None, Some(100_000), None, 250_000_000),
+            (Some(7), None, None, 7),
+            (None, None, None, 7),
+            (None, None, Some(10_000), 100_000_000),
+            (None, None, Some(0), 0),
+        ] {
+            let request = pb::UpdateContainerRequest { cpu, cpu_period_us, cpu_quota_us, ..Default::default() };
+            processors(&request).apply(&mut host);
+            limits = changed(limits, &request, &host);
+            assert_eq!(limits.limit_cpu, NanoCpus(expected), "{request:?}");
+        }
     }
 }

@@ -13,3 +13,5 @@ mod change;
 pub(crate) mod durable;
 mod find;
 pub mod network_requests;
+
+pub use change::cpus;
