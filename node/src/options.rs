@@ -200,7 +200,7 @@ impl BuildCacheLimits {
 impl Settings {
     /// Returns why container networks must do without eBPF programs, if they must.
     pub fn why_no_fast_path(&self) -> Option<&'static str> {
-        let is_held = self.feature_level < rswarm_types::level::FAST_PATH;
+        let is_held = self.feature_level < rswarm_types::level::FAST_PATH_LEVEL;
         let held = is_held.then_some("the daemon's --feature-level allows going back to 0.2.0");
         self.no_fast_path.then_some("the daemon runs with --no-fast-path").or(held)
     }

@@ -31,7 +31,10 @@ use crate::template;
 const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0"];
 
 /// Level from which nodes use eBPF programs for container networks.
-pub const FAST_PATH: u32 = 3;
+pub const FAST_PATH_LEVEL: u32 = 3;
+
+/// Feature level of nodes that can build, and serve the builds of other nodes.
+pub const BUILD_LEVEL: u32 = 3;
 
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];

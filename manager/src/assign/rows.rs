@@ -28,7 +28,7 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         data_path_port: state.cluster().map_or(0, |c| c.spec.data_path_port),
         encrypted_port: state.cluster().map_or(0, |c| c.spec.encrypted_port),
         cluster: state.cluster().map_or_else(Default::default, |c| c.id),
-        level: if state.level() >= level::FAST_PATH { state.level() } else { 0 },
+        level: if state.level() >= level::FAST_PATH_LEVEL { state.level() } else { 0 },
     }
 }
 

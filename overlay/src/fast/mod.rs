@@ -114,7 +114,8 @@ impl FastPath {
     pub fn decide(&mut self, assignments: &Assignments, facts: &mut FastFacts, world: &World, kernel: &mut Kernel) {
         // An older release would leave the programs attached without updating them, so wait until going back to it is
         // no longer possible.
-        let is_held = assignments.node.cluster != ClusterId::default() && assignments.node.level < level::FAST_PATH;
+        let is_held =
+            assignments.node.cluster != ClusterId::default() && assignments.node.level < level::FAST_PATH_LEVEL;
         let held = is_held.then_some("the cluster's feature level still allows nodes of version 0.2.0");
         self.frames.decide(FRAMES, self.forbidden.as_deref().or(held), || {
             kernel.cookie(NamespaceKey::Host).map_err(|_| io::Error::other("they need Linux 5.14 or newer"))?;
