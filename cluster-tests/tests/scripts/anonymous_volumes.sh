@@ -13,7 +13,7 @@ keeping() {
   echo "$(anonymous "$1" | wc -l) volumes before the start"
   $1 start --attach av-old
   db=$($1 inspect --format '{{range .Mounts}}{{if eq .Destination "/db"}}{{.Name}}{{end}}{{end}}' av-old)
-  $1 inspect --format '{{json .HostConfig.Binds}} {{json .Config.Volumes}}' av-old
+  $1 inspect --format '[{{range .HostConfig.Binds}}{{.}}{{end}}] {{json .Config.Volumes}}' av-old
 
   # As compose makes a container anew: the next one has the volume before the last one goes.
   $1 create --name av-new --volume "$db:/db" av:1 cat /db/rows
