@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rswarm_api::pb;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Maximum number of stored `exec` commands. The oldest finished one is removed first.
 const EXECS_MAX: usize = 4_096;
@@ -28,6 +28,8 @@ pub struct Exec {
 
 #[derive(Default)]
 struct Known {
+    /// Containers that a client is starting. The sender is dropped when the start has ended.
+    starting: BTreeMap<String, watch::Receiver<()>>,
     /// Containers whose input is closed when the first attached client disconnects.
     closing: BTreeSet<String>,
     /// Clients that attached to a container before its start.
@@ -44,6 +46,23 @@ impl Sessions {
     fn lock(&self) -> MutexGuard<'_, Known> {
         // Every change is a single operation, so the data is consistent even after a panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Marks a container as starting until the result is dropped.
+    #[must_use]
+    pub fn starting(&self, container: &str) -> watch::Sender<()> {
+        let (sender, receiver) = watch::channel(());
+        let mut known = self.lock();
+        known.starting.retain(|_, other| other.has_changed().is_ok());
+        known.starting.insert(container.to_owned(), receiver);
+        sender
+    }
+
+    /// Waits until no start of the container is in progress.
+    pub async fn await_start(&self, container: &str) {
+        let Some(mut start) = self.lock().starting.get(container).cloned() else { return };
+        // Nothing is ever sent, so this fails when the sender is dropped.
+        let _ = start.changed().await;
     }
 
     pub fn closes_input(&self, container: &str) {
@@ -100,7 +119,18 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
+
+    #[test]
+    fn requests_wait_for_the_start_of_their_own_container() {
+        let sessions = Sessions::default();
+        let start = sessions.starting("a");
+        assert_eq!(["a", "b"].map(|id| sessions.await_start(id).now_or_never()), [None, Some(())]);
+        drop(start);
+        assert_eq!(sessions.await_start("a").now_or_never(), Some(()));
+    }
 
     #[test]
     fn the_oldest_command_that_has_ended_is_forgotten_first() {

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::oneshot;
 
-use super::containers::{details, facts};
+use super::containers::{details, facts, started_details};
 use super::logs::{Kind, content_type, frame};
 use super::websocket;
 use crate::answer::{Answer, Refused, empty, json, ok};
@@ -223,7 +223,7 @@ pub async fn resize(engine: &Engine, asked: &Asked, name: &str) -> Result<Answer
 
 pub async fn create_exec(engine: &Engine, mut asked: Asked, name: &str) -> Result<Answer, Refused> {
     let given: bollard_stubs::models::ExecConfig = asked.object().await?;
-    let details = details(engine, name).await?;
+    let details = started_details(engine, name).await?;
     let (container, _) = facts(&details);
     if details.state != "running" {
         let text = if details.state == "paused" { "paused, unpause the container before exec" } else { "not running" };

@@ -58,6 +58,17 @@ pub async fn details(engine: &Engine, name: &str) -> Result<pb::ContainerDetails
     found.map_err(|status| missing(name, status))
 }
 
+/// Like [`details`], but first waits for a start that another request has begun, as Docker does. Otherwise, a `stop`
+/// would find nothing to do, and the container would run afterwards.
+pub async fn started_details(engine: &Engine, name: &str) -> Result<pb::ContainerDetails, Refused> {
+    let found = details(engine, name).await?;
+    if found.state == "running" {
+        return Ok(found);
+    }
+    engine.sessions.await_start(&facts(&found).0).await;
+    details(engine, name).await
+}
+
 /// Returns a container's id, and whether it has a terminal.
 pub fn facts(details: &pb::ContainerDetails) -> (String, bool) {
     let record = details.record.as_ref();
@@ -245,8 +256,10 @@ pub async fn start(engine: &Engine, asked: &Asked, name: &str) -> Result<Answer,
         tell(waiting);
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
+    let starting = engine.sessions.starting(&id);
     let request = pb::StartContainerRequest { name: id, is_attached: !waiting.is_empty() };
     let started = engine.daemon.node(request, |mut c, r| async move { c.start_container(r).await }).await;
+    drop(starting);
     // If the start failed, dropping `waiting` disconnects the attached clients.
     if let Err(status) = started {
         if details.record.is_some_and(|record| record.auto_remove) {
@@ -305,7 +318,7 @@ fn stop_request(asked: &Asked, name: &str) -> pb::StopContainerRequest {
 }
 
 pub async fn stop(engine: &Engine, asked: &Asked, name: &str) -> Result<Answer, Refused> {
-    if !matches!(details(engine, name).await?.state.as_str(), "running" | "paused" | "restarting") {
+    if !matches!(started_details(engine, name).await?.state.as_str(), "running" | "paused" | "restarting") {
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
     let request = stop_request(asked, name);
