@@ -1,5 +1,4 @@
 //! Checks that the committed bytecode in `overlay/bpf/` was compiled from the source next to it.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
 use std::process::Command;
