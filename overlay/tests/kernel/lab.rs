@@ -221,8 +221,10 @@ impl Host {
     /// Returns all kernel state that is visible from the host.
     pub fn dump(&self) -> String {
         let commands = [
-            "ip -d -o link | sed -E 's/ numtxqueues.*//; s/qlen [0-9]*//; s/_timer +[0-9.]+//g'",
-            "ip addr | grep -v valid_lft | sed 's/ tentative//'",
+            // The kernel chooses the MAC addresses and indexes of the fast path's pairs.
+            "ip -d -o link | sed -E 's/ numtxqueues.*//; s/qlen [0-9]*//; s/_timer +[0-9.]+//g; \
+             /rswx/ { s/@if[0-9]+//; s/link.ether.*// }'",
+            "ip addr | grep -v valid_lft | sed -E 's/ tentative//; /rswx/ { s/@if[0-9]+//; n; d }'",
             "ip rule; ip -6 rule; tc qdisc show dev eth0",
             "ip route show table all; ip -6 route show table all",
             "ip neigh show nud permanent",
