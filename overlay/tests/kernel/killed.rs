@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::lab::{Host, alone_for, eventually, program, sh, sh_in};
 use crate::stages::STAGES;
-use crate::{assert_same, hosts};
+use crate::{assert_same, hosts, lines};
 
 /// System calls that change the kernel or send a request to netd. A daemon is killed before each of them in turn.
 const CHANGING: [&str; 4] = ["sendto", "mount", "umount2", "write"];
@@ -77,7 +77,8 @@ fn settled(host: &Host) -> BTreeMap<String, String> {
 fn assert_becomes(what: &str, host: &Host, expected: &BTreeMap<String, String>) {
     let deadline = Instant::now() + Duration::from_secs(10);
     let mut found = state(host);
-    while found != *expected && Instant::now() < deadline {
+    let compared = |state: &BTreeMap<String, String>| state.values().map(|text| lines(text)).collect::<Vec<_>>();
+    while compared(&found) != compared(expected) && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(20));
         found = state(host);
     }
