@@ -51,6 +51,8 @@ const CHANGES: usize = 40;
 const WIDE: NetworkId = NetworkId(0x1001);
 /// Published port of the first service. The other services use the following ones.
 const FIRST_PORT: u16 = 10_000;
+/// Maximum number of services with a published port. More ports would need over 20,000 open files in netd.
+const PUBLISHED_MAX: usize = 3_000;
 const CLIENT_TASK: TaskId = TaskId(0x2fff);
 
 fn main() {
@@ -129,12 +131,13 @@ fn table(count: usize) -> Cluster {
     for number in 0..count {
         let id = ServiceId(0x2000 + number as u128);
         let port = tcp(PublishMode::Ingress, FIRST_PORT + u16::try_from(number).unwrap(), 80);
+        let ports = Vec::from_iter((number < PUBLISHED_MAX).then_some(port));
         cluster.services.push(AssignedService {
             id,
             name: format!("web{number}"),
             vips: vec![(WIDE, v4(address([10, 8, 4, 0], number)))],
             aliases: vec![(WIDE, vec![])],
-            ports: vec![port],
+            ports: ports.clone(),
             ..AssignedService::default()
         });
         let task = AssignedTask {
@@ -143,7 +146,7 @@ fn table(count: usize) -> Cluster {
             slot: Slot::Number(1),
             attachments: vec![attachment(1_000 + number)],
             ingress: v4(address([10, 0, 4, 0], number)),
-            ports: vec![port],
+            ports,
             ..AssignedTask::default()
         };
         cluster.tasks.push(Placed { task, node: 1, state: EndpointState::Ready });
