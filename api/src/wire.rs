@@ -111,7 +111,7 @@ macro_rules! id {
         }
     )*};
 }
-id!(ClusterId, NodeId, ServiceId, TaskId, NetworkId, PayloadId, RequestId);
+id!(ClusterId, NodeId, ServiceId, TaskId, NetworkId, PayloadId, RequestId, GroupId, KeptId);
 
 impl Wire for u128 {
     type Pb = bytes::Bytes;

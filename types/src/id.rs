@@ -114,6 +114,10 @@ id!(/// A network.
     NetworkId);
 id!(/// A secret or a config.
     PayloadId);
+id!(/// A group of managed volumes.
+    GroupId);
+id!(/// A kept copy of managed volumes.
+    KeptId);
 id!(/// One request of one client, kept across its retries.
     RequestId);
 

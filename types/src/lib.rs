@@ -18,6 +18,7 @@ pub mod service;
 pub mod task;
 pub mod task_state;
 pub mod tunnel;
+pub mod volume;
 
 pub mod arguments;
 pub mod assignment;
@@ -43,7 +44,7 @@ pub mod standalone;
 pub mod template;
 pub mod validate;
 
-pub use id::{ClusterId, MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
+pub use id::{ClusterId, GroupId, KeptId, MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
 pub use refusal::Refusal;
 pub use table::Table;
 pub use tunnel::TunnelKey;

@@ -202,5 +202,33 @@ pub const LOG_FILE_BYTES: u64 = 10 * 1_024 * 1_024;
 /// Number of log files kept per container, including the current one.
 pub const LOG_FILES: u32 = 3;
 
+/// Maximum number of groups of managed volumes. Each standby copy costs a log entry.
+pub const VOLUME_GROUPS_MAX: usize = 1_000;
+/// Maximum number of standby copies per group.
+pub const STANDBYS_MAX: u32 = 2;
+/// Minimum time between two standby copies, in milliseconds. Each copy freezes the tasks.
+pub const STANDBY_EVERY_MIN_MS: u64 = 10_000;
+/// Default time between two standby copies, in milliseconds.
+pub const STANDBY_EVERY_MS: u64 = 60_000;
+/// Maximum number of copies that a node sends at the same time. The last pass of a move does not wait for its turn.
+pub const TRANSFERS_MAX: usize = 2;
+/// Default time for which a copy may freeze tasks, in milliseconds.
+pub const MAX_PAUSE_MS: u64 = 5_000;
+/// Default timeout of a backup's hook, in milliseconds.
+pub const HOOK_TIMEOUT_MS: u64 = 60_000;
+/// Default age up to which automatic failover accepts a standby copy, in milliseconds.
+pub const MAX_LOSS_MS: u64 = 300_000;
+/// Time without progress after which a move with stopped tasks is cancelled, in milliseconds.
+pub const LAST_PASS_SILENCE_MS: u64 = 30_000;
+/// Time for which the source of a move keeps its copy, in milliseconds.
+pub const FORMER_COPY_MS: u64 = 24 * 3_600_000;
+/// Duration of an owner's lease, from the moment when the owner asked for it, in milliseconds.
+pub const LEASE_MS: u64 = 15_000;
+/// Time between two renewals of a lease, in milliseconds.
+pub const LEASE_RENEWAL_MS: u64 = 3_000;
+/// Time between `Revoke` and `Promote`, in milliseconds. It allows for clocks that run at different speeds.
+pub const FENCING_MS: u64 = 20_000;
+const _: () = assert!(4 * LEASE_RENEWAL_MS < LEASE_MS && 5 * LEASE_MS <= 4 * FENCING_MS);
+
 /// The highest feature level that this build knows; see [`crate::level`].
 pub const FEATURE_LEVEL: u32 = 4;

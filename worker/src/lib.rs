@@ -15,6 +15,7 @@ pub mod link;
 pub mod local;
 mod payload_files;
 pub mod plan;
+pub mod volumes;
 
 mod agent;
 mod build_sandbox;

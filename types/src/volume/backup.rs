@@ -1,0 +1,72 @@
+//! Backup targets, and the state of a group's backups.
+
+use super::EntryId;
+use crate::id::NodeId;
+use crate::payload::Content;
+use crate::units::{Bytes, TimestampMs};
+
+/// A place for backups. Each group has its own restic repository there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupTarget {
+    pub name: String,
+    /// `s3:HOST/BUCKET[/PREFIX]`, or the absolute path of a folder.
+    pub url: String,
+    /// The node that has the folder; `None` = S3, or a folder that every node has mounted.
+    pub node: Option<NodeId>,
+    /// Name of the secret with the credentials; empty = none.
+    pub credentials: String,
+    /// Image with restic, for nodes that have no usable restic; empty = the default.
+    pub image: String,
+    /// Key from which the password of each repository is derived.
+    pub recovery_key: Content,
+    /// No backup runs and nothing is pruned. A restored cluster starts like this.
+    pub is_paused: bool,
+    /// Backups of the cluster's own state.
+    pub cluster: BackupStatus,
+}
+
+/// State of the backups of a group or of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupStatus {
+    pub running: Option<BackupRun>,
+    /// The last run that ended.
+    pub last: Option<BackupResult>,
+    pub last_success: Option<BackupResult>,
+    /// Wall time from which the schedule counts: the start of the last run, or the moment when backups were turned on.
+    pub scheduled_from: TimestampMs,
+    /// Wall time of the last run that also pruned and checked the repository.
+    pub maintained: TimestampMs,
+    /// Targets on which the repository has been created. If it is missing there, it is not created again.
+    pub repositories: Vec<String>,
+}
+
+/// A backup that has started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupRun {
+    /// The `StartBackup` entry.
+    pub entry: EntryId,
+    /// Cluster time of that entry.
+    pub since: TimestampMs,
+    pub target: String,
+    /// The node that runs restic.
+    pub node: NodeId,
+    /// The run also prunes the repository and checks a part of it.
+    pub maintains: bool,
+    pub progress: super::Progress,
+}
+
+/// How a backup ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupResult {
+    /// The `StartBackup` entry.
+    pub entry: EntryId,
+    /// Wall time of the instant that the backup shows, or of the failure.
+    pub wall: TimestampMs,
+    /// Id of restic's snapshot; empty = none was stored.
+    pub snapshot: String,
+    pub size: Bytes,
+    /// Empty = success. With a snapshot, it is about a later step, such as the `after` hook or the retention.
+    pub error: String,
+    /// The repository exists now.
+    pub has_repository: bool,
+}

@@ -1,0 +1,103 @@
+//! Changes to the records of volumes. Each one is a log entry.
+
+use super::{BackupResult, BackupTarget, CopyId, EntryId, Purpose, RestoreSource, VolumePolicy, VolumeReport};
+use crate::id::{GroupId, KeptId, NodeId};
+use crate::units::Bytes;
+
+/// A change to the records of volumes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VolumeChange {
+    /// Creates or replaces settings. Default settings remove the entry.
+    SetPolicy(Box<VolumePolicy>),
+    /// Creates a group with the node that has, or will create, its volumes. No owner = it waits for a restore.
+    Adopt {
+        id: GroupId,
+        volumes: Vec<String>,
+        owner: Option<NodeId>,
+    },
+    /// One step of a group. It is refused unless `after` is still the group's `entry`.
+    Step {
+        group: GroupId,
+        after: EntryId,
+        step: Step,
+    },
+    /// What a node has done. Ignored if the session with this epoch is no longer the current one.
+    Report {
+        node: NodeId,
+        epoch: u64,
+        reports: Vec<VolumeReport>,
+    },
+    RemoveKept {
+        id: KeptId,
+    },
+    /// Creates or replaces a backup target.
+    SetTarget(Box<BackupTarget>),
+    RemoveTarget {
+        name: String,
+    },
+    /// Starts a backup of the cluster's state on a manager, or ends it with a result.
+    ClusterBackup {
+        target: String,
+        node: NodeId,
+        result: Option<Box<BackupResult>>,
+    },
+}
+
+/// A step of one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Adds volumes that now share a task with the group. Their groups, if any, have the same owner and end.
+    Extend {
+        volumes: Vec<String>,
+    },
+    /// Sets the nodes that receive copies.
+    SetReplicas {
+        replicas: Vec<(NodeId, Purpose)>,
+    },
+    /// Begins a move.
+    Begin {
+        to: NodeId,
+        limit: Bytes,
+        is_drain: bool,
+    },
+    BeginRestore {
+        to: NodeId,
+        source: RestoreSource,
+    },
+    /// Stops the tasks for the last pass of a move.
+    Stop,
+    /// Hands the group to the target of the move or restore.
+    Switch,
+    /// Ends a move, restore or failover, and leaves the owner as it is.
+    Cancel {
+        reason: String,
+    },
+    /// Stops renewing the owner's lease.
+    Revoke {
+        to: NodeId,
+    },
+    /// Hands the group to a standby, which has this copy. Needs `Revoke` and the end of the lease, unless the user has
+    /// stated that the owner is off.
+    Promote {
+        to: NodeId,
+        copy: CopyId,
+        is_owner_off: bool,
+    },
+    /// Ends the state Unconfirmed with a node that has an owner's mark.
+    Confirm {
+        owner: NodeId,
+    },
+    /// Starts a backup, with restic on this node.
+    StartBackup {
+        node: NodeId,
+        maintains: bool,
+    },
+    /// Ends a backup whose nodes will not report a result.
+    FailBackup {
+        reason: String,
+    },
+    /// Ends the management of the group. The owner's folders become ordinary volumes, or are deleted with `removes_data`.
+    Release {
+        removes_data: bool,
+    },
+}

@@ -1,0 +1,245 @@
+//! The cluster's record of a group of volumes.
+
+use std::time::Duration;
+
+use super::BackupStatus;
+use crate::id::{GroupId, KeptId, NodeId};
+use crate::units::{Bytes, TimestampMs};
+
+/// A log entry, in an order that also holds across eras.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct EntryId {
+    pub era: u64,
+    pub index: u64,
+}
+
+/// Volumes that share a task. They pause, move and fail over together.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeGroup {
+    pub id: GroupId,
+    /// Name of the group's first volume. It never changes, because it also names the repository of the backups.
+    pub name: String,
+    /// Names of the volumes, sorted.
+    pub volumes: Vec<String>,
+    /// The only node that may write. `None` = no node has the data, and tasks wait for a restore.
+    pub owner: Option<NodeId>,
+    /// Entry that made the node the owner.
+    pub owned_since: EntryId,
+    pub origin: Origin,
+    /// The owner has reported a mark for `owned_since`. From then on, a missing mark means a lost disk.
+    pub is_marked: bool,
+    /// The owner has confirmed that its reapers enforce the lease.
+    pub has_lease: bool,
+    pub phase: Phase,
+    /// The last entry that changed the phase or the owner.
+    pub entry: EntryId,
+    /// Cluster time of `entry`.
+    pub since: TimestampMs,
+    /// Cluster time at which the phase last made progress.
+    pub progressed: TimestampMs,
+    /// Nodes that receive copies, in the order of their ids. The owner is among them if it has a copy for backups.
+    pub replicas: Vec<Replica>,
+    pub kept: Vec<KeptCopy>,
+    /// Disk space of all volumes.
+    pub size: Bytes,
+    /// Progress of the move or restore.
+    pub progress: Progress,
+    /// How the last move, restore or failover ended.
+    pub outcome: Option<Outcome>,
+    /// Why the owner cannot do what it should; empty = no problem.
+    pub problem: String,
+    pub backup: BackupStatus,
+}
+
+/// Where an owner's data comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Origin {
+    /// The node's own folders. A volume that does not exist yet is created by its first task.
+    #[default]
+    Adopted,
+    /// The copy that the former owner sent after it sealed its folders for this `Stop` entry.
+    Moved { seal: EntryId },
+    /// This standby copy, or a newer one. Later writes of the former owner are missing.
+    Promoted { copy: CopyId },
+    /// The folder that the node filled for the restore that began with this entry.
+    Restored { entry: EntryId },
+    /// The node's folders, which already had an owner's mark.
+    Confirmed,
+}
+
+/// State of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    /// Tasks run on the owner.
+    #[default]
+    Ready,
+    /// The owner sends drafts while its tasks run.
+    Copying(Move),
+    /// The owner stops its tasks, seals its folders and sends the last changes.
+    Stopping(Move),
+    /// A node fills a new folder. Tasks run until it is full.
+    Restoring(Restore),
+    /// The owner gets no lease, and the leader waits until the last one has expired.
+    Fencing { to: NodeId },
+    /// The record may be wrong. No task starts and nothing is overwritten until the nodes or the user confirm an owner.
+    Unconfirmed { reason: String, answers: Vec<MarkAnswer> },
+    /// The nodes delete their marks and copies. The record ends when they have done so.
+    Releasing { removes_data: bool },
+}
+
+/// What a node has of an unconfirmed group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MarkAnswer {
+    pub node: NodeId,
+    pub mark: Option<super::Mark>,
+}
+
+/// A move that has begun.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Move {
+    pub to: NodeId,
+    /// The `Begin` entry.
+    pub began: EntryId,
+    /// Bytes per second; 0 = no limit.
+    pub limit: Bytes,
+    /// A drain started the move, and not a user.
+    pub is_drain: bool,
+    /// The drafts are complete, and the target has the images of the tasks.
+    pub is_drafted: bool,
+}
+
+/// A restore that has begun.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restore {
+    pub to: NodeId,
+    /// The `BeginRestore` entry.
+    pub began: EntryId,
+    pub source: RestoreSource,
+    /// The new folder is complete, and the tasks must stop.
+    pub is_filled: bool,
+}
+
+/// Data to restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RestoreSource {
+    /// The latest backup that is not newer than `at`, in wall time.
+    Backup {
+        target: String,
+        /// Name of the group whose repository has the backup.
+        repository: String,
+        at: Option<TimestampMs>,
+        /// With `--as`: the volume in the backup that becomes this group's only volume.
+        volume: Option<String>,
+    },
+    /// A kept copy on the restoring node. With `--as`, `volume` is as above.
+    Kept { id: KeptId, volume: Option<String> },
+}
+
+impl Default for RestoreSource {
+    fn default() -> Self {
+        Self::Kept { id: KeptId::default(), volume: None }
+    }
+}
+
+/// A node that receives copies of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Replica {
+    pub node: NodeId,
+    pub purpose: Purpose,
+    /// The last complete copy that the node has reported.
+    pub copy: Option<CopyLabel>,
+    /// Why the last transfer failed; empty = it succeeded.
+    pub problem: String,
+}
+
+/// Why a node has a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// It receives a copy at each interval.
+    #[default]
+    Standby,
+    /// It is the target of a move.
+    Move,
+    /// It receives a copy before each backup, for restic to read.
+    Backup,
+    /// It was the source of a clean move. It receives nothing, and deletes its copy at this cluster time.
+    Former { until: TimestampMs },
+}
+
+/// Orders the copies of a group: first by owner, then by the owner's counter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CopyId {
+    /// [`VolumeGroup::owned_since`] of the sender.
+    pub owned_since: EntryId,
+    pub number: u64,
+}
+
+/// Facts that are stored together with a complete copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyLabel {
+    pub id: CopyId,
+    /// Cluster time of the instant that the copy shows. It is never later than the true time.
+    pub at: TimestampMs,
+    /// The sender's wall time of that instant, for display.
+    pub wall: TimestampMs,
+    /// The `Stop` entry for which the sender had sealed its folders.
+    pub seal: Option<EntryId>,
+    /// The `StartBackup` entry for which the copy was made.
+    pub backup: Option<EntryId>,
+}
+
+/// Folders that may have writes which no other copy has. Only `volume rm --kept` deletes them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeptCopy {
+    pub id: KeptId,
+    pub node: NodeId,
+    pub volumes: Vec<String>,
+    /// Wall time at which the node set them aside.
+    pub wall: TimestampMs,
+    pub size: Bytes,
+    pub reason: String,
+    /// A user has asked to delete the copy.
+    pub is_removing: bool,
+}
+
+/// Progress of a transfer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Number of the pass, from 1; 0 = not started.
+    pub pass: u32,
+    /// Bytes that this pass has handled, and that it must handle.
+    pub done: Bytes,
+    pub total: Bytes,
+    /// Expected duration of the last pass of a move.
+    pub last_pass: Option<Duration>,
+}
+
+/// How a move, restore or failover ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// The entry that began it.
+    pub began: EntryId,
+    /// Cluster time of the end.
+    pub at: TimestampMs,
+    pub is_success: bool,
+    /// For users: what happened, or why it failed.
+    pub message: String,
+}
+
+impl VolumeGroup {
+    /// Returns whether the owner's tasks may start. In an unconfirmed group, those that already run continue.
+    pub fn may_start(&self) -> bool {
+        self.owner.is_some()
+            && match &self.phase {
+                Phase::Ready | Phase::Copying(_) => true,
+                Phase::Restoring(restore) => !restore.is_filled,
+                Phase::Releasing { removes_data } => !removes_data,
+                Phase::Stopping(_) | Phase::Fencing { .. } | Phase::Unconfirmed { .. } => false,
+            }
+    }
+
+    /// Returns the copy on a node.
+    pub fn replica(&self, node: NodeId) -> Option<&Replica> {
+        self.replicas.iter().find(|replica| replica.node == node)
+    }
+}

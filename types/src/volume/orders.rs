@@ -1,0 +1,93 @@
+//! What managers tell a node about a group of volumes, and what the node stores and reports.
+
+use super::{BackupResult, CopyId, CopyLabel, EntryId, KeptCopy, Progress, VolumeGroup, VolumeSettings};
+use crate::id::{GroupId, NodeId};
+use crate::table::Row;
+use crate::units::Bytes;
+
+/// A group as one node sees it. Nodes get the groups that name them, that their tasks mount, or of which they have
+/// reported a mark. The ledger keeps the orders, but without `images`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeOrders {
+    pub group: VolumeGroup,
+    pub settings: VolumeSettings,
+    /// Images that the target of a move pulls before the tasks stop, with their credentials.
+    pub images: Vec<(String, crate::service::RegistryAuth)>,
+}
+
+impl Row for VolumeOrders {
+    type Id = GroupId;
+    fn id(&self) -> GroupId {
+        self.group.id
+    }
+}
+
+/// A node's role for a group. It is synced to the disk that has the data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mark {
+    pub group: GroupId,
+    /// [`VolumeGroup::name`].
+    pub name: String,
+    pub volumes: Vec<String>,
+    pub role: MarkRole,
+    /// The entry that gave the node this role. The node ignores older orders.
+    pub entry: EntryId,
+    /// For an owner: the last copy that it has begun to send. The number is 0 before the first one.
+    pub sent: CopyId,
+    /// Containers with these volumes need a lease.
+    pub needs_lease: bool,
+}
+
+/// Role in a [`Mark`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MarkRole {
+    /// The volumes are in place, and tasks may write.
+    Owner,
+    /// The volumes are in place, and nothing has written since the `Stop` entry in the mark.
+    Sealed,
+    /// The node has at most a copy.
+    #[default]
+    Standby,
+}
+
+/// What a node has of one group, and what it has done for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeReport {
+    pub group: GroupId,
+    /// [`VolumeGroup::entry`] of the orders that the node had carried out; zero = it has none for this group.
+    pub seen: EntryId,
+    /// `None` = the node has no mark, or an owner's mark whose volumes are gone.
+    pub mark: Option<Mark>,
+    /// The node's last complete copy.
+    pub copy: Option<CopyLabel>,
+    pub kept: Vec<KeptCopy>,
+    /// Disk space of the volumes, if the node is their owner.
+    pub size: Option<Bytes>,
+    /// The node's reapers enforce the lease.
+    pub has_lease: bool,
+    /// The node's work for the move or restore that began with this entry.
+    pub work: Option<(EntryId, Work)>,
+    /// Why the last transfer to a node failed.
+    pub failed_sends: Vec<(NodeId, String)>,
+    /// The node's work for the backup that began with this entry. Only the last step reports a result with a snapshot.
+    pub backup: Option<(EntryId, BackupWork)>,
+    /// Why the node cannot take on its role; empty = no problem.
+    pub problem: String,
+}
+
+/// State of a node's part in a move or restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Work {
+    Running(Progress),
+    /// The source has sent its drafts, the target has pulled its images, or the new folder is full.
+    Done(Progress),
+    /// Another attempt would not help.
+    Failed(String),
+}
+
+/// State of a node's part in a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupWork {
+    Running(Progress),
+    Ended(BackupResult),
+}

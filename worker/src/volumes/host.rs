@@ -1,0 +1,181 @@
+//! The side effects of managed volumes, behind one trait. The real host and the simulator implement it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use rswarm_types::id::{GroupId, KeptId};
+use rswarm_types::service::RegistryAuth;
+use rswarm_types::volume::{
+    BackupResult, BackupSettings, CopyId, CopyLabel, EntryId, Hook, KeptCopy, Mark, Progress, Restore, VolumeOrders,
+};
+use rswarm_types::{Bytes, NodeId, TaskId};
+use tokio::sync::watch;
+
+/// What a node's disk has of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Holding {
+    /// `None` also if it is an owner's mark, and a volume that existed under it is gone.
+    pub mark: Option<Mark>,
+    /// The last complete copy that this node has received.
+    pub copy: Option<CopyLabel>,
+    /// The restore whose new folder is complete.
+    pub restored: Option<EntryId>,
+    /// Kept copies. Their field `node` is zero.
+    pub kept: Vec<KeptCopy>,
+}
+
+/// The folders that a new owner puts in place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The node's complete copy.
+    Copy,
+    /// The folder of the restore that began with this entry.
+    Restored(EntryId),
+}
+
+/// What a former owner does with its folders.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Leftover {
+    /// They become the node's copy, with this label.
+    Copy(CopyLabel),
+    /// They become a kept copy, for this reason.
+    Kept(String),
+}
+
+/// One transfer from the owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transfer {
+    pub group: GroupId,
+    pub volumes: Vec<String>,
+    /// The receiver, which may be this node.
+    pub to: NodeId,
+    /// Label of the copy. Its times are those of now: the host advances them to the instant of the copy.
+    pub label: CopyLabel,
+    pub kind: TransferKind,
+    /// Bytes per second; 0 = no limit.
+    pub limit: Bytes,
+    /// Hooks around the last pass, with the containers in which they run.
+    pub before: Option<(TaskId, Hook)>,
+    pub after: Option<(TaskId, Hook)>,
+}
+
+/// How a transfer deals with running containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferKind {
+    /// Sends most of the data beside them. The result is no complete copy.
+    Draft,
+    /// Freezes them for the last pass, at most for this time.
+    Paused(Duration),
+    /// Does not freeze them, so the copy shows no single instant. It must never become a standby's copy.
+    Unpaused,
+    /// No container runs.
+    Still,
+}
+
+/// Why a transfer or restore failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// A connection broke, or the other node is not ready. The next attempt continues.
+    #[error("{0}")]
+    Interrupted(String),
+    /// For example a full disk, an unreadable file or a failed hook.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// A transfer that another node, or this one, wants to begin. Dropping it refuses the transfer.
+#[async_trait]
+pub trait Offer: Send {
+    fn group(&self) -> GroupId;
+
+    /// Returns the sender, as the manager has identified it.
+    fn from(&self) -> NodeId;
+
+    fn copy(&self) -> CopyId;
+
+    /// Receives the transfer into the node's copy. If the future is dropped, the last complete copy stays complete.
+    async fn accept(self: Box<Self>) -> Result<(), TransferError>;
+
+    /// Tells the sender why it must try again later.
+    async fn refuse(self: Box<Self>, reason: String);
+}
+
+/// Everything that a worker does to managed volumes. A method that changes the disk has synced it when it returns. After
+/// a crash, its change is complete or absent. Such a future must not be dropped; the others may be.
+#[async_trait]
+pub trait VolumeHost: Send + Sync + 'static {
+    /// Returns the time since the host started, including sleep.
+    fn uptime(&self) -> Duration;
+
+    /// Returns what the disk has. It does not measure folders, so it is cheap.
+    async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String>;
+
+    /// Measures the disk space of volumes.
+    async fn size(&self, volumes: &[String]) -> Result<Bytes, String>;
+
+    /// Writes a mark without moving any folder. With an owner's mark, the volumes of these names become managed as they
+    /// are, also if they had the mark of another group. Fails if one of them is not a plain folder.
+    async fn write_mark(&self, mark: &Mark) -> Result<(), String>;
+
+    /// Puts folders in place and writes an owner's mark. Volumes of the same names become a kept copy. Fails while a
+    /// container uses one of them.
+    async fn take_over(&self, mark: &Mark, source: Source) -> Result<(), String>;
+
+    /// Moves the volumes aside and writes a standby's mark. Fails while a container uses one of them.
+    async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String>;
+
+    /// Deletes the node's copy and the folder of an unfinished restore. Leaves the mark, volumes and kept copies.
+    async fn remove_copy(&self, group: GroupId) -> Result<(), String>;
+
+    /// Deletes the mark and the copy. An owner's volumes become ordinary ones, or are deleted with `removes_data`.
+    async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String>;
+
+    async fn remove_kept(&self, group: GroupId, id: KeptId) -> Result<(), String>;
+
+    /// Returns the containers that mount one of these volumes and run, are frozen or are starting.
+    fn users(&self, volumes: &[String]) -> Vec<TaskId>;
+
+    /// Allows or forbids that containers start with the group's volumes. When the daemon starts, they are forbidden for
+    /// every group with a mark. After this returns, [`VolumeHost::users`] includes every start that was allowed.
+    fn allow_starts(&self, group: GroupId, is_allowed: bool);
+
+    /// Lets the containers of a group run until this uptime, also those that start later, and thaws them. Their reapers
+    /// freeze them at that time. `None` ends the lease, so that they run without one.
+    ///
+    /// Returns whether all reapers enforce the lease. Those of older versions do not.
+    async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String>;
+
+    /// Kills the containers that mount these volumes, without letting frozen ones run again.
+    async fn kill_users(&self, volumes: &[String]) -> Result<(), String>;
+
+    /// Sends a copy, and returns when the receiver has synced it. Returns the error of the `after` hook, if any.
+    async fn send(
+        &self,
+        transfer: Transfer,
+        progress: watch::Sender<Progress>,
+    ) -> Result<Option<String>, TransferError>;
+
+    /// Waits for the next transfer to this node. Cancel safe.
+    async fn next_offer(&self) -> Box<dyn Offer>;
+
+    /// Pulls an image for the tasks that will move here.
+    async fn pull(&self, image: &str, auth: &RegistryAuth) -> Result<(), String>;
+
+    /// Backs up the node's copy, for the run in the orders. Newer copies may arrive as soon as `progress` has changed.
+    async fn back_up(
+        &self,
+        orders: Arc<VolumeOrders>,
+        settings: BackupSettings,
+        progress: watch::Sender<Progress>,
+    ) -> BackupResult;
+
+    /// Fills a new folder. After that, [`Holding::restored`] names the restore.
+    async fn restore(
+        &self,
+        orders: Arc<VolumeOrders>,
+        restore: Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError>;
+}
