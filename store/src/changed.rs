@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_types::{NetworkId, NodeId, ServiceId, TaskId};
+use rswarm_types::{GroupId, NetworkId, NodeId, ServiceId, TaskId};
 
 /// Ids of the records that a log entry created, changed or removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +22,10 @@ pub struct Changed {
     pub certificates: bool,
     /// Whether one of [`Self::services`] was created or removed, or has or had labels for the edge.
     pub routes: bool,
+    /// Groups of volumes whose record or settings changed.
+    pub groups: BTreeSet<GroupId>,
+    /// Whether the settings of a volume or a backup target were created, changed or removed.
+    pub policies: bool,
 }
 
 impl Changed {
@@ -34,6 +38,8 @@ impl Changed {
             && self.tasks.is_empty()
             && !self.payloads
             && !self.certificates
+            && self.groups.is_empty()
+            && !self.policies
     }
 
     /// Returns whether the routes or certificates of the edge may have changed.
@@ -53,5 +59,7 @@ impl Changed {
         self.payloads |= other.payloads;
         self.certificates |= other.certificates;
         self.routes |= other.routes;
+        self.groups.extend(&other.groups);
+        self.policies |= other.policies;
     }
 }

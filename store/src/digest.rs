@@ -32,6 +32,9 @@ enum Table {
     Payloads = 11,
     Certificates = 12,
     EdgeKeys = 13,
+    Groups = 14,
+    Policies = 15,
+    Targets = 16,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -85,6 +88,9 @@ impl State {
         sum.add_rows(Table::Retired, self.retired.values());
         sum.add_rows(Table::Certificates, self.certificates.values());
         sum.add_rows(Table::EdgeKeys, &self.edge_keys);
+        sum.add_rows(Table::Groups, self.groups.values());
+        sum.add_rows(Table::Policies, self.policies.values());
+        sum.add_rows(Table::Targets, self.targets.values());
         for (network, last) in &self.address_cursors {
             sum.add(&hash_row(Table::AddressCursors, &(*network, *last)));
         }

@@ -10,7 +10,7 @@ use rswarm_types::service::Service;
 use rswarm_types::spec::{PortConfig, Protocol, PublishMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{Bytes, NanoCpus, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs};
+use rswarm_types::{Bytes, GroupId, NanoCpus, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs};
 
 /// The holder of an address in a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +51,8 @@ pub(crate) struct Indexes {
     pub network_names: OrdMap<String, NetworkId>,
     /// The ingress network, even while it is being removed. There is at most one.
     pub ingress: Option<NetworkId>,
+    /// The group of each managed volume.
+    pub volumes: OrdMap<String, GroupId>,
     pub node_keys: OrdMap<[u8; 32], NodeId>,
     pub node_numbers: OrdMap<u16, NodeId>,
     pub vnis: OrdMap<u32, NetworkId>,

@@ -9,6 +9,8 @@ mod find;
 
 mod home;
 
+mod volumes;
+
 mod apply;
 pub use apply::{Applied, kept_spec, makes_same_tasks};
 

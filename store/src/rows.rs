@@ -11,7 +11,8 @@ use rswarm_types::node::Node;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::task::{Slot, Task};
-use rswarm_types::{NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
+use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy};
+use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
 
 use crate::digest::RowHash;
 use crate::state::State;
@@ -82,6 +83,34 @@ impl State {
 
     pub(crate) fn put_edge_keys(&mut self, keys: EdgeKeys) {
         self.edge_keys = Some(Row::new(keys));
+    }
+
+    pub(crate) fn put_group(&mut self, group: VolumeGroup) {
+        self.remove_group(group.id);
+        self.indexes.volumes.extend(group.volumes.iter().map(|name| (name.clone(), group.id)));
+        self.groups.insert(group.id, Row::new(group));
+    }
+
+    pub(crate) fn remove_group(&mut self, id: GroupId) {
+        for name in self.groups.remove(&id).iter().flat_map(|row| &row.record.volumes) {
+            self.indexes.volumes.remove(name);
+        }
+    }
+
+    pub(crate) fn put_policy(&mut self, policy: VolumePolicy) {
+        self.policies.insert(policy.name.clone(), Row::new(policy));
+    }
+
+    pub(crate) fn remove_policy(&mut self, name: &str) {
+        self.policies.remove(name);
+    }
+
+    pub(crate) fn put_target(&mut self, target: BackupTarget) {
+        self.targets.insert(target.name.clone(), Row::new(target));
+    }
+
+    pub(crate) fn remove_target(&mut self, name: &str) {
+        self.targets.remove(name);
     }
 
     pub(crate) fn put_service(&mut self, service: Service) {

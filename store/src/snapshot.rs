@@ -40,12 +40,16 @@ impl State {
         let retired = self.retired.values().map(|r| Record::Retired(*r.record));
         let certificates = self.certificates().map(|c| Record::Certificate(Box::new(c.as_ref().clone())));
         let edge_keys = self.edge_keys().map(|k| Record::EdgeKeys(Box::new(k.as_ref().clone())));
+        let groups = self.volume_groups().map(|g| Record::VolumeGroup(Box::new(g.as_ref().clone())));
+        let policies = self.volume_policies().map(|p| Record::VolumePolicy(Box::new(p.as_ref().clone())));
+        let targets = self.backup_targets().map(|t| Record::BackupTarget(Box::new(t.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
             .chain(restarts)
             .chain(requests)
             .chain(retired)
             .chain(certificates)
             .chain(edge_keys)
+            .chain(groups.chain(policies).chain(targets))
             .chain(std::iter::once(Record::Cursor(cursor)))
     }
 
@@ -110,6 +114,22 @@ impl State {
                 Record::EdgeKeys(keys) => {
                     once(state.edge_keys.is_none(), || "the keys of the edge".into())?;
                     state.put_edge_keys(*keys);
+                }
+                Record::VolumeGroup(group) => {
+                    once(!state.groups.contains_key(&group.id), || format!("group {}", group.id))?;
+                    for name in &group.volumes {
+                        once(state.group_of_volume(name).is_none(), || format!("volume {name}"))?;
+                    }
+                    state.put_group(*group);
+                }
+                Record::VolumePolicy(policy) => {
+                    let name = &policy.name;
+                    once(!state.policies.contains_key(name), || format!("the settings of volume {name}"))?;
+                    state.put_policy(*policy);
+                }
+                Record::BackupTarget(target) => {
+                    once(!state.targets.contains_key(&target.name), || format!("backup target {}", target.name))?;
+                    state.put_target(*target);
                 }
                 Record::Cursor(last) => cursor = Some(last),
             }

@@ -14,7 +14,8 @@ use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Protocol, share_address};
 use rswarm_types::task::{Slot, Task};
-use rswarm_types::{NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs};
+use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy};
+use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs};
 
 use crate::indexes::{Holder, HostPort, Indexes, Load};
 use crate::rows::Row;
@@ -33,6 +34,9 @@ pub struct State {
     pub(crate) retired: OrdMap<u16, Row<RetiredNumber>>,
     pub(crate) certificates: OrdMap<String, Row<ManagedCertificate>>,
     pub(crate) edge_keys: Option<Row<EdgeKeys>>,
+    pub(crate) groups: OrdMap<GroupId, Row<VolumeGroup>>,
+    pub(crate) policies: OrdMap<String, Row<VolumePolicy>>,
+    pub(crate) targets: OrdMap<String, Row<BackupTarget>>,
     /// The last address allocated in each network, per address family.
     pub(crate) address_cursors: OrdMap<NetworkId, Addresses>,
     pub(crate) position: Position,

@@ -16,6 +16,7 @@ use crate::standalone::ContainerNetworks;
 use crate::task::{Slot, Task, TaskStatus};
 use crate::task_state::DesiredState;
 use crate::units::TimestampMs;
+use crate::volume::{BackupTarget, VolumeChange, VolumeGroup, VolumePolicy};
 
 /// Sender of a request, as identified by the manager that received it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -198,6 +199,8 @@ pub enum Body {
     SetPlace(Box<ContainerNetworks>),
     /// One step in obtaining the certificates of the edge.
     Edge(EdgeChange),
+    /// A change to the records of managed volumes.
+    Volume(Box<VolumeChange>),
 
     /// Status report of an agent. Ignored if the session with this epoch is no longer the current one.
     Report {
@@ -235,6 +238,8 @@ pub struct StackChange {
     pub services: Vec<StackService>,
     /// Remove services of the stack that are not in `services`.
     pub prune: bool,
+    /// Settings of the stack's volumes. They replace those of its last deploy.
+    pub volumes: Vec<VolumePolicy>,
 }
 
 /// Service in a [`StackChange`].
@@ -313,6 +318,8 @@ pub enum Change {
     ForgetNetwork {
         network: NetworkId,
     },
+    /// Changes the records of managed volumes. Ignored if [`Body::Volume`] would be refused.
+    Volume(Box<VolumeChange>),
 }
 
 /// Task to create.
@@ -391,6 +398,9 @@ pub enum Record {
     Retired(RetiredNumber),
     Certificate(Box<ManagedCertificate>),
     EdgeKeys(Box<EdgeKeys>),
+    VolumeGroup(Box<VolumeGroup>),
+    VolumePolicy(Box<VolumePolicy>),
+    BackupTarget(Box<BackupTarget>),
     Cursor(Cursor),
 }
 

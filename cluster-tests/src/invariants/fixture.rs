@@ -118,6 +118,7 @@ impl Cluster {
             Record::Cluster(_) => 0,
             Record::Node(_) => 1,
             Record::Network(_) | Record::Payload(_) | Record::Certificate(_) | Record::EdgeKeys(_) => 2,
+            Record::VolumeGroup(_) | Record::VolumePolicy(_) | Record::BackupTarget(_) => 2,
             Record::Service(_) => 3,
             Record::Task(_) => 4,
             Record::Restarts(_) | Record::Request(_) | Record::Retired(_) => 5,

@@ -1,5 +1,6 @@
 //! The cluster's record of a group of volumes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::BackupStatus;
@@ -19,7 +20,7 @@ pub struct VolumeGroup {
     pub id: GroupId,
     /// Name of the group's first volume. It never changes, because it also names the repository of the backups.
     pub name: String,
-    /// Names of the volumes, sorted.
+    /// Names of the volumes, sorted. Empty only in a group that is being released.
     pub volumes: Vec<String>,
     /// The only node that may write. `None` = no node has the data, and tasks wait for a restore.
     pub owner: Option<NodeId>,
@@ -28,10 +29,16 @@ pub struct VolumeGroup {
     pub origin: Origin,
     /// The owner has reported a mark for `owned_since`. From then on, a missing mark means a lost disk.
     pub is_marked: bool,
+    /// The highest copy id that a node has reported. An owner's mark with a lower one is outdated.
+    pub sent: CopyId,
+    /// The last `Extend` entry. Earlier copies lack a volume.
+    pub extended: EntryId,
+    /// The owner's containers need a lease. This follows the settings while the group is ready.
+    pub needs_lease: bool,
     /// The owner has confirmed that its reapers enforce the lease.
     pub has_lease: bool,
     pub phase: Phase,
-    /// The last entry that changed the phase or the owner.
+    /// The last entry that changed the phase, the owner or `needs_lease`.
     pub entry: EntryId,
     /// Cluster time of `entry`.
     pub since: TimestampMs,
@@ -39,6 +46,8 @@ pub struct VolumeGroup {
     pub progressed: TimestampMs,
     /// Nodes that receive copies, in the order of their ids. The owner is among them if it has a copy for backups.
     pub replicas: Vec<Replica>,
+    /// Nodes that have a mark, or were told to write one, in the order of their ids.
+    pub holders: Vec<NodeId>,
     pub kept: Vec<KeptCopy>,
     /// Disk space of all volumes.
     pub size: Bytes,
@@ -49,6 +58,8 @@ pub struct VolumeGroup {
     /// Why the owner cannot do what it should; empty = no problem.
     pub problem: String,
     pub backup: BackupStatus,
+    /// Why the `after` hook of the running backup failed. It becomes a part of the backup's result.
+    pub hook_error: String,
 }
 
 /// Where an owner's data comes from.
@@ -57,8 +68,8 @@ pub enum Origin {
     /// The node's own folders. A volume that does not exist yet is created by its first task.
     #[default]
     Adopted,
-    /// The copy that the former owner sent after it sealed its folders for this `Stop` entry.
-    Moved { seal: EntryId },
+    /// The copy that the former owner sent after it sealed its folders.
+    Moved { copy: CopyLabel },
     /// This standby copy, or a newer one. Later writes of the former owner are missing.
     Promoted { copy: CopyId },
     /// The folder that the node filled for the restore that began with this entry.
@@ -104,8 +115,10 @@ pub struct Move {
     pub limit: Bytes,
     /// A drain started the move, and not a user.
     pub is_drain: bool,
-    /// The drafts are complete, and the target has the images of the tasks.
+    /// The drafts are complete.
     pub is_drafted: bool,
+    /// The target has the images of the tasks.
+    pub has_images: bool,
 }
 
 /// A restore that has begun.
@@ -117,6 +130,8 @@ pub struct Restore {
     pub source: RestoreSource,
     /// The new folder is complete, and the tasks must stop.
     pub is_filled: bool,
+    /// The owner has stopped its tasks and sealed its folders.
+    pub is_sealed: bool,
 }
 
 /// Data to restore.
@@ -186,6 +201,8 @@ pub struct CopyLabel {
     pub seal: Option<EntryId>,
     /// The `StartBackup` entry for which the copy was made.
     pub backup: Option<EntryId>,
+    /// Tasks wrote while the copy was made. It shows no single instant, so no failover may use it.
+    pub is_unpaused: bool,
 }
 
 /// Folders that may have writes which no other copy has. Only `volume rm --kept` deletes them.
@@ -241,5 +258,40 @@ impl VolumeGroup {
     /// Returns the copy on a node.
     pub fn replica(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)
+    }
+
+    /// Returns the nodes that the record names. They all get the group's orders.
+    pub fn nodes(&self) -> BTreeSet<NodeId> {
+        let replicas = self.replicas.iter().map(|replica| replica.node);
+        let kept = self.kept.iter().map(|kept| kept.node);
+        self.holders.iter().copied().chain(self.owner).chain(replicas).chain(kept).collect()
+    }
+
+    /// Returns the copy on a node, if a failover can use it.
+    pub fn usable_copy(&self, node: NodeId) -> Option<CopyLabel> {
+        let is_usable = |copy: &CopyLabel| !copy.is_unpaused && copy.id.owned_since >= self.extended;
+        self.replica(node)?.copy.filter(is_usable)
+    }
+
+    /// Makes the group unconfirmed. A move, restore or failover that is under way fails.
+    pub fn doubt(&mut self, entry: EntryId, at: TimestampMs, reason: String) {
+        self.fail(at, &reason);
+        self.enter(Phase::Unconfirmed { reason, answers: Vec::new() }, entry, at);
+    }
+
+    /// Records the failure of the move, restore or failover that is under way, if any.
+    pub fn fail(&mut self, at: TimestampMs, reason: &str) {
+        let began = match &self.phase {
+            Phase::Copying(moving) | Phase::Stopping(moving) => moving.began,
+            Phase::Restoring(restore) => restore.began,
+            Phase::Fencing { .. } => self.entry,
+            Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return,
+        };
+        self.outcome = Some(Outcome { began, at, is_success: false, message: reason.to_owned() });
+    }
+
+    /// Starts a phase.
+    pub fn enter(&mut self, phase: Phase, entry: EntryId, at: TimestampMs) {
+        (self.phase, self.entry, self.since, self.progressed) = (phase, entry, at, at);
     }
 }

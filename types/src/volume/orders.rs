@@ -5,8 +5,8 @@ use crate::id::{GroupId, NodeId};
 use crate::table::Row;
 use crate::units::Bytes;
 
-/// A group as one node sees it. Nodes get the groups that name them, that their tasks mount, or of which they have
-/// reported a mark. The ledger keeps the orders, but without `images`.
+/// A group as one node sees it. Nodes get the groups that name them ([`VolumeGroup::nodes`]) or that their tasks mount.
+/// The ledger keeps the orders, but without `images`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeOrders {
     pub group: VolumeGroup,
@@ -71,6 +71,10 @@ pub struct VolumeReport {
     pub failed_sends: Vec<(NodeId, String)>,
     /// The node's work for the backup that began with this entry. Only the last step reports a result with a snapshot.
     pub backup: Option<(EntryId, BackupWork)>,
+    /// Why the `after` hook of the backup that began with this entry failed.
+    pub hook_error: Option<(EntryId, String)>,
+    /// Why the owner's disk does not have the data that the record describes; empty = it has.
+    pub doubt: String,
     /// Why the node cannot take on its role; empty = no problem.
     pub problem: String,
 }

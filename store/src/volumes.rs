@@ -1,0 +1,71 @@
+//! Reads the records of managed volumes, their settings and the backup targets.
+
+use std::sync::Arc;
+
+use rswarm_types::GroupId;
+use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy, VolumeSettings};
+
+use crate::state::State;
+
+/// Template in the name of a policy that stands for any number.
+const SLOT: &str = "{{.Task.Slot}}";
+
+impl State {
+    /// Returns all groups of managed volumes, ordered by id.
+    pub fn volume_groups(&self) -> impl Iterator<Item = &Arc<VolumeGroup>> {
+        self.groups.values().map(|row| &row.record)
+    }
+
+    pub fn volume_group(&self, id: GroupId) -> Option<&Arc<VolumeGroup>> {
+        self.groups.get(&id).map(|row| &row.record)
+    }
+
+    /// Returns the group of a volume; `None` = the volume is not managed.
+    pub fn group_of_volume(&self, name: &str) -> Option<&Arc<VolumeGroup>> {
+        self.indexes.volumes.get(name).and_then(|id| self.volume_group(*id))
+    }
+
+    /// Returns all settings of volumes, ordered by name.
+    pub fn volume_policies(&self) -> impl Iterator<Item = &Arc<VolumePolicy>> {
+        self.policies.values().map(|row| &row.record)
+    }
+
+    /// Returns the settings with exactly this name, or else those whose name has the slot template in place of a number.
+    pub fn volume_policy(&self, name: &str) -> Option<&Arc<VolumePolicy>> {
+        let exact = self.policies.get(name).map(|row| &row.record);
+        exact.or_else(|| patterns(name).find_map(|pattern| self.policies.get(&pattern)).map(|row| &row.record))
+    }
+
+    /// Returns the settings of a group. For each setting, the first volume that has it decides.
+    pub fn volume_settings(&self, group: &VolumeGroup) -> VolumeSettings {
+        let policies = group.volumes.iter().filter_map(|name| self.volume_policy(name));
+        policies.fold(VolumeSettings::default(), |first, policy| {
+            let next = &policy.settings;
+            VolumeSettings {
+                drain: first.drain.or(next.drain),
+                max_pause: first.max_pause.or(next.max_pause),
+                backup: first.backup.or_else(|| next.backup.clone()),
+                standby: first.standby.or_else(|| next.standby.clone()),
+                failover: first.failover.or(next.failover),
+            }
+        })
+    }
+
+    /// Returns all backup targets, ordered by name.
+    pub fn backup_targets(&self) -> impl Iterator<Item = &Arc<BackupTarget>> {
+        self.targets.values().map(|row| &row.record)
+    }
+
+    pub fn backup_target(&self, name: &str) -> Option<&Arc<BackupTarget>> {
+        self.targets.get(name).map(|row| &row.record)
+    }
+}
+
+/// Returns the name with the slot template in place of each number in turn, the last number first.
+fn patterns(name: &str) -> impl Iterator<Item = String> {
+    let is_digit = move |at: usize| name.as_bytes().get(at).is_some_and(u8::is_ascii_digit);
+    (0..name.len()).rev().filter(move |at| is_digit(*at)).map(move |start| {
+        let rest = name[start..].trim_start_matches(|c: char| c.is_ascii_digit());
+        format!("{}{SLOT}{rest}", &name[..start])
+    })
+}
