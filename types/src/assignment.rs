@@ -20,6 +20,7 @@ use crate::task::{Attachment, EndpointState, Slot};
 use crate::task_state::{DesiredState, TaskState};
 use crate::tunnel::TunnelKey;
 use crate::units::TimestampMs;
+use crate::volume::VolumeOrders;
 
 /// Position in the cluster's history. Workers refuse assignments that are older than those they have already seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -165,6 +166,8 @@ pub struct Assignments {
     /// Endpoints, by the ids of their tasks.
     pub endpoints: Table<Endpoint>,
     pub peers: Table<Peer>,
+    /// Groups of managed volumes that concern the node. Empty below feature level 4.
+    pub volumes: Table<VolumeOrders>,
     /// Table of the node's edge. It contains keys, so the node never writes it to disk.
     pub edge: Arc<EdgeTable>,
     /// Control addresses of all managers.

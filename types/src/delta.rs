@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use crate::assignment::{Assignments, LogId};
-use crate::id::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
+use crate::id::{GroupId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::table::{Change, Row, Table};
 
 /// Changes that turn one version of the assignments into the next.
@@ -29,6 +29,7 @@ pub struct Gone {
     pub endpoints: Vec<TaskId>,
     pub peers: Vec<NodeId>,
     pub payloads: Vec<(PayloadId, u64)>,
+    pub volumes: Vec<GroupId>,
     /// The edge's previous table is gone, and [`Delta::changed`] contains the new one.
     pub edge: bool,
 }
@@ -44,6 +45,7 @@ impl Delta {
             endpoints: changed(&from.endpoints, &to.endpoints, &mut gone.endpoints),
             peers: changed(&from.peers, &to.peers, &mut gone.peers),
             payloads: changed(&from.payloads, &to.payloads, &mut gone.payloads),
+            volumes: changed(&from.volumes, &to.volumes, &mut gone.volumes),
             edge: if gone.edge { Arc::clone(&to.edge) } else { Arc::default() },
             log_id: to.log_id,
             node: to.node.clone(),
@@ -63,6 +65,7 @@ impl Delta {
             endpoints,
             peers,
             payloads,
+            volumes,
             node,
             managers,
             edge: _,
@@ -75,6 +78,7 @@ impl Delta {
             && endpoints.is_empty()
             && peers.is_empty()
             && payloads.is_empty()
+            && volumes.is_empty()
             && self.gone == Gone::default()
             && *node == from.node
             && *managers == from.managers
@@ -93,6 +97,7 @@ impl Delta {
             endpoints: merged(to.endpoints, &changed.endpoints, &gone.endpoints),
             peers: merged(to.peers, &changed.peers, &gone.peers),
             payloads: merged(to.payloads, &changed.payloads, &gone.payloads),
+            volumes: merged(to.volumes, &changed.volumes, &gone.volumes),
             edge: if gone.edge { changed.edge } else { to.edge },
             ..changed
         })

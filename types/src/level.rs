@@ -57,6 +57,9 @@ pub const IMAGE_NAMES_LEVEL: u32 = 4;
 /// Level from which a replacement can keep the spec of its predecessor, and slots remember the last runs of jobs.
 pub const HEALING_LEVEL: u32 = 4;
 
+/// Level from which volumes can be managed, and a drain takes them along.
+pub const VOLUMES_LEVEL: u32 = 4;
+
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];
@@ -137,6 +140,8 @@ impl Body {
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
+            Self::Volume(_) => VOLUMES_LEVEL,
+            Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(_))) => VOLUMES_LEVEL,
             Self::Reconcile(changes)
                 if changes.iter().any(|c| matches!(c, Change::CreateTask(task) if task.spec_of.is_some())) =>
             {
@@ -171,6 +176,7 @@ impl StackChange {
     #[must_use]
     pub fn needs_level(&self) -> u32 {
         let of_others = match self.payloads.is_empty() {
+            _ if !self.volumes.is_empty() => VOLUMES_LEVEL,
             _ if self.networks.iter().any(|network| !network.spec.ipam.options.is_empty()) => 4,
             _ if self.networks.iter().any(|network| network.spec.is_clusterwide) => 3,
             true => 1,

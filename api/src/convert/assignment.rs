@@ -22,13 +22,13 @@ wire_struct!(NodeOrders => pb::NodeOrders {
     id, number, ingress, role, member, control, data_path_port, encrypted_port, cluster, level
 });
 wire_struct!(Assignments => pb::Assignments {
-    tasks, payloads, networks, services, endpoints, peers, edge, managers, now; log_id, node
+    tasks, payloads, networks, services, endpoints, peers, edge, volumes, managers, now; log_id, node
 });
 
 impl Wire for Delta {
     type Pb = pb::AssignmentChanges;
     fn to_pb(&self) -> pb::AssignmentChanges {
-        let Gone { tasks, networks, services, endpoints, peers, payloads, edge } = &self.gone;
+        let Gone { tasks, networks, services, endpoints, peers, payloads, volumes, edge } = &self.gone;
         pb::AssignmentChanges {
             from: Some(self.from.to_pb()),
             changed: Some(self.changed.to_pb()),
@@ -38,6 +38,7 @@ impl Wire for Delta {
             gone_endpoints: endpoints.to_pb(),
             gone_peers: peers.to_pb(),
             gone_payloads: payloads.to_pb(),
+            gone_volumes: volumes.to_pb(),
             gone_edge: *edge,
         }
     }
@@ -52,6 +53,7 @@ impl Wire for Delta {
                 endpoints: Wire::from_pb(pb.gone_endpoints)?,
                 peers: Wire::from_pb(pb.gone_peers)?,
                 payloads: Wire::from_pb(pb.gone_payloads)?,
+                volumes: Wire::from_pb(pb.gone_volumes)?,
                 edge: pb.gone_edge,
             },
         })

@@ -16,7 +16,7 @@ wire_struct!(Caller => pb::Caller { node, role });
 wire_struct!(Command => pb::Command { at, wall, request, needs_level, asked; caller, body });
 wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
-wire_struct!(StackChange => pb::StackChange { name, networks, payloads, services, prune });
+wire_struct!(StackChange => pb::StackChange { name, networks, payloads, services, prune, volumes });
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of; slot
 });
@@ -147,6 +147,7 @@ impl Wire for Body {
             Self::DeployStack(change) => Pb::DeployStack(change.to_pb()),
             Self::RemoveStack { name } => Pb::RemoveStack(m::RemoveStack { name: name.clone() }),
             Self::Edge(change) => Pb::Edge(change.to_pb()),
+            Self::Volume(change) => Pb::Volume(change.to_pb()),
             Self::SetPlace(place) => Pb::SetPlace(place.to_pb()),
             Self::Reconcile(changes) => Pb::Reconcile(m::Reconcile { changes: changes.to_pb() }),
             Self::Report { node, epoch, statuses } => {
@@ -249,6 +250,7 @@ impl Wire for Body {
             Pb::DeployStack(m) => Self::DeployStack(Wire::from_pb(m)?),
             Pb::RemoveStack(m) => Self::RemoveStack { name: m.name },
             Pb::Edge(change) => Self::Edge(Wire::from_pb(change)?),
+            Pb::Volume(change) => Self::Volume(Wire::from_pb(change)?),
             Pb::SetPlace(place) => Self::SetPlace(Wire::from_pb(place)?),
             Pb::Reconcile(m) => Self::Reconcile(Wire::from_pb(m.changes)?),
             Pb::Report(m) => {
@@ -298,6 +300,7 @@ impl Wire for Change {
                 version: *version,
                 rebalance: Some(rebalance.to_pb()),
             }),
+            Self::Volume(change) => Pb::Volume(change.to_pb()),
             Self::ForgetService { service } => Pb::ForgetService(m::ForgetService { service: service.to_pb() }),
             Self::ForgetNetwork { network } => Pb::ForgetNetwork(m::ForgetNetwork { network: network.to_pb() }),
         };
@@ -337,6 +340,7 @@ impl Wire for Change {
                 version: m.version,
                 rebalance: required(m.rebalance, "SetRebalance.rebalance")?,
             },
+            Pb::Volume(change) => Self::Volume(Wire::from_pb(change)?),
             Pb::ForgetService(m) => Self::ForgetService { service: Wire::from_pb(m.service)? },
             Pb::ForgetNetwork(m) => Self::ForgetNetwork { network: Wire::from_pb(m.network)? },
         })
@@ -491,6 +495,9 @@ impl Wire for Record {
             Self::Retired(r) => Pb::Retired(r.to_pb()),
             Self::Certificate(r) => Pb::Certificate(r.to_pb()),
             Self::EdgeKeys(r) => Pb::EdgeKeys(r.to_pb()),
+            Self::VolumeGroup(r) => Pb::VolumeGroup(r.to_pb()),
+            Self::VolumePolicy(r) => Pb::VolumePolicy(r.to_pb()),
+            Self::BackupTarget(r) => Pb::BackupTarget(r.to_pb()),
             Self::Cursor(r) => Pb::Cursor(r.to_pb()),
         };
         pb::Record { record: Some(record), shared_spec: None }
@@ -510,6 +517,9 @@ impl Wire for Record {
             Pb::Retired(r) => Self::Retired(Wire::from_pb(r)?),
             Pb::Certificate(r) => Self::Certificate(Wire::from_pb(r)?),
             Pb::EdgeKeys(r) => Self::EdgeKeys(Wire::from_pb(r)?),
+            Pb::VolumeGroup(r) => Self::VolumeGroup(Wire::from_pb(r)?),
+            Pb::VolumePolicy(r) => Self::VolumePolicy(Wire::from_pb(r)?),
+            Pb::BackupTarget(r) => Self::BackupTarget(Wire::from_pb(r)?),
             Pb::Cursor(r) => Self::Cursor(Wire::from_pb(r)?),
             // This record contains the feature level of a snapshot. Readers check and skip it, so it is never
             // converted.

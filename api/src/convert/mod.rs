@@ -8,3 +8,4 @@ mod payload;
 mod session;
 mod spec;
 mod standalone;
+mod volume;
