@@ -44,6 +44,7 @@ mod server;
 pub mod standings;
 pub mod token;
 pub mod troubles;
+mod volume_relay;
 mod volumes;
 
 pub use assign::SentTable;

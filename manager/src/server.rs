@@ -182,6 +182,7 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
     type CarryStream = ReceiverStream<Result<pb::StreamTaken, Status>>;
     type EnterStream = ReceiverStream<Result<pb::EnterMessage, Status>>;
     type FetchBlobStream = PartStream;
+    type SendVolumesStream = ReceiverStream<Result<pb::EnterMessage, Status>>;
 
     async fn session(&self, request: Request<Streaming<pb::UpMessage>>) -> Answer<Self::SessionStream> {
         // Also accept removed nodes. The session then tells them that they were removed.
@@ -282,6 +283,11 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
     async fn fetch_blob(&self, request: Request<pb::FetchBlobRequest>) -> Answer<Self::FetchBlobStream> {
         let node = node_of(&self.core, &request)?.node;
         images::fetch(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn send_volumes(&self, request: Request<Streaming<pb::EnterMessage>>) -> Answer<Self::SendVolumesStream> {
+        let node = node_of(&self.core, &request)?.node;
+        crate::volume_relay::connect(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
     }
 
     async fn newest_image(&self, request: Request<pb::NewestImageRequest>) -> Answer<pb::NewestImageReply> {

@@ -29,6 +29,7 @@ mod sys;
 mod user;
 mod user_map;
 mod user_namespace;
+mod watchdog;
 
 pub use callers::Callers;
 pub use capability::DefaultCapabilities;
@@ -42,7 +43,7 @@ pub use plan::{
 };
 pub use rswarm_image::{Blocking, blocking, blocking_in};
 pub use runtime::{
-    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, InwardHalf, OpenError, OperateError, Outcome,
+    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, OpenError, OperateError, Outcome,
     OutwardHalf, Runtime, RuntimeConfig, StartError, StartErrorKind, Started, States,
 };
 pub use shim::shim_main;
@@ -51,3 +52,4 @@ pub use state::Backend;
 pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;
+pub use watchdog::uptime;

@@ -199,6 +199,7 @@ impl Worker {
                     _ => caller.refuse(EnterFailure::Other, "this host has no images".to_owned()).await,
                 };
             }
+            Some(What::ReceiveVolumes(order)) => return self.inner.host.offer_volumes(order, caller).await,
             Some(what @ (What::Build(_) | What::ReadBuildCache(_))) => {
                 return self.inner.host.order_build(BuildOrder { what, caller }).await;
             }

@@ -262,6 +262,11 @@ pub trait Host: Send + Sync + 'static {
         order.caller.refuse(pb::EnterFailure::Other, "this host does not build images".to_owned()).await;
     }
 
+    /// Offers a copy of managed volumes from another node to this node.
+    async fn offer_volumes(&self, _order: pb::ReceiveVolumesOrder, caller: Caller) {
+        caller.refuse(pb::EnterFailure::Other, "this host has no managed volumes".to_owned()).await;
+    }
+
     /// Sends a part of a local image to another node.
     async fn give_part(&self, _part: pb::ReadBlobOrder, caller: Caller) {
         caller.refuse(pb::EnterFailure::Other, "this host has no images".to_owned()).await;
@@ -278,6 +283,11 @@ pub trait Host: Send + Sync + 'static {
     /// Measures this node and its connections to others. Takes no longer than `EXAMINE_TIMEOUT`, and
     /// changes nothing.
     async fn examine(&self, request: &ExamineRequest) -> Examination;
+
+    /// Returns the part of the host that handles managed volumes, if it has one and is in a cluster.
+    fn volumes(self: Arc<Self>) -> Option<Arc<dyn crate::volumes::VolumeHost>> {
+        None
+    }
 
     /// Publishes an event.
     fn tell(&self, _kind: &str, _action: String, _id: String, _attributes: BTreeMap<String, String>) {}

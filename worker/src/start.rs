@@ -39,7 +39,7 @@ use crate::neighbours::tell_images;
 use crate::network;
 use crate::news::{WorkerEvent, tell};
 use crate::payload_files::{NodeFacts, PayloadFiles};
-use crate::real_host::RealHost;
+use crate::real_host::{Managed, RealHost};
 use crate::session::SessionClient;
 use crate::shared::Shared;
 use crate::tunnel_keys::KeyKeeper;
@@ -68,6 +68,8 @@ pub enum WorkerError {
     TunnelKeys(#[source] std::io::Error),
     #[error("cannot read the records of this node's containers")]
     Records(#[source] std::io::Error),
+    #[error("cannot read the marks of managed volumes: {0}")]
+    Marks(String),
     #[error("opening the ledger was interrupted")]
     CutOff(#[from] tokio::task::JoinError),
 }
@@ -157,7 +159,7 @@ impl WorkerConfig {
         }
     }
 
-    fn host(&self, overlay: Overlay, netd_cgroups: Vec<PathBuf>) -> RealHost {
+    fn host(&self, overlay: Overlay, managed: Managed, netd_cgroups: Vec<PathBuf>) -> RealHost {
         let (node, _) = self.identity();
         let payloads = PayloadFiles::new(self.run_dir.join(PAYLOADS));
         let cgroups: Vec<PathBuf> = netd_cgroups.iter().map(|of_netd| of_netd.with_file_name("edge")).collect();
@@ -169,6 +171,7 @@ impl WorkerConfig {
             seen: Mutex::default(),
             images: self.images.clone(),
             volumes: self.volumes.clone(),
+            managed,
             held: Mutex::default(),
             edge: Arc::new(Edge::new(launch, overlay.clone(), payloads.clone())),
             overlay,
@@ -222,7 +225,9 @@ impl Worker {
         })
         .await?;
         let keeper = KeyKeeper { ring, overlay: overlay.clone(), life: config.tunnel_key_life };
-        let host = config.host(overlay.clone(), netd_cgroups);
+        let is_alone = config.place.is_none() && config.shut_out.is_none();
+        let managed = Managed::open(&config.runtime, &config.volumes, config.exe.clone(), is_alone).await;
+        let host = config.host(overlay.clone(), managed.map_err(WorkerError::Marks)?, netd_cgroups);
         let running = host.containers().into_iter().filter(|(_, container)| container.is_running());
         host.payloads.keep_only(&running.map(|(id, _)| id).collect());
         let (node, cluster) = config.identity();
@@ -232,7 +237,7 @@ impl Worker {
             None => tracing::info!("worker starts without a cluster"),
         }
         let (link, managers, raft_lost) = config.link();
-        let edge = Arc::clone(&host.edge);
+        let (edge, hooks) = (Arc::clone(&host.edge), host.managed.keep_hooks());
         let parts = Parts {
             node,
             host: Arc::new(host),
@@ -248,6 +253,7 @@ impl Worker {
         let records = open_records(parts.standalone.clone(), config.is_first).await?;
         let records = name_volumes(records, config.images.clone()).await?;
         let (worker, events) = Self::begin(parts, opened, remembered, records);
+        worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(hooks).boxed());
         worker.follow_surroundings(config, keeper, overlay, edge);
         Ok((worker, events))
     }

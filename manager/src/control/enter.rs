@@ -12,18 +12,14 @@ use rswarm_types::service::Service;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{Refusal, ServiceId, TaskId, level};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
 use super::authorize::Need;
 use super::{ControlService, refuse};
-use crate::dispatcher::{Entry, call};
+use crate::dispatcher::{call, forward};
 
 /// Feature level of nodes that support this.
 const ENTER_LEVEL: u32 = 2;
-/// Maximum number of messages that wait for the client. Each contains up to 64 KiB.
-const QUEUE_LENGTH: usize = 4;
 
 pub(super) type EnterStream = BoxStream<'static, Result<pb::EnterMessage, Status>>;
 
@@ -67,62 +63,13 @@ impl ControlService {
             return Err(refuse(unreachable(&node, "it is down")));
         }
         let entry = call(&self.core, &self.peers, node.id).await.map_err(|why| refuse(unreachable(&node, why)))?;
-        let order = pb::EnterMessage { message: Some(Message::Order(order)) };
-        let lost = || refuse(unreachable(&node, "the connection was lost"));
-        entry.hears.send(Ok(order)).await.map_err(|_| lost())?;
-        let (hears, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let stop = self.core.stopping();
-        self.core.tasks().spawn(async move {
-            stop.run_until_cancelled(join(says, hears, entry)).await;
-        });
-        Ok(ReceiverStream::new(receiver).boxed())
+        let answers = forward(&self.core, order, says, entry).await;
+        Ok(answers.ok_or_else(|| refuse(unreachable(&node, "the connection was lost")))?.boxed())
     }
 }
 
 fn unreachable(node: &Node, why: &str) -> Refusal {
     Refusal::Conflict(format!("the container is on node {}, which cannot be reached: {why}", node.display_name()))
-}
-
-/// Forwards messages in both directions, until the node closes the stream or the client disconnects.
-async fn join(
-    mut says: Streaming<pb::EnterMessage>,
-    hears: mpsc::Sender<Result<pb::EnterMessage, Status>>,
-    entry: Entry,
-) {
-    let Entry { says: mut node_says, hears: node_hears } = entry;
-    let inward = async {
-        while let Ok(Some(message)) = says.message().await {
-            if node_hears.send(Ok(message)).await.is_err() {
-                // The node has ended the stream. Do not return, because that would cancel `outward`, which may still
-                // have to forward the node's last message.
-                std::future::pending::<()>().await;
-            }
-        }
-    };
-    let outward = async {
-        loop {
-            let message = match node_says.message().await {
-                Ok(Some(message)) => message,
-                // The node closed the stream normally, so there is no error to report.
-                Ok(None) => return,
-                Err(_) => {
-                    let _ = hears
-                        .send(Err(Status::deadline_exceeded("the connection to the container's node was lost")))
-                        .await;
-                    return;
-                }
-            };
-            let is_last = matches!(message.message, Some(Message::End(_)));
-            if hears.send(Ok(message)).await.is_err() || is_last {
-                return;
-            }
-        }
-    };
-    tokio::select! {
-        () = inward => {}
-        () = outward => {}
-        () = hears.closed() => {}
-    }
 }
 
 /// Returns the record of a standalone container by its full name or id. Managers only know such containers if they have

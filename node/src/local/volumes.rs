@@ -20,7 +20,7 @@ fn refused(error: &VolumeError) -> Status {
     match error {
         VolumeError::BadName(_) => Status::invalid_argument(text),
         VolumeError::NotFound(_) | VolumeError::Plugin(PluginError::Missing { .. }) => Status::not_found(text),
-        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } | VolumeError::Mounted { .. } => {
+        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } | VolumeError::Mounted { .. } | VolumeError::Managed(_) => {
             Status::already_exists(text)
         }
         VolumeError::Quota(_) | VolumeError::Plugin(_) | VolumeError::Mount { .. } | VolumeError::Io { .. } => {
@@ -117,13 +117,19 @@ impl LocalApi {
             let view = self.daemon.membership.view();
             (view.member.as_ref().map(|member| member.worker.clone()), view.state.clone())
         };
+        let (mut managed, others): (Vec<_>, Vec<_>) =
+            request.names.into_iter().partition(|name| self.daemon.volumes.is_managed(name));
         let names = match (worker, state) {
             (_, State::NoCluster | State::Removed(_)) => Ok(Vec::new()),
-            (Some(worker), _) => worker.needed_volumes(request.names).await,
+            (Some(worker), _) => worker.needed_volumes(others).await,
             (None, State::Locked) => Err("this manager is locked".to_owned()),
             (None, _) => Err("this node is not connected to its cluster".to_owned()),
         };
-        names.map(|names| pb::VolumeNames { names }).map_err(|why| {
+        let names = names.map(|names| {
+            managed.extend(names);
+            pb::VolumeNames { names: managed }
+        });
+        names.map_err(|why| {
             Status::failed_precondition(format!(
                 "cannot tell which volumes services need: {why}\n       \
                  try again when a manager answers, or remove volumes by name: rswarm volume rm VOLUME"

@@ -287,14 +287,7 @@ impl Hierarchies {
     ///
     /// If the kernel does not support it, or if it takes too long.
     pub fn freeze(&self, cgroup: &str, is_frozen: bool) -> io::Result<()> {
-        match (self.v1_with("freezer"), &self.v2) {
-            (Some(point), _) => {
-                let state = if is_frozen { "FROZEN" } else { "THAWED" };
-                write(&below(point, cgroup).join("freezer.state"), state)?;
-            }
-            (None, Some(point)) => write(&below(point, cgroup).join("cgroup.freeze"), u8::from(is_frozen))?,
-            (None, None) => return Err(ErrorKind::Unsupported.into()),
-        }
+        self.begin_freeze(cgroup, is_frozen)?;
         let since = Instant::now();
         while self.is_frozen(cgroup) != is_frozen {
             if since.elapsed() > SETTLE_MAX {
@@ -303,6 +296,17 @@ impl Hierarchies {
             sleep(STEP);
         }
         Ok(())
+    }
+
+    /// Like [`Self::freeze`], but does not wait until all processes have stopped.
+    pub(crate) fn begin_freeze(&self, cgroup: &str, is_frozen: bool) -> io::Result<()> {
+        match (self.v1_with("freezer"), &self.v2) {
+            (Some(point), _) => {
+                write(&below(point, cgroup).join("freezer.state"), if is_frozen { "FROZEN" } else { "THAWED" })
+            }
+            (None, Some(point)) => write(&below(point, cgroup).join("cgroup.freeze"), u8::from(is_frozen)),
+            (None, None) => Err(ErrorKind::Unsupported.into()),
+        }
     }
 
     /// Returns whether the cgroup is paused.

@@ -3,6 +3,7 @@
 mod adopt;
 mod cgroups;
 mod enter;
+mod gates;
 mod keep_logs;
 mod program;
 mod remove;
@@ -45,6 +46,7 @@ use table::{Entry, Table};
 pub(crate) use remove::gone;
 
 pub use enter::{Entered, ExecError, ExecOutcome, InwardHalf, OutwardHalf};
+pub use gates::Frozen;
 pub use start::{StartError, StartErrorKind, Started};
 pub use table::States;
 
@@ -155,6 +157,7 @@ struct Inner {
     is_after_boot: bool,
     hierarchies: Hierarchies,
     table: Mutex<Table>,
+    gates: gates::Gates,
     /// Ids of the containers to which a client will attach at their next start.
     awaited: Mutex<BTreeSet<String>>,
     /// Containers whose log is forwarded to a server.
@@ -222,6 +225,7 @@ impl Runtime {
             is_after_boot,
             hierarchies,
             table: Mutex::default(),
+            gates: gates::Gates::default(),
             awaited: Mutex::default(),
             forwarded: Mutex::default(),
             packed: Mutex::default(),
@@ -364,6 +368,11 @@ impl Runtime {
     /// Returns an error if the container does not exist, or if the kernel refuses.
     pub fn kill(&self, id: &str) -> Result<(), OperateError> {
         self.signal(id, libc::SIGKILL)?;
+        if self.inner.leases().has_expired(id) {
+            // Thawing would let the other processes run for a moment.
+            let killed = self.inner.hierarchies.kill(&self.inner.cgroup(id));
+            return killed.map_err(|source| OperateError::Io { id: id.to_owned(), source });
+        }
         self.wake(id)
     }
 

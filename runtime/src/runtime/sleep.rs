@@ -33,6 +33,10 @@ impl Runtime {
                 let how = if is_paused { "already paused" } else { "not paused" };
                 return Err(ExecError::Other(format!("container {name} is {how}")));
             }
+            if !is_paused && inner.leases().has_expired(&name) && !inner.dir(&name).join(HELD).exists() {
+                let why = "it stays paused until the managers renew the lease of its volume";
+                return Err(ExecError::Other(format!("container {name}: {why}")));
+            }
             inner.sleep(&name, is_paused).map_err(|e| ExecError::Other(format!("container {name}: {e}")))
         });
         done.await.unwrap_or_else(|e| Err(ExecError::Other(e.to_string())))
@@ -73,7 +77,10 @@ impl Runtime {
 impl Inner {
     /// Pauses or unpauses a container. Unpausing also removes the [`HELD`] mark.
     pub(super) fn sleep(&self, id: &str, is_asleep: bool) -> io::Result<()> {
-        self.hierarchies.freeze(&self.cgroup(id), is_asleep)?;
-        if is_asleep { Ok(()) } else { gone(std::fs::remove_file(self.dir(id).join(HELD))) }
+        let cgroup = self.cgroup(id);
+        if is_asleep {
+            return self.hierarchies.freeze(&cgroup, true);
+        }
+        self.leases().thaw(&self.hierarchies, &self.dir(id), id, &cgroup)
     }
 }

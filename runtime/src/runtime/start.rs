@@ -176,6 +176,7 @@ fn order(inner: &Inner, plan: ContainerPlan) -> Order {
 
 /// Starts a shim in the state folder, and waits until the program runs. Does not clean up after an error.
 fn launch(inner: &Arc<Inner>, dir: &StateDir, order: &Order) -> Result<Started, StartError> {
+    let _admitted = inner.admit(order)?;
     limit_files(dir, order).map_err(|error| StartError::other(error.to_string()))?;
     let spawned = write_order(dir, order).and_then(|()| spawn(inner, dir));
     let mut child = spawned.map_err(|error| StartError::other(format!("cannot start the shim: {error}")))?;

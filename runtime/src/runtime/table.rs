@@ -1,6 +1,7 @@
 //! The table of this node's containers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use imbl::OrdMap;
 
@@ -18,6 +19,8 @@ pub(super) struct Entry {
     pub volumes: Vec<String>,
     /// `None` if the plan cannot be read.
     pub cgroup: Option<String>,
+    /// Total time for which copies of its volumes have frozen the container.
+    pub frozen_for: Duration,
 }
 
 impl Entry {
@@ -25,7 +28,7 @@ impl Entry {
         let plan = order.map(|order| &order.plan);
         let volumes = plan.into_iter().flat_map(ContainerPlan::volumes).map(str::to_owned).collect();
         let argv = plan.map(|plan| plan.argv.clone()).unwrap_or_default();
-        Self { init, argv, volumes, cgroup: order.map(|order| order.cgroup.clone()) }
+        Self { init, argv, volumes, cgroup: order.map(|order| order.cgroup.clone()), frozen_for: Duration::ZERO }
     }
 }
 
@@ -62,6 +65,12 @@ impl Table {
     pub fn set_state(&mut self, id: &str, state: ContainerState) {
         if let Some(known) = self.states.get_mut(id) {
             *known = state;
+        }
+    }
+
+    pub fn add_pause(&mut self, id: &str, pause: Duration) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.frozen_for += pause;
         }
     }
 

@@ -88,8 +88,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// The entry point of `rswarm shim STATE_DIR` and `rswarm shim enter STATE_DIR`. `args` contains the arguments after
-/// `shim`.
+/// The entry point of `rswarm shim STATE_DIR`, of `rswarm shim enter STATE_DIR` and of the watchdogs. `args` contains
+/// the arguments after `shim`.
 ///
 /// Call this first in `main`, because the process must have only one thread.
 pub fn shim_main(args: &[OsString]) -> ExitCode {
@@ -103,6 +103,7 @@ pub fn shim_main(args: &[OsString]) -> ExitCode {
             ExitCode::FAILURE
         }
         [verb, dir] if verb == "enter" => exec::enter_main(&StateDir(PathBuf::from(dir))),
+        [verb, rest @ ..] if verb == "thaw" || verb == "fence" => crate::watchdog::main(&verb.to_string_lossy(), rest),
         _ => {
             let _ = writeln!(io::stderr(), "usage: shim STATE_DIR | shim enter STATE_DIR");
             ExitCode::from(64)

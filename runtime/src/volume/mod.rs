@@ -3,6 +3,7 @@
 
 mod anonymous;
 mod local;
+mod managed;
 mod plugin;
 pub(crate) mod quota;
 mod sys;
@@ -17,6 +18,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rswarm_types::conflict::VolumeInUse;
 use rswarm_types::parse::parse_bytes;
+use rswarm_types::spec::ANONYMOUS_LABEL;
 use rswarm_types::validate::{SIZE_OPTION, volume_name};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,7 @@ use crate::state::write_whole;
 
 pub use anonymous::{anonymous_name, anonymous_wish};
 pub use local::MountError;
+pub use managed::{VolumeFolder, check_quotas, is_plain_folder, size_limit};
 pub use plugin::{PluginError, Plugins};
 pub use quota::QuotaError;
 pub use volumes::{Held, Volumes};
@@ -76,6 +79,11 @@ pub enum VolumeError {
     OtherDriver { name: String, driver: String },
     #[error("cannot remove volume {name}: {} is a mount point; unmount it first", place.display())]
     Mounted { name: String, place: PathBuf },
+    #[error(
+        "volume {0} is managed by the cluster\n       \
+         remove it on a manager, or make it an ordinary volume first: rswarm volume update --unmanage {0}"
+    )]
+    Managed(String),
     #[error("volume {name}")]
     Mount { name: String, source: MountError },
     #[error(transparent)]
@@ -174,6 +182,11 @@ impl VolumeStore {
         let making = self.dir.join(format!(".{name}.{}", std::process::id()));
         let io = |source| VolumeError::Io { path: making.clone(), source };
         let folder = if wish.driver.is_empty() { making.join(DATA) } else { making.clone() };
+        fs::create_dir_all(&making).map_err(io)?;
+        if wish.is_folder() && !wish.labels.contains_key(ANONYMOUS_LABEL) && !folder.exists() {
+            // On btrfs this is a subvolume, whose snapshots make the pause of a copy short.
+            rswarm_copier::create_folder(&folder).map_err(|error| io(io::Error::other(error)))?;
+        }
         fs::create_dir_all(&folder).map_err(io)?;
         let size = wish.options.get(SIZE_OPTION).and_then(|text| parse_bytes(text).ok()).filter(|_| wish.is_folder());
         if let Some(Err(error)) = size.map(|size| quota::limit(&folder, size.0)) {

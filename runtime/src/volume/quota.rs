@@ -33,12 +33,38 @@ pub enum QuotaError {
     Refused(#[source] io::Error),
 }
 
+/// Opens a folder whose file system enforces project quotas.
+pub(super) fn enforced(folder: &Path) -> Result<File, QuotaError> {
+    let folder = File::open(folder).map_err(QuotaError::Refused)?;
+    if sys::is_enforced(&folder) { Ok(folder) } else { Err(QuotaError::None) }
+}
+
+/// Limits the size of a folder that already has content. Nothing may write to it meanwhile.
+pub(super) fn limit_tree(folder: &Path, bytes: u64) -> Result<(), QuotaError> {
+    if project_of(folder).is_none() {
+        limit(folder, bytes)?;
+    }
+    let project = project_of(folder).ok_or(QuotaError::None)?;
+    let mut folders = vec![folder.to_owned()];
+    let mut visit = || {
+        while let Some(folder) = folders.pop() {
+            for entry in std::fs::read_dir(folder)? {
+                let entry = entry?;
+                let kind = entry.file_type()?;
+                if kind.is_dir() || kind.is_file() {
+                    sys::set_project(&File::open(entry.path())?, project)?;
+                }
+                folders.extend(kind.is_dir().then(|| entry.path()));
+            }
+        }
+        Ok(())
+    };
+    visit().map_err(QuotaError::Refused)
+}
+
 /// Limits the size of a new, empty folder.
 pub(super) fn limit(folder: &Path, bytes: u64) -> Result<(), QuotaError> {
-    let folder = File::open(folder).map_err(QuotaError::Refused)?;
-    if !sys::is_enforced(&folder) {
-        return Err(QuotaError::None);
-    }
+    let folder = enforced(folder)?;
     let _choosing = CHOOSING.lock().unwrap_or_else(PoisonError::into_inner);
     for project in FIRST..FIRST + PROJECTS_MAX {
         if sys::is_free(&folder, project).map_err(QuotaError::Refused)? {

@@ -72,10 +72,11 @@ fn attributes(folder: &File) -> io::Result<Attributes> {
     if result == 0 { Ok(attributes) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Assigns an empty folder, and everything that will be created in it, to a project.
+/// Assigns a file to a project, or a folder and everything that will be created in it.
 pub(super) fn set_project(folder: &File, project: u32) -> io::Result<()> {
     let before = attributes(folder)?;
-    let attributes = Attributes { project, flags: before.flags | INHERIT, ..before };
+    let inherit = if folder.metadata()?.is_dir() { INHERIT } else { 0 };
+    let attributes = Attributes { project, flags: before.flags | inherit, ..before };
     let code = opcode::write::<Attributes>(b'X', 32);
     // SAFETY: the descriptor is open, and the kernel reads one `struct fsxattr`, which stays valid during the call.
     let result = unsafe { libc::ioctl(folder.as_raw_fd(), code as _, std::ptr::from_ref(&attributes)) };

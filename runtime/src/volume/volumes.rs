@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::local::{self, MountError};
 use super::plugin::{PluginError, PluginVolume, Plugins};
-use super::{Volume, VolumeError, VolumeStore, VolumeWish};
+use super::{Volume, VolumeError, VolumeFolder, VolumeStore, VolumeWish};
 use crate::runtime::{ContainerState, Runtime};
 use crate::state::write_whole;
 
@@ -47,6 +48,8 @@ struct Inner {
     settled: Notify,
     /// Locked while the anonymous volumes of a container from an older release are converted.
     adopting: Mutex<()>,
+    /// Set while the node is in no cluster. Volumes that a cluster has managed can then be removed.
+    is_alone: AtomicBool,
     /// One lock per volume, so that only one task at a time creates, mounts, unmounts or removes it.
     turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -104,6 +107,7 @@ impl Volumes {
             starting: Mutex::default(),
             settled: Notify::new(),
             adopting: Mutex::default(),
+            is_alone: AtomicBool::new(false),
             turns: Mutex::default(),
         };
         let volumes = Self { inner: Arc::new(inner) };
@@ -144,6 +148,18 @@ impl Volumes {
     #[must_use]
     pub fn plugins(&self) -> Vec<String> {
         self.inner.plugins.names().into_iter().collect()
+    }
+
+    /// Sets whether the node is in no cluster.
+    pub fn set_alone(&self, is_alone: bool) {
+        self.inner.is_alone.store(is_alone, Ordering::Relaxed);
+    }
+
+    /// Returns whether the node's cluster manages a volume.
+    pub fn is_managed(&self, name: &str) -> bool {
+        !self.inner.is_alone.load(Ordering::Relaxed)
+            && super::check_name(name).is_ok()
+            && VolumeFolder(self.path().join(name)).group_file().exists()
     }
 
     fn record(&self, name: &str) -> Result<Option<Volume>, VolumeError> {
@@ -246,6 +262,9 @@ impl Volumes {
         users.dedup();
         if !users.is_empty() {
             return Err(VolumeError::InUse { name: name.to_owned(), users });
+        }
+        if self.is_managed(name) {
+            return Err(VolumeError::Managed(name.to_owned()));
         }
         let volume = self.inspect_known(name, force).await?;
         if !volume.wish.driver.is_empty() {

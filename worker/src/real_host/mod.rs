@@ -54,14 +54,17 @@ use crate::neighbours::{self};
 use crate::payload_files::{NodeFacts, PayloadFiles, subject};
 use crate::plan::Container;
 use crate::view::{labels, task_name};
+use crate::volumes::VolumeHost;
 
 mod cgroups;
 mod images;
 mod logs;
+mod managed;
 mod networks;
 mod sandbox;
 mod volumes;
 
+pub use managed::Managed;
 use sandbox::no_sandbox;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -78,6 +81,7 @@ pub struct RealHost {
     pub seen: Mutex<(States, Containers)>,
     pub images: ImageStore,
     pub volumes: Volumes,
+    pub managed: Managed,
     /// Mounted volumes of containers that are about to start.
     pub held: Mutex<BTreeMap<TaskId, Held>>,
     pub overlay: Overlay,
@@ -458,11 +462,21 @@ impl Host for RealHost {
     }
 
     async fn probe(&self, id: TaskId, argv: &[String], timeout: Duration) -> ProbeResult {
-        // A paused container cannot answer.
-        while self.runtime.is_paused(&id.to_string()) {
-            tokio::time::sleep(PAUSE_POLL).await;
-        }
-        match self.runtime.exec(&id.to_string(), argv.to_vec(), Vec::new(), None, timeout).await {
+        let id = id.to_string();
+        let outcome = loop {
+            // A paused container cannot answer.
+            while self.runtime.is_paused(&id) {
+                tokio::time::sleep(PAUSE_POLL).await;
+            }
+            let frozen = self.runtime.frozen_for(&id);
+            let outcome = self.runtime.exec(&id, argv.to_vec(), Vec::new(), None, timeout).await;
+            // A check does not count if it failed because a copy or a lease froze the container.
+            let has_passed = outcome.as_ref().is_ok_and(|outcome| outcome.code == Some(0));
+            if has_passed || !self.runtime.is_paused(&id) && self.runtime.frozen_for(&id).saturating_sub(frozen) <= timeout / 2 {
+                break outcome;
+            }
+        };
+        match outcome {
             Ok(outcome) if outcome.timed_out => {
                 ProbeResult { code: None, output: format!("the health check took longer than {timeout:?}") }
             }
@@ -506,6 +520,14 @@ impl Host for RealHost {
     async fn order_build(&self, order: BuildOrder) {
         // Ignore errors: the daemon is stopping, and the other node sees the connection end.
         let _ = self.builds.send(order).await;
+    }
+
+    fn volumes(self: Arc<Self>) -> Option<Arc<dyn VolumeHost>> {
+        self.credentials.is_some().then_some(self as _)
+    }
+
+    async fn offer_volumes(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
+        self.managed.offer(order, caller).await;
     }
 
     async fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) {

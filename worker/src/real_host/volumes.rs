@@ -34,6 +34,7 @@ impl RealHost {
             }
             let VolumeOptions { driver, options, labels, .. } = mount.volume;
             let told = if driver.is_empty() { LOCAL_DRIVER.to_owned() } else { driver.clone() };
+            self.managed.check_exists(&mount.source).map_err(PrepareError::Failed)?;
             let made = self.volumes.create(&mount.source, &VolumeWish { driver, options, labels }).await;
             let (_, is_new) = made.map_err(|error| {
                 let text = format!("volume {}: {}", mount.source, chain(&error));
@@ -46,6 +47,7 @@ impl RealHost {
             if is_new {
                 self.tell_volume("create", &mount.source, told);
             }
+            self.managed.note_created(&mount.source).await.map_err(PrepareError::Failed)?;
             names.push(mount.source);
         }
         Ok(names)

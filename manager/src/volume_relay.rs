@@ -1,0 +1,46 @@
+//! Carries copies of managed volumes from their owner to another node, because nodes accept no connections.
+
+use std::time::Duration;
+
+use rswarm_api::pb::enter_message::Message;
+use rswarm_api::pb::enter_order::What;
+use rswarm_api::{Wire, pb, status};
+use rswarm_types::{GroupId, NodeId};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use crate::core::Core;
+use crate::dispatcher::{call, forward};
+use crate::grpc_peers::GrpcPeers;
+
+/// Maximum time until the sender's first message.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Connects a group's owner to a node that the record names as a receiver.
+pub async fn connect(
+    core: &Core,
+    peers: &GrpcPeers,
+    from: NodeId,
+    mut says: Streaming<pb::EnterMessage>,
+) -> Result<ReceiverStream<Result<pb::EnterMessage, Status>>, Status> {
+    let first = tokio::time::timeout(ORDER_TIMEOUT, says.message()).await.unwrap_or(Ok(None))?;
+    let Some(Message::Order(pb::EnterOrder { what: Some(What::ReceiveVolumes(mut order)), .. })) =
+        first.and_then(|message| message.message)
+    else {
+        return Err(Status::invalid_argument("the first message must name the volumes and their receiver"));
+    };
+    let group: GroupId = Wire::from_pb(order.group.clone()).map_err(status::from_wire)?;
+    let to: NodeId = Wire::from_pb(order.to.clone()).map_err(status::from_wire)?;
+    // The sender may have learned about the transfer before this manager did.
+    let state = core.consensus.read().await.map_err(Status::from)?.state;
+    if !state.volume_group(group).is_some_and(|group| group.owner == Some(from) && group.replica(to).is_some()) {
+        return Err(Status::failed_precondition("the cluster expects no such copy"));
+    }
+    let name = state.node(to).map_or_else(|| to.short(), |node| node.display_name().to_string());
+    drop(state);
+    let unreachable = |why: &str| Status::failed_precondition(format!("node {name} cannot be reached: {why}"));
+    let entry = call(core, peers, to).await.map_err(unreachable)?;
+    order.from = from.to_pb();
+    let order = pb::EnterOrder { container: String::new(), what: Some(What::ReceiveVolumes(order)) };
+    forward(core, order, says, entry).await.ok_or_else(|| unreachable("the connection was lost"))
+}

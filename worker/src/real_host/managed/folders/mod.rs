@@ -1,0 +1,408 @@
+//! The marks and folders of managed volumes on a node's disk. All functions block.
+//!
+//! ```text
+//! NAME/group              the group's id, and the entry that put the volume in place
+//! _groups/ID/mark
+//! _groups/ID/change       exists while folders change places; the next daemon completes the change
+//! _groups/ID/copy/        the copy that the node receives
+//! _groups/ID/sent/NODE/   what the node has sent to another one
+//! _groups/ID/restore/     the new folders of a restore; `restored` exists when they are complete
+//! _groups/ID/kept/ID/     a kept copy: the former folders of the volumes, and `.about`
+//! _groups/ID/hook         an `after` hook that has not run yet
+//! ```
+//!
+//! `_groups` is among the volumes, so that folders move with a rename. No volume can have that name.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use rswarm_api::pb::stored_change::Kind;
+use rswarm_api::{Wire, pb};
+use rswarm_copier::{Copy, remove_folder};
+use rswarm_runtime::volume::{VolumeFolder, is_plain_folder};
+use rswarm_types::errors::chain;
+use rswarm_types::validate::volume_name;
+use rswarm_types::volume::{CopyLabel, EntryId, KeptCopy, Mark, MarkRole};
+use rswarm_types::{Bytes, GroupId, KeptId, NodeId};
+
+use crate::volumes::Holding;
+
+const GROUPS: &str = "_groups";
+const MARK: &str = "mark";
+const CHANGE: &str = "change";
+const RESTORED: &str = "restored";
+const ABOUT: &str = ".about";
+
+/// The folder of a node's volumes.
+#[derive(Clone, Debug)]
+pub struct Folders(pub PathBuf);
+
+/// A mark, and the volumes that have had a folder under it.
+#[derive(Clone, Debug, Default)]
+pub struct Marked {
+    pub mark: Mark,
+    pub existing: Vec<String>,
+}
+
+impl Folders {
+    pub fn of(&self, group: GroupId) -> PathBuf {
+        self.0.join(GROUPS).join(group.to_string())
+    }
+
+    pub fn volume(&self, name: &str) -> VolumeFolder {
+        VolumeFolder(self.0.join(name))
+    }
+
+    pub fn copy_folder(&self, group: GroupId) -> PathBuf {
+        self.of(group).join("copy")
+    }
+
+    pub fn copy(&self, group: GroupId) -> Copy {
+        Copy::new(self.copy_folder(group))
+    }
+
+    pub fn sent(&self, group: GroupId, to: NodeId) -> PathBuf {
+        self.of(group).join("sent").join(to.to_string())
+    }
+
+    /// Returns the folder of a restore. It has the same layout as a copy's root.
+    pub fn restore(&self, group: GroupId) -> PathBuf {
+        self.of(group).join("restore")
+    }
+
+    pub fn kept(&self, group: GroupId, id: KeptId) -> PathBuf {
+        self.of(group).join("kept").join(id.to_string())
+    }
+
+    pub fn hook(&self, group: GroupId) -> PathBuf {
+        self.of(group).join("hook")
+    }
+
+    pub fn groups(&self) -> io::Result<Vec<GroupId>> {
+        Ok(names(&self.0.join(GROUPS))?.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    pub fn marked(&self, group: GroupId) -> io::Result<Option<Marked>> {
+        let Some(stored) = read::<pb::StoredMark>(&self.of(group).join(MARK))? else { return Ok(None) };
+        Ok(Some(Marked { mark: decoded(stored.mark)?, existing: stored.existing }))
+    }
+
+    /// Completes interrupted changes, and returns what the disk has.
+    pub fn holdings(&self) -> io::Result<BTreeMap<GroupId, Holding>> {
+        let mut all = BTreeMap::new();
+        for group in self.groups()? {
+            // One damaged group must not keep the others from their work. It counts as lost, and its folders stay.
+            let holding = self.complete_change(group).and_then(|()| self.holding(group)).unwrap_or_else(|error| {
+                tracing::error!(%group, %error, "cannot read the mark of managed volumes");
+                Holding::default()
+            });
+            all.extend((holding != Holding::default()).then_some((group, holding)));
+        }
+        Ok(all)
+    }
+
+    fn holding(&self, group: GroupId) -> io::Result<Holding> {
+        let is_there = |name: &String| self.volume(name).data().is_dir() && self.volume(name).group_file().exists();
+        let marked = self.marked(group)?.filter(|marked| marked.existing.iter().all(is_there));
+        let label = self.copy(group).label().map_err(io::Error::other)?;
+        let restored = read::<pb::EntryId>(&self.of(group).join(RESTORED))?;
+        let mut kept = Vec::new();
+        for id in names(&self.of(group).join("kept"))?.iter().filter_map(|name| name.parse().ok()) {
+            let about = read::<pb::KeptCopy>(&self.kept(group, id).join(ABOUT))?;
+            kept.extend(about.map(|about| decoded::<KeptCopy>(Some(about))).transpose()?);
+        }
+        Ok(Holding {
+            mark: marked.map(|marked| marked.mark),
+            copy: label.as_deref().map(label_of).transpose()?,
+            restored: restored.map(|entry| decoded(Some(entry))).transpose()?,
+            kept,
+        })
+    }
+
+    /// Writes a mark. With an owner's mark, the volumes that exist become managed.
+    pub fn write_mark(&self, mark: &Mark) -> io::Result<()> {
+        if let Some(problem) = mark.volumes.iter().find_map(|name| volume_name(name)) {
+            return Err(io::Error::other(format!("volume name {problem}")));
+        }
+        let mut existing = Vec::new();
+        for name in mark.volumes.iter().filter(|_| mark.role != MarkRole::Standby) {
+            let volume = self.volume(name);
+            if !is_plain_folder(&volume.settings()?) {
+                return Err(io::Error::other(format!("volume {name} belongs to a plugin or has a mount")));
+            }
+            if volume.data().is_dir() {
+                if self.placed(name)?.is_none_or(|(group, _)| group != mark.group) {
+                    write(&volume.group_file(), stamp(mark).as_bytes())?;
+                }
+                existing.push(name.clone());
+            }
+        }
+        // Writing the same role again must not hide that a volume has disappeared.
+        let before = self.marked(mark.group)?.filter(|before| before.mark.sent.owned_since == mark.sent.owned_since);
+        let before = before.filter(|_| mark.role != MarkRole::Standby).map(|before| before.existing);
+        let lost = before.into_iter().flatten().find(|name| mark.volumes.contains(name) && !existing.contains(name));
+        if let Some(name) = lost {
+            return Err(io::Error::other(format!("the folder of volume {name} is gone")));
+        }
+        write(&self.of(mark.group).join(MARK), &pb::StoredMark { mark: Some(mark.to_pb()), existing }.encode_to_vec())
+    }
+
+    /// Returns the group of a volume, and the stamp that put it in place.
+    fn placed(&self, name: &str) -> io::Result<Option<(GroupId, String)>> {
+        let Some(text) = found(fs::read_to_string(self.volume(name).group_file()))? else { return Ok(None) };
+        Ok(text.split(' ').next().and_then(|id| id.parse().ok()).map(|group| (group, text.clone())))
+    }
+
+    /// Moves the group's folders as `kind` says, and then writes the mark.
+    pub fn change(&self, mark: &Mark, kind: Kind, kept: &KeptCopy) -> io::Result<()> {
+        self.complete_change(mark.group)?;
+        match kind {
+            // Do this first, so that a missing copy leaves no change that can never be completed.
+            Kind::FromCopy(_) => drop(self.copy(mark.group).take().map_err(io::Error::other)?),
+            Kind::ToCopy(_) => self.copy(mark.group).remove().map_err(io::Error::other)?,
+            Kind::FromRestore(_) | Kind::ToKept(_) => {}
+        }
+        let change = pb::StoredChange { mark: Some(mark.to_pb()), kept: Some(kept.to_pb()), kind: Some(kind) };
+        write(&self.of(mark.group).join(CHANGE), &change.encode_to_vec())?;
+        self.complete_change(mark.group)
+    }
+
+    /// Carries out the stored change, if there is one. Each step can be repeated.
+    fn complete_change(&self, group: GroupId) -> io::Result<()> {
+        let file = self.of(group).join(CHANGE);
+        let Some(change) = read::<pb::StoredChange>(&file)? else { return Ok(()) };
+        let (mark, kept): (Mark, KeptCopy) = (decoded(change.mark)?, decoded(change.kept)?);
+        let kind = change.kind.ok_or(ErrorKind::InvalidData)?;
+        match &kind {
+            Kind::FromCopy(_) => self.put_in_place(&mark, &self.copy(group).root(), &kept)?,
+            Kind::FromRestore(_) => self.put_in_place(&mark, &self.restore(group), &kept)?,
+            Kind::ToCopy(label) => self.turn_into_copy(&mark, label)?,
+            Kind::ToKept(_) => mark.volumes.iter().try_for_each(|name| self.set_aside(group, name, &kept))?,
+        }
+        // The volumes of the former mark are no longer expected.
+        let is_placed = |name: &&String| mark.role != MarkRole::Standby && self.volume(name).data().is_dir();
+        let existing = mark.volumes.iter().filter(is_placed).cloned().collect();
+        write(&self.of(group).join(MARK), &pb::StoredMark { mark: Some(mark.to_pb()), existing }.encode_to_vec())?;
+        match kind {
+            Kind::FromCopy(_) => self.copy(group).remove().map_err(io::Error::other)?,
+            Kind::FromRestore(_) => self.remove_restore(group)?,
+            Kind::ToCopy(_) | Kind::ToKept(_) => {}
+        }
+        // These hashes describe other folders.
+        remove_folder(&self.of(group).join("sent")).map_err(io::Error::other)?;
+        fs::remove_file(&file)?;
+        sync(&self.of(group))
+    }
+
+    /// Makes the folders below `root` the node's volumes.
+    fn put_in_place(&self, mark: &Mark, root: &Path, kept: &KeptCopy) -> io::Result<()> {
+        for name in &mark.volumes {
+            if self.placed(name)?.is_some_and(|(_, text)| text == stamp(mark)) {
+                continue;
+            }
+            self.set_aside(mark.group, name, kept)?;
+            let data = root.join("volumes").join(name);
+            let new = VolumeFolder(self.of(mark.group).join("new").join(name));
+            if data.is_dir() {
+                let settings = found(fs::read(root.join("metadata").join(name)))?;
+                // Settings come from another node or a backup, and must not make this node mount anything.
+                let settings = settings.filter(|settings| is_plain_folder(settings));
+                write(&new.settings_file(), &settings.map_or_else(|| new.settings(), Ok)?)?;
+                write(&new.group_file(), stamp(mark).as_bytes())?;
+                rename(&data, &new.data())?;
+            }
+            if new.data().is_dir() {
+                if let Err(error) = new.limit_size() {
+                    tracing::error!(volume = name, error = chain(&error), "the volume has lost its size limit");
+                }
+                rename(&new.0, &self.volume(name).0)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a volume into a kept copy, if it exists.
+    fn set_aside(&self, group: GroupId, name: &str, kept: &KeptCopy) -> io::Result<()> {
+        if !self.volume(name).0.exists() {
+            return Ok(());
+        }
+        let folder = self.kept(group, kept.id);
+        let known = read::<pb::KeptCopy>(&folder.join(ABOUT))?;
+        let mut about = known.map_or_else(|| Ok(kept.clone()), |about| decoded(Some(about)))?;
+        if !about.volumes.iter().any(|other| other == name) {
+            about.volumes.push(name.to_owned());
+            // The size is only for display.
+            about.size = Bytes(about.size.0 + rswarm_copier::usage(&self.volume(name).data()).unwrap_or(0));
+            write(&folder.join(ABOUT), &about.to_pb().encode_to_vec())?;
+        }
+        // A user may have created the volume again since the last attempt.
+        let places = (0..).map(|n| folder.join(if n == 0 { name.to_owned() } else { format!("{name}~{n}") }));
+        let mut free = places.filter(|place| !place.exists());
+        rename(&self.volume(name).0, &free.next().ok_or(ErrorKind::AlreadyExists)?)
+    }
+
+    fn turn_into_copy(&self, mark: &Mark, label: &pb::CopyLabel) -> io::Result<()> {
+        let former = self.of(mark.group).join("former");
+        let mut volumes = Vec::new();
+        for name in &mark.volumes {
+            let aside = VolumeFolder(former.join(name));
+            if self.placed(name)?.is_some_and(|(group, _)| group == mark.group) {
+                make_folder(&former)?;
+                rename(&self.volume(name).0, &aside.0)?;
+            }
+            if aside.0.exists() {
+                let (folder, metadata) = (aside.data(), aside.settings()?);
+                volumes.push(rswarm_copier::Volume { name: name.clone(), folder, metadata });
+            }
+        }
+        if self.copy(mark.group).label().map_err(io::Error::other)?.is_none() {
+            Copy::from_folders(self.copy_folder(mark.group), &volumes, &label.encode_to_vec())
+                .map_err(io::Error::other)?;
+        }
+        remove_folder(&former).map_err(io::Error::other)
+    }
+
+    /// Records that the folder of a restore is complete.
+    pub fn finish_restore(&self, group: GroupId, entry: EntryId) -> io::Result<()> {
+        // restic does not sync the files that it writes.
+        rustix::fs::syncfs(File::open(self.restore(group))?)?;
+        write(&self.of(group).join(RESTORED), &entry.to_pb().encode_to_vec())
+    }
+
+    pub fn remove_restore(&self, group: GroupId) -> io::Result<()> {
+        if found(fs::remove_file(self.of(group).join(RESTORED)))?.is_some() {
+            sync(&self.of(group))?;
+        }
+        remove_folder(&self.restore(group)).map_err(io::Error::other)
+    }
+
+    /// Returns the folder of a kept copy. A restore under a new name belongs to another group than the copy.
+    pub fn find_kept(&self, id: KeptId) -> io::Result<Option<PathBuf>> {
+        Ok(self.groups()?.into_iter().map(|group| self.kept(group, id)).find(|folder| folder.exists()))
+    }
+
+    pub fn remove_kept(&self, group: GroupId, id: KeptId) -> io::Result<()> {
+        let folder = self.kept(group, id);
+        for name in names(&folder)?.iter().filter(|name| !name.starts_with('.')) {
+            VolumeFolder(folder.join(name)).remove().map_err(|error| io::Error::other(chain(&error)))?;
+        }
+        remove_folder(&folder).map_err(io::Error::other)?;
+        self.remove_if_empty(group)
+    }
+
+    /// Deletes everything of a group except its kept copies. Its volumes become ordinary ones, or are deleted.
+    pub fn release(&self, group: GroupId, removes_data: bool) -> io::Result<()> {
+        self.complete_change(group)?;
+        for name in self.marked(group)?.map(|marked| marked.mark.volumes).unwrap_or_default() {
+            if self.placed(&name)?.is_none_or(|(own, _)| own != group) {
+                continue;
+            }
+            let volume = self.volume(&name);
+            if removes_data {
+                // A volume that is half deleted must not look like a volume.
+                make_folder(&self.of(group).join("former"))?;
+                rename(&volume.0, &self.of(group).join("former").join(&name))?;
+            } else {
+                fs::remove_file(volume.group_file())?;
+                sync(&volume.0)?;
+            }
+        }
+        let former = self.of(group).join("former");
+        for name in names(&former)? {
+            VolumeFolder(former.join(name)).remove().map_err(|error| io::Error::other(chain(&error)))?;
+        }
+        self.copy(group).remove().map_err(io::Error::other)?;
+        self.remove_restore(group)?;
+        for folder in [former, self.of(group).join("sent"), self.of(group).join("new")] {
+            remove_folder(&folder).map_err(io::Error::other)?;
+        }
+        if found(fs::remove_file(self.of(group).join(MARK)))?.is_some() {
+            sync(&self.of(group))?;
+        }
+        self.remove_if_empty(group)
+    }
+
+    fn remove_if_empty(&self, group: GroupId) -> io::Result<()> {
+        for folder in [self.of(group).join("kept"), self.of(group)] {
+            match fs::remove_dir(folder) {
+                Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the content of a volume's file `group`.
+fn stamp(mark: &Mark) -> String {
+    format!("{} {} {}\n", mark.group, mark.entry.era, mark.entry.index)
+}
+
+pub fn label_of(bytes: &[u8]) -> io::Result<CopyLabel> {
+    decoded(Some(pb::CopyLabel::decode(bytes).map_err(io::Error::other)?))
+}
+
+pub fn decoded<T: Wire>(message: Option<T::Pb>) -> io::Result<T> {
+    T::from_pb(message.ok_or(ErrorKind::InvalidData)?).map_err(io::Error::other)
+}
+
+/// Turns "not found" into `None`.
+pub fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn names(folder: &Path) -> io::Result<Vec<String>> {
+    let entries = found(fs::read_dir(folder))?.into_iter().flatten();
+    let mut names: Vec<String> =
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<_>>()?;
+    names.sort();
+    Ok(names)
+}
+
+pub fn read<T: Message + Default>(path: &Path) -> io::Result<Option<T>> {
+    let decode = |bytes: Vec<u8>| T::decode(&*bytes).map_err(|e| io::Error::other(format!("{}: {e}", path.display())));
+    found(fs::read(path))?.map(decode).transpose()
+}
+
+/// Replaces a file atomically, and syncs it. Creates its folder if necessary.
+pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+    make_folder(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
+    let aside = path.with_extension("tmp");
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    rename(&aside, path)
+}
+
+/// Creates a folder with its parents, so that they survive a power failure.
+pub fn make_folder(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    make_folder(parent)?;
+    fs::create_dir_all(path)?;
+    sync(parent)
+}
+
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot rename {} to {}: {error}", from.display(), to.display()))
+    })?;
+    let mut parents = vec![to.parent(), from.parent()];
+    parents.dedup();
+    parents.into_iter().flatten().try_for_each(sync)
+}
+
+fn sync(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,100 @@
+use super::*;
+
+const GROUP: GroupId = GroupId(7);
+
+fn disk() -> (tempfile::TempDir, Folders) {
+    let dir = tempfile::tempdir().unwrap();
+    let folders = Folders(dir.path().to_owned());
+    (dir, folders)
+}
+
+fn mark(role: MarkRole, index: u64) -> Mark {
+    let entry = EntryId { era: 0, index };
+    Mark { group: GROUP, volumes: vec!["a".into(), "b".into()], role, entry, ..Mark::default() }
+}
+
+fn kept(id: u128) -> KeptCopy {
+    KeptCopy { id: KeptId(id), ..KeptCopy::default() }
+}
+
+fn fill(folder: &Path, text: &str) {
+    fs::create_dir_all(folder).unwrap();
+    fs::write(folder.join("file"), text).unwrap();
+}
+
+fn text(folder: &Path) -> String {
+    fs::read_to_string(folder.join("file")).unwrap()
+}
+
+fn holding(folders: &Folders) -> Holding {
+    folders.holdings().unwrap().remove(&GROUP).unwrap_or_default()
+}
+
+#[test]
+fn an_owner_whose_volume_is_gone_has_no_mark_even_after_an_empty_one_appears() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("a").data(), "one");
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    assert_eq!(holding(&folders).mark, Some(mark(MarkRole::Owner, 1)));
+    fs::remove_dir_all(folders.volume("a").0).unwrap();
+    assert!(folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap_err().to_string().contains("volume a is gone"));
+    fs::create_dir_all(folders.volume("a").data()).unwrap();
+    assert_eq!(holding(&folders).mark, None);
+}
+
+#[test]
+fn sealed_folders_become_a_copy_and_return_while_a_stranger_of_the_same_name_is_kept() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("a").data(), "ours");
+    folders.write_mark(&mark(MarkRole::Sealed, 1)).unwrap();
+    let label = CopyLabel { seal: Some(EntryId { era: 0, index: 1 }), ..CopyLabel::default() };
+    folders.change(&mark(MarkRole::Standby, 2), Kind::ToCopy(label.to_pb()), &kept(1)).unwrap();
+    assert!(!folders.volume("a").0.exists());
+    assert_eq!((holding(&folders).copy, holding(&folders).kept.len()), (Some(label), 0));
+
+    fill(&folders.volume("a").data(), "stranger");
+    fill(&folders.volume("b").data(), "other stranger");
+    folders.change(&mark(MarkRole::Owner, 3), Kind::FromCopy(pb::Plain {}), &kept(2)).unwrap();
+    assert_eq!(text(&folders.volume("a").data()), "ours");
+    assert!(!folders.volume("b").0.exists());
+    let now = holding(&folders);
+    assert_eq!((now.mark, now.copy), (Some(mark(MarkRole::Owner, 3)), None));
+    assert_eq!(now.kept[0].volumes, ["a", "b"]);
+
+    folders.release(GROUP, true).unwrap();
+    assert!(!folders.volume("a").0.exists());
+    assert_eq!(text(&folders.kept(GROUP, KeptId(2)).join("a/_data")), "stranger");
+    folders.remove_kept(GROUP, KeptId(2)).unwrap();
+    assert_eq!(folders.groups().unwrap(), []);
+}
+
+#[test]
+fn a_change_that_stopped_after_its_first_volume_is_completed() {
+    let (_dir, folders) = disk();
+    for name in ["a", "b"] {
+        fill(&folders.volume(name).data(), "old");
+        fill(&folders.restore(GROUP).join("volumes").join(name), "restored");
+    }
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    // A file in the place of the second volume's new folder interrupts the change.
+    write(&folders.of(GROUP).join("new/b"), b"").unwrap();
+    folders.change(&mark(MarkRole::Owner, 2), Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap_err();
+    assert_eq!(holding(&folders).mark, None);
+    fs::remove_file(folders.of(GROUP).join("new/b")).unwrap();
+    assert_eq!(holding(&folders).mark, Some(mark(MarkRole::Owner, 2)));
+    for name in ["a", "b"] {
+        assert_eq!(text(&folders.volume(name).data()), "restored");
+        assert_eq!(text(&folders.kept(GROUP, KeptId(1)).join(name).join("_data")), "old");
+    }
+}
+
+#[test]
+fn releasing_an_absorbed_group_leaves_the_volumes_of_the_other_one() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("a").data(), "one");
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    let other = Mark { group: GroupId(8), ..mark(MarkRole::Owner, 2) };
+    folders.write_mark(&other).unwrap();
+    folders.release(GROUP, true).unwrap();
+    assert_eq!(folders.holdings().unwrap().into_values().map(|one| one.mark).collect::<Vec<_>>(), [Some(other)]);
+}

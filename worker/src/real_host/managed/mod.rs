@@ -1,0 +1,385 @@
+//! Managed volumes on a real node.
+
+mod folders;
+mod hooks;
+mod link;
+mod transfer;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use rswarm_api::pb::stored_change::Kind;
+use rswarm_api::{Wire, pb};
+use rswarm_runtime::Runtime;
+use rswarm_runtime::volume::{VolumeFolder, Volumes};
+use rswarm_types::assignment::AssignedTask;
+use rswarm_types::service::RegistryAuth;
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::volume::{
+    BackupResult, BackupSettings, KeptCopy, Mark, MarkRole, Progress, Restore, RestoreSource, VolumeOrders,
+};
+use rswarm_types::{Bytes, GroupId, KeptId, ServiceId, TaskId};
+use tokio::sync::{mpsc, watch};
+
+use super::{RealHost, lock};
+use crate::host::Host;
+use crate::volumes::{Holding, Leftover, Offer, Source, Transfer, TransferError, VolumeHost};
+use folders::{Folders, Marked, label_of, make_folder};
+use hooks::Hooks;
+use transfer::Incoming;
+
+/// Maximum number of transfers that wait for an answer.
+const OFFERS_QUEUE: usize = 64;
+
+/// What a real host needs for managed volumes.
+pub struct Managed {
+    folders: Folders,
+    /// The rswarm program, which also contains the copier.
+    exe: PathBuf,
+    hooks: Hooks,
+    marks: Arc<Marks>,
+    offers: (mpsc::Sender<Incoming>, tokio::sync::Mutex<mpsc::Receiver<Incoming>>),
+}
+
+/// The marks on the disk, and the groups whose containers may start.
+struct Marks {
+    runtime: Runtime,
+    folders: Folders,
+    known: Mutex<(BTreeMap<GroupId, Marked>, BTreeSet<GroupId>)>,
+    /// Locked while a mark is written or folders change places.
+    changing: Mutex<()>,
+}
+
+impl Marks {
+    /// Changes a group on the disk, and then reads its mark again. Blocks the thread.
+    fn change(&self, group: GroupId, work: impl FnOnce(&Folders) -> io::Result<()>) -> io::Result<()> {
+        let _changing = lock(&self.changing);
+        let result = work(&self.folders);
+        result.and(self.read(group))
+    }
+
+    fn read(&self, group: GroupId) -> io::Result<()> {
+        let marked = self.folders.marked(group)?;
+        self.update(|marks, _| match marked {
+            Some(marked) => drop(marks.insert(group, marked)),
+            None => drop(marks.remove(&group)),
+        });
+        Ok(())
+    }
+
+    /// Changes the marks or the allowed groups, and tells the runtime which volumes are closed.
+    fn update(&self, change: impl FnOnce(&mut BTreeMap<GroupId, Marked>, &mut BTreeSet<GroupId>)) {
+        let (marks, allowed) = &mut *lock(&self.known);
+        change(marks, allowed);
+        let names = |is_open: bool| {
+            let is_owner = |mark: &Mark| allowed.contains(&mark.group) && mark.role == MarkRole::Owner;
+            let marks = marks.values().map(|marked| &marked.mark).filter(|mark| is_owner(mark) == is_open);
+            marks.flat_map(|mark| mark.volumes.clone()).collect::<BTreeSet<_>>()
+        };
+        // A group that another one has absorbed still has its old mark for a moment.
+        self.runtime.close_volumes(&names(false) - &names(true));
+    }
+
+    fn volumes(&self, group: GroupId) -> Vec<String> {
+        lock(&self.known).0.get(&group).map(|marked| marked.mark.volumes.clone()).unwrap_or_default()
+    }
+
+    /// Returns the mark under which this node has a volume in place.
+    fn owning(&self, name: &str) -> Option<Marked> {
+        let owns = |mark: &Mark| mark.role != MarkRole::Standby && mark.volumes.iter().any(|other| other == name);
+        lock(&self.known).0.values().filter(|marked| owns(&marked.mark)).max_by_key(|marked| marked.mark.entry).cloned()
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {
+    rswarm_runtime::blocking(work).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+impl Managed {
+    /// Reads the marks, and closes their volumes. On a node without a cluster, all volumes are ordinary ones.
+    pub async fn open(runtime: &Runtime, volumes: &Volumes, exe: PathBuf, is_alone: bool) -> Result<Self, String> {
+        let folders = Folders(volumes.path().to_owned());
+        let (known, changing) = Default::default();
+        let marks = Arc::new(Marks { runtime: runtime.clone(), folders: folders.clone(), known, changing });
+        volumes.set_alone(is_alone);
+        let own = Arc::clone(&marks);
+        let opening = blocking(move || {
+            own.update(|_, _| {});
+            // This completes changes that a crash has interrupted, and reports damaged marks.
+            own.folders.holdings()?;
+            for marked in own.folders.groups()?.into_iter().filter_map(|group| own.folders.marked(group).ok()?) {
+                match is_alone {
+                    true => own.runtime.set_lease(&marked.mark.volumes, None)?,
+                    false => own.read(marked.mark.group)?,
+                }
+            }
+            Ok(())
+        });
+        opening.await?;
+        let (sender, receiver) = mpsc::channel(OFFERS_QUEUE);
+        let hooks = Hooks::new(runtime.clone(), folders.clone());
+        Ok(Self { folders, exe, hooks, marks, offers: (sender, receiver.into()) })
+    }
+
+    /// Returns the task that runs the hooks of interrupted backups.
+    pub fn keep_hooks(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.hooks.clone().keep()
+    }
+
+    /// Fails if a managed volume has lost its folder, so that nobody replaces it with an empty one.
+    pub fn check_exists(&self, name: &str) -> Result<(), String> {
+        let volume = self.folders.volume(name);
+        let has_existed = self.marks.owning(name).is_some_and(|marked| marked.existing.iter().any(|own| own == name));
+        if has_existed && !(volume.data().is_dir() && volume.group_file().exists()) {
+            return Err(format!("volume {name} has lost its folder on this node; see: rswarm volume ls --cluster"));
+        }
+        Ok(())
+    }
+
+    /// Records that a managed volume has got its first folder.
+    pub async fn note_created(&self, name: &str) -> Result<(), String> {
+        let marked = self.marks.owning(name).filter(|marked| !marked.existing.iter().any(|own| own == name));
+        let Some(group) = marked.map(|marked| marked.mark.group) else { return Ok(()) };
+        let again = move |folders: &Folders| folders.marked(group)?.map_or(Ok(()), |now| folders.write_mark(&now.mark));
+        self.change(group, again).await.map_err(|why| format!("volume {name}: {why}"))
+    }
+
+    async fn change(
+        &self,
+        group: GroupId,
+        work: impl FnOnce(&Folders) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), String> {
+        let marks = Arc::clone(&self.marks);
+        blocking(move || marks.change(group, work)).await
+    }
+
+    /// Runs work that leaves marks and volumes alone, and may take long.
+    async fn work<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Folders) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let folders = self.folders.clone();
+        blocking(move || work(&folders)).await
+    }
+}
+
+impl RealHost {
+    /// Moves the folders of a group that no container uses. `reason` is for the folders that are set aside.
+    async fn change_places(&self, mark: &Mark, kind: Kind, reason: String) -> Result<(), String> {
+        let id = KeptId(u128::from(self.random()) << 64 | u128::from(self.random()));
+        let kept = KeptCopy { id, wall: self.wall(), reason, ..KeptCopy::default() };
+        let (mark, marks) = (mark.clone(), Arc::clone(&self.managed.marks));
+        let changed = self.managed.change(mark.group, move |folders| {
+            // No container may start between the check and the end of the change.
+            marks.update(|marks, allowed| {
+                allowed.remove(&mark.group);
+                marks.entry(mark.group).or_default().mark = Mark { role: MarkRole::Standby, ..mark.clone() };
+            });
+            match marks.runtime.writers(&mark.volumes).first() {
+                Some(id) => Err(io::Error::other(format!("container {id} still uses a volume; stop it"))),
+                None => folders.change(&mark, kind, &kept),
+            }
+        });
+        changed.await
+    }
+
+    /// Fills the folder of a restore from a kept copy.
+    async fn copy_kept(
+        &self,
+        orders: &VolumeOrders,
+        (id, only): (KeptId, &Option<String>),
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let kept = self.managed.work(move |folders| folders.find_kept(id)).await.map_err(TransferError::Failed)?;
+        let kept = kept.ok_or_else(|| TransferError::Failed(format!("this node has no kept copy {}", id.short())))?;
+        let source = |name: &String| (name.clone(), VolumeFolder(kept.join(only.as_ref().unwrap_or(name))));
+        let from = orders.group.volumes.iter().map(source).collect();
+        self.managed.copy_here(from, self.managed.folders.restore(orders.group.id), progress).await
+    }
+}
+
+#[async_trait]
+impl VolumeHost for RealHost {
+    fn uptime(&self) -> Duration {
+        rswarm_runtime::uptime()
+    }
+
+    async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String> {
+        let marks = Arc::clone(&self.managed.marks);
+        let holdings = blocking(move || {
+            let _changing = lock(&marks.changing);
+            let holdings = marks.folders.holdings()?;
+            // That call may have completed a change.
+            let is_known = |mark: &Mark| lock(&marks.known).0.get(&mark.group).is_some_and(|own| own.mark == *mark);
+            let changed = holdings.values().filter_map(|holding| holding.mark.as_ref()).filter(|mark| !is_known(mark));
+            changed.map(|mark| mark.group).try_for_each(|group| marks.read(group))?;
+            Ok(holdings)
+        });
+        holdings.await
+    }
+
+    async fn size(&self, volumes: &[String]) -> Result<Bytes, String> {
+        let all: Vec<PathBuf> = volumes.iter().map(|name| self.managed.folders.volume(name).data()).collect();
+        let sizes = move || all.iter().filter(|data| data.is_dir()).map(|data| rswarm_copier::usage(data)).sum();
+        blocking(move || rswarm_copier::Result::map_err(sizes(), io::Error::other)).await.map(Bytes)
+    }
+
+    async fn write_mark(&self, mark: &Mark) -> Result<(), String> {
+        let mark = mark.clone();
+        self.managed.change(mark.group, move |folders| folders.write_mark(&mark)).await
+    }
+
+    async fn take_over(&self, mark: &Mark, source: Source) -> Result<(), String> {
+        let (kind, reason) = match source {
+            Source::Copy => (Kind::FromCopy(pb::Plain {}), "the node already had a volume of this name"),
+            Source::Restored(_) => (Kind::FromRestore(pb::Plain {}), "a restore replaced this data"),
+        };
+        self.change_places(mark, kind, reason.to_owned()).await
+    }
+
+    async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String> {
+        match leftover {
+            Leftover::Copy(label) => self.change_places(mark, Kind::ToCopy(label.to_pb()), String::new()).await,
+            Leftover::Kept(reason) => self.change_places(mark, Kind::ToKept(pb::Plain {}), reason).await,
+        }
+    }
+
+    async fn remove_copy(&self, group: GroupId) -> Result<(), String> {
+        self.managed.work(move |folders| folders.copy(group).remove().map_err(io::Error::other)).await
+    }
+
+    async fn remove_restore(&self, group: GroupId) -> Result<(), String> {
+        self.managed.work(move |folders| folders.remove_restore(group)).await
+    }
+
+    async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String> {
+        let (runtime, volumes) = (self.runtime.clone(), self.managed.marks.volumes(group));
+        let released = self.managed.change(group, move |folders| {
+            let is_owner = folders.marked(group)?.is_some_and(|marked| marked.mark.role != MarkRole::Standby);
+            match runtime.writers(&volumes).first().filter(|_| removes_data && is_owner) {
+                Some(id) => Err(io::Error::other(format!("container {id} still uses a volume; stop it"))),
+                None => folders.release(group, removes_data),
+            }
+        });
+        released.await
+    }
+
+    async fn remove_kept(&self, group: GroupId, id: KeptId) -> Result<(), String> {
+        self.managed.work(move |folders| folders.remove_kept(group, id)).await
+    }
+
+    fn users(&self, volumes: &[String]) -> Vec<TaskId> {
+        // A container with another kind of id must count too.
+        self.runtime.writers(volumes).iter().map(|id| id.parse().unwrap_or_default()).collect()
+    }
+
+    fn allow_starts(&self, group: GroupId, is_allowed: bool) {
+        self.managed.marks.update(|_, allowed| match is_allowed {
+            true => drop(allowed.insert(group)),
+            false => drop(allowed.remove(&group)),
+        });
+    }
+
+    async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String> {
+        let marks = &self.managed.marks;
+        let mut volumes = marks.volumes(group);
+        // Leave the lease of a group that has absorbed this one.
+        volumes.retain(|name| marks.owning(name).is_none_or(|marked| marked.mark.group == group));
+        let runtime = self.runtime.clone();
+        let is_marked = !volumes.is_empty();
+        blocking(move || runtime.set_lease(&volumes, until)).await.map(|()| is_marked)
+    }
+
+    async fn kill_users(&self, volumes: &[String]) -> Result<(), String> {
+        let (runtime, volumes) = (self.runtime.clone(), volumes.to_vec());
+        blocking(move || runtime.kill_writers(&volumes)).await
+    }
+
+    async fn send(
+        &self,
+        transfer: Transfer,
+        progress: watch::Sender<Progress>,
+    ) -> Result<Option<String>, TransferError> {
+        self.send_copy(transfer, progress).await
+    }
+
+    async fn next_offer(&self) -> Box<dyn Offer> {
+        match self.managed.offers.1.lock().await.recv().await {
+            Some(offer) => Box::new(offer),
+            // This host has the sender, so the queue never ends.
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn pull(&self, image: &str, auth: &RegistryAuth) -> Result<(), String> {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image = image.to_owned();
+        // Any service will do: only tasks of services get images from other nodes.
+        let (service, spec, registry_auth) = (ServiceId(1), Arc::new(spec), auth.clone());
+        let task = AssignedTask { service, spec, registry_auth, ..AssignedTask::default() };
+        self.follow_cluster(&task).await.map_err(|error| error.to_string())?;
+        self.bring_image(&task).await.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn back_up(
+        &self,
+        orders: Arc<VolumeOrders>,
+        settings: BackupSettings,
+        progress: watch::Sender<Progress>,
+    ) -> BackupResult {
+        let (copy, entry) = (self.managed.folders.copy(orders.group.id), orders.group.backup.running.as_ref());
+        let (root, entry) = (copy.root(), entry.map(|run| run.entry).unwrap_or_default());
+        let reading = blocking(move || {
+            let guard = copy.read().map_err(io::Error::other)?;
+            let label = label_of(guard.label())?;
+            if label.backup != Some(entry) {
+                return Err(io::Error::other("another copy has replaced the one for this backup"));
+            }
+            Ok((guard, label))
+        });
+        let (guard, label) = match reading.await {
+            Ok(read) => read,
+            Err(error) => return BackupResult { entry, wall: self.wall(), error, ..BackupResult::default() },
+        };
+        progress.send_modify(|progress| progress.pass = 1);
+        let result = self.run_backup(&orders, &settings, &root, label, progress).await;
+        drop(guard);
+        let group = orders.group.id;
+        if let Err(error) = self.managed.work(move |all| all.copy(group).recover().map_err(io::Error::other)).await {
+            tracing::warn!(%group, error, "cannot apply the copies that arrived during a backup");
+        }
+        result
+    }
+
+    async fn restore(
+        &self,
+        orders: Arc<VolumeOrders>,
+        restore: Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let (group, began) = (orders.group.id, restore.began);
+        let is_backup = matches!(restore.source, RestoreSource::Backup { .. });
+        let volumes = orders.group.volumes.clone();
+        let emptied = self.managed.work(move |folders| {
+            folders.remove_restore(group)?;
+            let root = folders.restore(group);
+            make_folder(&root)?;
+            if is_backup {
+                make_folder(&root.join("volumes")).and_then(|()| make_folder(&root.join("metadata")))?;
+                let create = |name: &String| rswarm_copier::create_folder(&root.join("volumes").join(name));
+                volumes.iter().try_for_each(create).map_err(io::Error::other)?;
+            }
+            Ok(root)
+        });
+        let root = emptied.await.map_err(TransferError::Failed)?;
+        match &restore.source {
+            RestoreSource::Backup { .. } => self.run_restore(&orders, &restore, &root, progress).await?,
+            RestoreSource::Kept { id, volume } => self.copy_kept(&orders, (*id, volume), progress).await?,
+        }
+        self.managed.work(move |folders| folders.finish_restore(group, began)).await.map_err(TransferError::Failed)
+    }
+}

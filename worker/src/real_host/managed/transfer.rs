@@ -1,0 +1,308 @@
+//! Runs the copier: sends a group with its pause and hooks, receives one, and copies a kept copy.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use prost::Message as _;
+use rswarm_api::pb::enter_message::{Message, Started};
+use rswarm_api::{Wire, pb};
+use rswarm_copier::{Kind, Order, Pause, Stage, Volume};
+use rswarm_runtime::volume::{VolumeFolder, check_quotas, size_limit};
+use rswarm_runtime::{Frozen, Runtime, uptime};
+use rswarm_types::volume::{CopyId, Progress};
+use rswarm_types::{Bytes, GroupId, NodeId};
+use tokio::process::Command;
+use tokio::sync::watch;
+
+use super::folders::{decoded, make_folder};
+use super::hooks::Due;
+use super::{Managed, RealHost, blocking, link};
+use crate::enter::{Caller, tell};
+use crate::host::Host;
+use crate::volumes::{Offer, Transfer, TransferError, TransferKind};
+
+/// Size of the buffer between the two ends of a copy within this node.
+const LOCAL_BUFFER_BYTES: usize = 1 << 20;
+
+fn copier(exe: &Path) -> Command {
+    let mut command = Command::new(exe);
+    command.arg0("rswarm").arg("copier").current_dir("/").env_clear();
+    command
+}
+
+/// Returns the volumes that exist, as the copier needs them.
+fn volumes(folders: impl Iterator<Item = (String, VolumeFolder)>) -> io::Result<Vec<Volume>> {
+    let existing = folders.filter(|(_, folder)| folder.data().is_dir());
+    existing.map(|(name, folder)| Ok(Volume { name, folder: folder.data(), metadata: folder.settings()? })).collect()
+}
+
+fn show(shown: &watch::Sender<Progress>, progress: &rswarm_copier::Progress) {
+    shown.send_if_modified(|shown| {
+        let pass = match progress.stage {
+            Stage::Draft(pass) => pass,
+            Stage::Comparing | Stage::LastPass => shown.pass.max(1),
+        };
+        let now = Progress { pass, done: Bytes(progress.done_bytes), total: Bytes(progress.total_bytes), ..*shown };
+        std::mem::replace(shown, now) != now
+    });
+}
+
+impl RealHost {
+    /// Sends a copy. Returns the error of the `after` hook, if any.
+    pub(super) async fn send_copy(
+        &self,
+        transfer: Transfer,
+        progress: watch::Sender<Progress>,
+    ) -> Result<Option<String>, TransferError> {
+        let (managed, began) = (&self.managed, uptime());
+        // An empty folder in the place of a lost one must never replace a copy.
+        transfer.volumes.iter().try_for_each(|name| managed.check_exists(name)).map_err(TransferError::Failed)?;
+        let folders = transfer.volumes.iter().map(|name| (name.clone(), managed.folders.volume(name)));
+        let volumes = volumes(folders).map_err(|error| TransferError::Failed(error.to_string()))?;
+        let is_local = transfer.to == self.node;
+        let mut caller = self.connect(&transfer, &volumes).await?;
+        let order = Order {
+            volumes,
+            state: managed.folders.sent(transfer.group, transfer.to),
+            kind: match transfer.kind {
+                TransferKind::Draft => Kind::Draft,
+                TransferKind::Paused(max_pause) => Kind::Paused { max_pause },
+                TransferKind::Unpaused => Kind::Unpaused,
+                TransferKind::Still => Kind::Still,
+            },
+            limit_bytes_per_s: Some(transfer.limit.0).filter(|limit| *limit > 0),
+            is_compressed: !is_local,
+        };
+        let mut writers =
+            Writers { host: self, transfer: &transfer, began, frozen: None, after: None, hook_errors: (None, None) };
+        let mut end = None;
+        let stream = link::bytes(&mut caller, &mut end);
+        let sent = rswarm_copier::send(copier(&managed.exe), &order, stream, &mut writers, |p| show(&progress, &p));
+        let error = match sent.await {
+            Ok(sent) => {
+                let (group, to, bytes, pause) = (transfer.group, transfer.to, sent.sent_bytes, sent.pause);
+                tracing::debug!(%group, node.id = %to, bytes, ?pause, last_pass = ?sent.last_pass, "volumes copied");
+                let total = Bytes(sent.total_bytes);
+                let last_pass = Some(sent.last_pass);
+                progress.send_modify(|shown| *shown = Progress { done: total, total, last_pass, ..*shown });
+                return Ok(writers.hook_errors.1);
+            }
+            Err(error) => error,
+        };
+        if let Some(why) = writers.hook_errors.0 {
+            return Err(TransferError::Failed(why));
+        }
+        if end.is_none()
+            && matches!(error, rswarm_copier::Error::Peer(_))
+            && let Some(Message::End(last)) = link::answer(&mut caller).await
+        {
+            end = Some(last);
+        }
+        Err(end.filter(|end| !end.error.is_empty()).map_or_else(|| link::judged(&error), |end| link::error_of(&end)))
+    }
+
+    /// Returns a connection to a receiver that has accepted the transfer.
+    async fn connect(&self, transfer: &Transfer, volumes: &[Volume]) -> Result<Caller, TransferError> {
+        let order = pb::ReceiveVolumesOrder {
+            group: transfer.group.to_pb(),
+            from: self.node.to_pb(),
+            to: transfer.to.to_pb(),
+            copy: Some(transfer.label.id.to_pb()),
+            needs_quota: transfer.label.backup.is_none()
+                && volumes.iter().any(|volume| size_limit(&volume.metadata).is_some()),
+        };
+        let mut caller = match (&self.credentials, self.managers.get()) {
+            (Some(credentials), Some(managers)) if transfer.to != self.node => {
+                let managers = managers.borrow().clone();
+                link::dial(credentials, managers, order).await?
+            }
+            _ => {
+                let (own, other) = link::pair();
+                self.managed.offer(order, other).await;
+                own
+            }
+        };
+        match link::answer(&mut caller).await {
+            Some(Message::Started(_)) => Ok(caller),
+            Some(Message::End(end)) => Err(link::error_of(&end)),
+            _ => Err(TransferError::Interrupted("the receiving node does not answer".to_owned())),
+        }
+    }
+}
+
+/// The containers that write to the volumes of a transfer.
+struct Writers<'a> {
+    host: &'a RealHost,
+    transfer: &'a Transfer,
+    /// The uptime that belongs to the times in the transfer's label.
+    began: Duration,
+    frozen: Option<Frozen>,
+    after: Option<Due>,
+    /// Errors of the `before` and `after` hooks.
+    hook_errors: (Option<String>, Option<String>),
+}
+
+impl Pause for Writers<'_> {
+    async fn freeze(&mut self, at_most: Duration) -> Result<(), String> {
+        let (runtime, volumes): (Runtime, _) = (self.host.runtime.clone(), self.transfer.volumes.clone());
+        let frozen = blocking(move || runtime.freeze_writers(&volumes, at_most)).await;
+        self.frozen = Some(frozen.map_err(|why| format!("cannot pause the containers: {why}"))?);
+        Ok(())
+    }
+
+    async fn thaw(&mut self) -> Result<(), String> {
+        let Some(frozen) = self.frozen.take() else { return Ok(()) };
+        match blocking(move || frozen.thaw()).await? {
+            true => Ok(()),
+            false => Err("a container continued or ended during the pause of the copy".to_owned()),
+        }
+    }
+
+    async fn before_last_pass(&mut self) -> Result<(), String> {
+        let hooks = &self.host.managed.hooks;
+        let result = async {
+            if let Some((task, hook)) = &self.transfer.after {
+                self.after = Some(hooks.remember(self.transfer.group, *task, hook).await?);
+            }
+            let Some((task, hook)) = &self.transfer.before else { return Ok(()) };
+            hooks.run("before", *task, hook).await
+        };
+        let result: Result<(), String> = result.await;
+        self.hook_errors.0 = result.clone().err();
+        result
+    }
+
+    async fn after_last_pass(&mut self) -> Result<(), String> {
+        if let Some(due) = self.after.take() {
+            // The copy is good even if this hook fails.
+            self.hook_errors.1 = due.run().await.err();
+        }
+        Ok(())
+    }
+
+    fn label(&mut self) -> Vec<u8> {
+        let mut label = self.transfer.label;
+        label.at = label.at.after(uptime().saturating_sub(self.began));
+        label.wall = self.host.wall();
+        label.to_pb().encode_to_vec()
+    }
+}
+
+/// Writers for folders that no container mounts.
+struct Nobody;
+
+impl Pause for Nobody {
+    async fn freeze(&mut self, _: Duration) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn thaw(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn before_last_pass(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn after_last_pass(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn label(&mut self) -> Vec<u8> {
+        Vec::new()
+    }
+}
+
+impl Managed {
+    /// Copies folders of this node into `into`, which gets the layout of a copy's root.
+    pub(super) async fn copy_here(
+        &self,
+        from: Vec<(String, VolumeFolder)>,
+        into: PathBuf,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let volumes = volumes(from.into_iter()).map_err(|error| TransferError::Failed(error.to_string()))?;
+        if volumes.is_empty() {
+            return Err(TransferError::Failed("the kept copy has no such volume".to_owned()));
+        }
+        let (state, folder) = (into.join("sent"), into.join("copy"));
+        let order = Order { volumes, state, kind: Kind::Still, limit_bytes_per_s: None, is_compressed: false };
+        let ((one, other), mut nobody) = (tokio::io::duplex(LOCAL_BUFFER_BYTES), Nobody);
+        let sent = rswarm_copier::send(copier(&self.exe), &order, one, &mut nobody, |p| show(&progress, &p));
+        let (sent, received) = tokio::join!(sent, rswarm_copier::receive(copier(&self.exe), &folder, other));
+        sent.and(received).map_err(|error| TransferError::Failed(error.to_string()))?;
+        let moved = blocking(move || {
+            let copy = rswarm_copier::Copy::new(folder);
+            copy.take().map_err(io::Error::other)?;
+            ["volumes", "metadata"].iter().try_for_each(|part| std::fs::rename(copy.root().join(part), into.join(part)))
+        });
+        moved.await.map_err(TransferError::Failed)
+    }
+
+    /// Passes a transfer on to the code that decides whether to accept it.
+    pub async fn offer(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
+        let read = || Ok((decoded(Some(order.group))?, decoded(Some(order.from))?, decoded(order.copy)?));
+        let (group, from, copy) = match read() as io::Result<_> {
+            Ok(ids) => ids,
+            Err(error) => return link::close(caller, &Err(TransferError::Failed(error.to_string()))).await,
+        };
+        let lacks_quotas = order.needs_quota.then(|| check_quotas(&self.folders.0).err()).flatten();
+        let (folder, exe) = (self.folders.copy_folder(group), self.exe.clone());
+        let offer = Incoming { group, from, copy, caller, folder, exe, lacks_quotas: lacks_quotas.map(|e| e.to_string()) };
+        // If the queue is full, the connection closes and the sender tries again.
+        let _ = self.offers.0.try_send(offer);
+    }
+}
+
+/// A transfer to this node.
+pub struct Incoming {
+    group: GroupId,
+    from: NodeId,
+    copy: CopyId,
+    caller: Caller,
+    folder: PathBuf,
+    exe: PathBuf,
+    /// Why this node cannot keep the size limit of a volume.
+    lacks_quotas: Option<String>,
+}
+
+impl Incoming {
+    async fn receive(&mut self) -> Result<(), TransferError> {
+        self.lacks_quotas.take().map_or(Ok(()), |why| Err(TransferError::Failed(why)))?;
+        let parent = self.folder.parent().unwrap_or(&self.folder).to_owned();
+        blocking(move || make_folder(&parent)).await.map_err(TransferError::Failed)?;
+        if !tell(&self.caller.hears, Message::Started(Started::default())).await {
+            return Err(TransferError::Interrupted("the sender has disconnected".to_owned()));
+        }
+        let mut end = None;
+        let received = rswarm_copier::receive(copier(&self.exe), &self.folder, link::bytes(&mut self.caller, &mut end));
+        received.await.map(drop).map_err(|error| link::judged(&error))
+    }
+}
+
+#[async_trait]
+impl Offer for Incoming {
+    fn group(&self) -> GroupId {
+        self.group
+    }
+
+    fn from(&self) -> NodeId {
+        self.from
+    }
+
+    fn copy(&self) -> CopyId {
+        self.copy
+    }
+
+    async fn accept(mut self: Box<Self>) -> Result<(), TransferError> {
+        let result = self.receive().await;
+        link::close(self.caller, &result).await;
+        result
+    }
+
+    async fn refuse(self: Box<Self>, reason: String) {
+        link::close(self.caller, &Err(TransferError::Interrupted(reason))).await;
+    }
+}
