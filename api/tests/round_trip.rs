@@ -549,6 +549,7 @@ fn sessions_survive() {
                 endpoints: vec![TaskId(4)],
                 peers: vec![NodeId(5)],
                 payloads: vec![(PayloadId(6), 7)],
+                volumes: vec![GroupId(8)],
             },
         })),
         Down::Settled(Settled { everywhere: u64::MAX, networks: vec![(NetworkId(1), 7), (NetworkId(2), 0)] }),

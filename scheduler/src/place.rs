@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use rswarm_types::limits::{FAULT_THRESHOLD, FAULT_WINDOW_MS};
-use rswarm_types::{NodeId, TaskId, TimestampMs};
+use rswarm_types::spec::{Availability, ServiceSpec};
+use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 
 use crate::cluster::{Cluster, Index};
 use crate::explain;
-use crate::judge::Wants;
+use crate::judge::{Reason, Wants};
 use crate::request::{Decision, Group, Outcome};
 use crate::spread;
 
@@ -118,7 +119,7 @@ impl Cluster {
         // Skip tasks that are already counted: an earlier call placed them, and its log entry has not been applied yet.
         for (task, node) in &group.preassigned {
             if !self.is_counted(*task) {
-                decisions.push(self.check_preassigned(&pass, *task, *node));
+                decisions.push(self.check_preassigned(wants, group.service, *task, *node, false));
             }
         }
         let mut tasks: Vec<TaskId> = group.tasks.iter().copied().filter(|task| !self.is_counted(*task)).collect();
@@ -195,20 +196,50 @@ impl Cluster {
         chosen
     }
 
-    fn check_preassigned(&mut self, pass: &Pass<'_>, task: TaskId, node: NodeId) -> Decision {
+    /// Places a task on this node, or explains why the node cannot take it. The view counts the task as in
+    /// [`Self::schedule`]. With `ignores_drain`, a drained node counts as active.
+    pub fn place_on(
+        &mut self,
+        task: TaskId,
+        service: ServiceId,
+        spec: &Arc<ServiceSpec>,
+        node: NodeId,
+        ignores_drain: bool,
+    ) -> Outcome {
+        self.remove_task(task);
+        self.check_preassigned(&Wants::new(spec), service, task, node, ignores_drain).outcome
+    }
+
+    fn check_preassigned(
+        &mut self,
+        wants: &Wants,
+        service: ServiceId,
+        task: TaskId,
+        node: NodeId,
+        ignores_drain: bool,
+    ) -> Decision {
         let at = self.indexes.get(&node).copied().filter(|at| self.slots[*at as usize].node.is_some());
         let Some(at) = at else {
             let explanation = format!("no suitable node (node {} no longer exists)", node.short()).into();
             return Decision { task, outcome: Outcome::Unplaced { explanation } };
         };
-        let running = self.tasks_of(pass.group.service, at);
-        match pass.wants.refused_by(&self.slots[at as usize], running) {
+        let running = self.tasks_of(service, at);
+        let slot = &self.slots[at as usize];
+        let mut refusal = wants.refused_by(slot, running);
+        if ignores_drain && refusal == Some(Reason::NotActive(Availability::Drain)) {
+            let mut active = slot.clone();
+            if let Some(node) = &mut active.node {
+                Arc::make_mut(node).spec.availability = Availability::Active;
+            }
+            refusal = wants.refused_by(&active, running);
+        }
+        match refusal {
             None => {
-                pass.place(self, task, at);
+                self.place(task, service, &wants.spec, at);
                 self.touch(at);
                 Decision { task, outcome: Outcome::Node(node) }
             }
-            Some(reason) => unplaced(task, &explain::explain(self, pass.wants, &[(at, reason)])),
+            Some(reason) => unplaced(task, &explain::explain(self, wants, &[(at, reason)])),
         }
     }
 

@@ -1,21 +1,36 @@
-//! Finds the node that has the data of a slot, because an earlier task of the slot ran there.
+//! Finds the node that has the data of a slot, because it owns a managed volume or an earlier task ran there.
+
+use std::sync::Arc;
 
 use rswarm_types::command::Home;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::{Slot, Task};
+use rswarm_types::volume::VolumeGroup;
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
 
 use crate::state::State;
 
 impl State {
+    /// Returns the managed volumes that a spec mounts in this slot, each with its group.
+    pub fn groups_of(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Vec<(String, &Arc<VolumeGroup>)> {
+        if self.groups.is_empty() {
+            return Vec::new();
+        }
+        let names = spec.volume_names(service, slot).into_iter();
+        names.filter_map(|name| self.group_of_volume(&name).map(|group| (name, group))).collect()
+    }
+
     /// Returns the node that last ran a task of this slot with a volume or folder that `spec` also mounts. Ignores
     /// tasks that started at `before` or later.
     ///
     /// Skips removed nodes, because their data went with them. If the host of a removed node has joined again, returns
-    /// its new node.
+    /// its new node. For a managed volume, returns its owner instead.
     pub fn home(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec, before: TimestampMs) -> Option<NodeId> {
         spec.data().next()?;
+        if let Some((_, group)) = self.groups_of(service, slot, spec).first() {
+            return group.owner;
+        }
         let is_mounted = |source: &str| spec.data().any(|mount| mount.source == source);
         let tasks = self.tasks_of_slot(service, slot).filter_map(|task| {
             let mut mounts = task.spec.task.container.mounts.iter();

@@ -220,6 +220,10 @@ pub const HOOK_TIMEOUT_MS: u64 = 60_000;
 pub const MAX_LOSS_MS: u64 = 300_000;
 /// Time without progress after which a move with stopped tasks is cancelled, in milliseconds.
 pub const LAST_PASS_SILENCE_MS: u64 = 30_000;
+/// Time after which a drain tries a failed move again, in milliseconds. Each attempt may stop the tasks.
+pub const DRAIN_RETRY_MS: u64 = 60_000;
+/// Time after which a drain reports that a node has not marked the volumes that it must hand over, in milliseconds.
+pub const MARK_WAIT_MS: u64 = 30_000;
 /// Time for which the source of a move keeps its copy, in milliseconds.
 pub const FORMER_COPY_MS: u64 = 24 * 3_600_000;
 /// Duration of an owner's lease, from the moment when the owner asked for it, in milliseconds.

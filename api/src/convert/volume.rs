@@ -19,15 +19,16 @@ wire_struct!(FailoverSettings => pb::FailoverSettings { max_loss });
 
 wire_struct!(EntryId => pb::EntryId { era, index });
 wire_struct!(VolumeGroup => pb::VolumeGroup {
-    id, name, volumes, owner, is_marked, has_lease, since, progressed, replicas, kept, size, outcome, problem;
-    owned_since, origin, phase, entry, progress, backup
+    id, name, volumes, owner, is_marked, has_lease, since, progressed, replicas, kept, size, outcome, problem,
+    needs_lease, holders, hook_error;
+    sent, extended, owned_since, origin, phase, entry, progress, backup
 });
 wire_struct!(MarkAnswer => pb::MarkAnswer { node, mark });
-wire_struct!(Move => pb::Move { to, limit, is_drain, is_drafted; began });
-wire_struct!(Restore => pb::Restore { to, is_filled; began, source });
+wire_struct!(Move => pb::Move { to, limit, is_drain, is_drafted, has_images; began });
+wire_struct!(Restore => pb::Restore { to, is_filled, is_sealed; began, source });
 wire_struct!(Replica => pb::Replica { node, copy, problem; purpose });
 wire_struct!(CopyId => pb::CopyId { number; owned_since });
-wire_struct!(CopyLabel => pb::CopyLabel { at, wall, seal, backup; id });
+wire_struct!(CopyLabel => pb::CopyLabel { at, wall, seal, backup, is_unpaused; id });
 wire_struct!(KeptCopy => pb::KeptCopy { id, node, volumes, wall, size, reason, is_removing });
 wire_struct!(Progress => pb::Progress { pass, done, total, last_pass });
 wire_struct!(Outcome => pb::Outcome { at, is_success, message; began });
@@ -43,7 +44,7 @@ wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
 wire_struct!(VolumeOrders => pb::VolumeOrders { images; group, settings });
 wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease; entry, sent });
 wire_struct!(VolumeReport => pb::VolumeReport {
-    group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem; seen
+    group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt; seen
 });
 
 impl Wire for Origin {
@@ -52,7 +53,7 @@ impl Wire for Origin {
         use pb::origin::Kind;
         let kind = match self {
             Self::Adopted => Kind::Adopted(pb::Plain {}),
-            Self::Moved { seal } => Kind::Moved(seal.to_pb()),
+            Self::Moved { copy } => Kind::Moved(copy.to_pb()),
             Self::Promoted { copy } => Kind::Promoted(copy.to_pb()),
             Self::Restored { entry } => Kind::Restored(entry.to_pb()),
             Self::Confirmed => Kind::Confirmed(pb::Plain {}),
@@ -63,7 +64,7 @@ impl Wire for Origin {
         use pb::origin::Kind;
         Ok(match pb.kind.ok_or(WireError::Missing("Origin.kind"))? {
             Kind::Adopted(_) => Self::Adopted,
-            Kind::Moved(seal) => Self::Moved { seal: Wire::from_pb(seal)? },
+            Kind::Moved(copy) => Self::Moved { copy: Wire::from_pb(copy)? },
             Kind::Promoted(copy) => Self::Promoted { copy: Wire::from_pb(copy)? },
             Kind::Restored(entry) => Self::Restored { entry: Wire::from_pb(entry)? },
             Kind::Confirmed(_) => Self::Confirmed,
@@ -340,6 +341,17 @@ impl Wire for (EntryId, BackupWork) {
     }
     fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
         Ok((required(pb.began, "BackupWorkFor.began")?, required(pb.work, "BackupWorkFor.work")?))
+    }
+}
+
+/// Why the hook of a backup failed.
+impl Wire for (EntryId, String) {
+    type Pb = pb::volume_report::HookError;
+    fn to_pb(&self) -> Self::Pb {
+        pb::volume_report::HookError { began: Some(self.0.to_pb()), reason: self.1.clone() }
+    }
+    fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
+        Ok((required(pb.began, "HookError.began")?, pb.reason))
     }
 }
 

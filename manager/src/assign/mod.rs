@@ -5,14 +5,14 @@
 
 mod rows;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use rswarm_store::{Changed, State};
 use rswarm_types::assignment::*;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::node::Node;
-use rswarm_types::{NetworkId, NodeId, ServiceId, Table, TaskId};
+use rswarm_types::{GroupId, NetworkId, NodeId, ServiceId, Table, TaskId};
 
 use crate::machine::Snapshot;
 
@@ -35,6 +35,7 @@ impl SentTable {
         told.assignments.tasks = own.collect();
         told.assignments.payloads = rows::payloads(state, &told.assignments.tasks);
         told.assignments.networks = rows::networks(state, node.id, &told.assignments.tasks);
+        told.look_at_all_groups(state, node.id);
         told.look_at_all_services(state);
         for peer in state.nodes() {
             told.look_at_node(state, peer.id);
@@ -49,10 +50,18 @@ impl SentTable {
         let state = &snapshot.state;
         let mut must_look_at_networks = !changed.networks.is_empty() || changed.tasks.contains(&edge_of(node.id));
         let mut must_look_at_payloads = changed.payloads;
+        let mut must_look_at_groups = changed.cluster || changed.policies || !changed.services.is_empty();
         for task in &changed.tasks {
+            must_look_at_groups |= self.has_volumes(*task);
             must_look_at_payloads |= self.has_files(*task);
             must_look_at_networks |= self.look_at_own_task(state, *task, node.id);
             must_look_at_payloads |= self.has_files(*task);
+            must_look_at_groups |= self.has_volumes(*task);
+        }
+        if must_look_at_groups {
+            self.look_at_all_groups(state, node.id);
+        } else {
+            self.look_at_groups(state, node.id, &changed.groups);
         }
         if !changed.services.is_empty() {
             let is_touched = |task: &&AssignedTask| changed.services.contains(&task.service);
@@ -98,6 +107,30 @@ impl SentTable {
     /// Returns whether the task runs on this node and uses secrets or configs.
     fn has_files(&self, id: TaskId) -> bool {
         self.assignments.tasks.get(id).is_some_and(|task| !task.spec.task.container.files.is_empty())
+    }
+
+    /// Returns whether the task runs on this node and mounts a named volume.
+    fn has_volumes(&self, id: TaskId) -> bool {
+        self.assignments.tasks.get(id).is_some_and(|task| task.spec.named_volumes().next().is_some())
+    }
+
+    fn look_at_all_groups(&mut self, state: &State, node: NodeId) {
+        let told = self.assignments.volumes.iter().map(|orders| orders.group.id);
+        let all = told.chain(state.volume_groups().map(|group| group.id)).collect();
+        self.look_at_groups(state, node, &all);
+    }
+
+    fn look_at_groups(&mut self, state: &State, node: NodeId, ids: &BTreeSet<GroupId>) {
+        if ids.is_empty() {
+            return;
+        }
+        let mounted = rows::mounted(&self.assignments.tasks);
+        for id in ids {
+            match state.volume_group(*id).and_then(|group| rows::volume(state, group, node, &mounted)) {
+                Some(orders) => self.assignments.volumes.insert(orders),
+                None => self.assignments.volumes.remove(*id),
+            }
+        }
     }
 
     /// Updates a task of this node. Returns whether the task's networks have changed.

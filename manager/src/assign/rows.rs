@@ -15,7 +15,10 @@ use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, OnUpdate, Publish
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
+use rswarm_types::volume::{Phase, VolumeGroup, VolumeOrders};
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table, level};
+
+use crate::volumes::usage;
 
 /// Feature level from which nodes end the connections to a node that stays down by themselves.
 const SILENCE_LEVEL: u32 = 4;
@@ -86,6 +89,30 @@ pub fn payloads(state: &State, tasks: &Table<AssignedTask>) -> Table<AssignedPay
         Some(AssignedPayload { id: file.id, version: file.version, content })
     };
     files.filter_map(row).collect()
+}
+
+/// Returns the names of the volumes that unfinished tasks on the node mount.
+pub fn mounted(tasks: &Table<AssignedTask>) -> BTreeSet<String> {
+    let live = tasks.iter().filter(|task| !task.state.is_terminal());
+    live.flat_map(|task| task.spec.volume_names(task.service, task.slot)).collect()
+}
+
+/// Returns the orders for a group of volumes, if its record names the node or the node's tasks mount it. Only the
+/// target of a move gets the images, because they come with credentials.
+pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeSet<String>) -> Option<VolumeOrders> {
+    if !group.nodes().contains(&node) && !group.volumes.iter().any(|name| mounted.contains(name)) {
+        return None;
+    }
+    let mut images = Vec::new();
+    if matches!(&group.phase, Phase::Copying(moving) | Phase::Stopping(moving) if moving.to == node) {
+        for service in usage::services(state, &group.volumes) {
+            let image = (service.spec.task.container.image.clone(), service.registry_auth.clone());
+            if !images.contains(&image) {
+                images.push(image);
+            }
+        }
+    }
+    Some(VolumeOrders { group: group.clone(), settings: state.volume_settings(group), images })
 }
 
 /// Returns the task's networks. The networks `host` and `none` have no addresses and therefore appear only in the spec,

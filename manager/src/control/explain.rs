@@ -22,7 +22,7 @@ use super::ControlService;
 use super::authorize::Need;
 use super::services::selected;
 use crate::orchestrate::home::{self, Bond};
-use crate::orchestrate::{depend, drain, restart};
+use crate::orchestrate::{depend, drain, restart, volumes};
 use crate::troubles;
 
 /// Pairs of a text in a task's error message and the matching advice.
@@ -208,6 +208,12 @@ impl About<'_> {
         if let Some(waits) = depend::remark(self.state, task).filter(|_| may_wait) {
             let advice = "find out why these services are not ready: rswarm service ps --explain NAME".to_owned();
             return Some((waits, Vec::new(), vec![advice]));
+        }
+        if let Some((summary, advice)) = volumes::explanation(self.state, task) {
+            return Some((summary, Vec::new(), advice));
+        }
+        if let Some(waits) = volumes::delayed_update(self.state, task) {
+            return plain(waits);
         }
         let node = self.node(task.node);
         if let Some(remark) = home::remark(self.state, task, self.now) {

@@ -12,6 +12,7 @@ use rswarm_types::task_state::DesiredState;
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
 
 use super::health;
+use super::volumes::{self, Tie};
 
 /// How a slot's data restricts the choice of a node for a new task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,13 +78,14 @@ pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Str
     let service = state.service(task.service).filter(|_| task.is_live())?;
     let node = state.node(task.node?)?;
     if let Some(reason) = health::reason(node) {
-        let is_held = held_until(state, service, task).is_some_and(|until| until > now);
-        let wait = up_to(service.spec.volume_wait());
+        let is_tied = Tie::of(state, task).is_some();
+        let is_held = is_tied || held_until(state, service, task).is_some_and(|until| until > now);
+        let wait = up_to(if is_tied { FOREVER } else { service.spec.volume_wait() });
         return Some(if is_held { format!("{reason}; waiting {wait}{WAITS_FOR_DATA}") } else { reason });
     }
     let home = state.home(service.id, task.slot, &task.spec, task.created).filter(|home| *home != node.id);
     let home = home.or_else(|| earlier_home(state, task))?;
-    let home = state.node(home)?;
+    let home = state.node(home).filter(|_| !volumes::has_its_data(state, task))?;
     Some(format!("data on {}: {}", home.display_name(), task.data_on(home).join(", ")))
 }
 
@@ -120,7 +122,7 @@ pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Optio
     stays.sort_unstable();
     let last_away = stays.iter().rposition(|(_, on, _)| *on != host(node.id))?;
     let is_accepted = stays[last_away + 1..].iter().any(|(.., version)| *version != Some(present.spec_version));
-    if is_accepted || present.desired == DesiredState::Remove {
+    if is_accepted || present.desired == DesiredState::Remove || volumes::has_its_data(state, present) {
         return None;
     }
     let (home, arrived) = (stays[last_away].1, stays.get(last_away + 1)?.0);

@@ -6,7 +6,8 @@ use rswarm_scheduler::Cluster;
 use rswarm_store::{Changed, State};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
+use rswarm_types::volume::{EntryId, VolumeGroup};
+use rswarm_types::{GroupId, NodeId, ServiceId, TaskId, TimestampMs};
 
 /// A service and a version of its spec. Tasks with the same key are placed together.
 pub(super) type Batch = (ServiceId, u64);
@@ -31,6 +32,14 @@ pub struct Memory {
     /// Services that wait for other services. Every pass checks them.
     dependent: BTreeSet<ServiceId>,
     node_wakes: BTreeMap<NodeId, TimestampMs>,
+    groups: BTreeMap<GroupId, Gist>,
+}
+
+/// The parts of a group's record that matter to tasks. Most changes of a record are only reports about copies.
+type Gist = (EntryId, Option<NodeId>, bool, usize);
+
+fn gist(group: &VolumeGroup) -> Gist {
+    (group.entry, group.owner, group.may_start(), group.volumes.len())
 }
 
 /// The objects that a pass checks.
@@ -62,12 +71,29 @@ impl Memory {
         for id in &changed.tasks {
             self.note_task(state, *id);
         }
-        self.look(state, changed, now)
+        let mut look = self.look(state, changed, now);
+        let mut has_volume_changes = changed.policies;
+        for id in &changed.groups {
+            let new = state.volume_group(*id).map(|group| gist(group));
+            has_volume_changes |= self.groups.get(id) != new.as_ref();
+            set(&mut self.groups, *id, new);
+        }
+        if has_volume_changes {
+            let users = state.services().filter(|service| service.spec.named_volumes().next().is_some());
+            look.services.extend(users.map(|service| service.id));
+            // An old task may mount a volume that the service's current spec no longer has.
+            let nodes = changed.groups.iter().filter_map(|id| state.volume_group(*id)).flat_map(|group| group.nodes());
+            let tasks = nodes.flat_map(|node| state.tasks_on_node(node)).filter(|task| task.is_live());
+            let users = tasks.filter(|task| task.spec.named_volumes().next().is_some());
+            look.services.extend(users.map(|task| task.service));
+        }
+        look
     }
 
     fn of(state: &State) -> Self {
         let mut memory = Self { is_built: true, ..Self::default() };
         memory.cluster = Cluster::from_scratch(state.nodes(), state.tasks());
+        memory.groups = state.volume_groups().map(|group| (group.id, gist(group))).collect();
         for task in state.tasks().filter(|task| task.status.state <= TaskState::Pending) {
             memory.note_waiting(task);
         }
@@ -162,9 +188,9 @@ impl Memory {
     }
 }
 
-fn set<K: Ord>(wakes: &mut BTreeMap<K, TimestampMs>, key: K, at: Option<TimestampMs>) {
-    match at {
-        Some(at) => wakes.insert(key, at),
-        None => wakes.remove(&key),
+fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
     };
 }

@@ -20,6 +20,7 @@ mod enforce;
 mod health;
 pub(crate) mod home;
 mod leaving;
+pub(crate) mod volumes;
 
 mod global;
 mod job;
@@ -48,6 +49,7 @@ use rswarm_store::{Changed, State};
 use rswarm_types::command::Change;
 use rswarm_types::units::TimestampMs;
 
+use crate::volumes::target;
 use proposal::Proposal;
 
 /// The objects that a pass should check.
@@ -78,6 +80,10 @@ pub fn reconcile(
 ) -> Plan {
     let Scope::Dirty(changed) = scope;
     let look = memory.follow(state, changed, now);
+    // The pass continues with the new groups of volumes, because a drain must not stop their tasks meanwhile.
+    let adopted = volumes::adopt_existing(state, &look, ids);
+    let state = adopted.state.as_ref().unwrap_or(state);
+    memory.presumed.extend(target::reserve_for_moves(state, &mut memory.cluster, &[]));
     let mut proposal = Proposal::new(state, now, ids);
     for node in &look.nodes {
         let wake_at = health::orphan_tasks(&mut proposal, *node);
@@ -104,5 +110,17 @@ pub fn reconcile(
     let unallocated = allocate::waiting(state, memory.unallocated());
     let decisions = place::place(&proposal, memory);
     room::make(&mut proposal, memory, &decisions);
-    Plan { changes: proposal.assemble(unallocated, decisions), again: Changed::default(), wake_at: memory.next_wake() }
+    let mut changes = adopted.changes;
+    // The steps of a drain name a group's last log entry, which is unknown until these changes have been applied.
+    let drains = match changes.is_empty() {
+        true => crate::volumes::drain::steps(state, &mut memory.cluster, now),
+        false => Default::default(),
+    };
+    memory.presumed.extend(drains.reserved);
+    changes.extend(drains.changes);
+    changes.extend(volumes::adopt_new(&mut proposal, &decisions));
+    let mut all = proposal.assemble(unallocated, decisions);
+    all.splice(..0, changes);
+    let wake_at = memory.next_wake().into_iter().chain(drains.wake_at).min();
+    Plan { changes: all, again: Changed::default(), wake_at }
 }

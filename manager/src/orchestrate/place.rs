@@ -15,6 +15,7 @@ use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 use super::home::{self, Bond};
 use super::memory::{Batch, Memory};
 use super::proposal::{Born, Proposal};
+use super::volumes::Tie;
 
 /// A batch of tasks that is being collected.
 struct Waiting {
@@ -35,6 +36,8 @@ pub(super) fn place(p: &Proposal<'_>, memory: &mut Memory) -> Vec<Decision> {
         }
         bond
     };
+    // Tasks with managed volumes are placed first, because only one node can take them.
+    let mut decisions = Vec::new();
     for (batch, tasks) in &memory.pending {
         let mut tasks: Vec<_> = tasks.iter().filter_map(|id| p.state.task(*id)).collect();
         let undecided = memory.undecided.get(&batch.0);
@@ -42,11 +45,19 @@ pub(super) fn place(p: &Proposal<'_>, memory: &mut Memory) -> Vec<Decision> {
         tasks.retain(|task| !p.stopped.contains(&task.id) && !is_undecided(&task.id));
         tasks.sort_by_key(|task| (task.created, task.slot, task.id));
         for task in tasks {
+            if let Some(tie) = Tie::of(p.state, task) {
+                decisions.push(tie.place(&mut memory.cluster, (task.id, task.service), &task.spec, task.node));
+                continue;
+            }
             let bond = bond_of(task.id, task.service, task.slot, task.created);
             batch_of(p, &mut batches, *batch, task.created, &task.spec).add(task.id, task.node, &bond);
         }
     }
     for Born { task, spec, spec_version } in &p.born {
+        if let Some(tie) = Tie::new(p.state, task.service, task.slot, spec) {
+            decisions.push(tie.place(&mut memory.cluster, (task.id, task.service), spec, task.node));
+            continue;
+        }
         let batch = (task.service, *spec_version);
         let bond = bond_of(task.id, task.service, task.slot, p.now);
         batch_of(p, &mut batches, batch, p.now, spec).add(task.id, task.node, &bond);
@@ -54,7 +65,7 @@ pub(super) fn place(p: &Proposal<'_>, memory: &mut Memory) -> Vec<Decision> {
     let mut waiting: Vec<(Batch, Waiting)> = batches.into_iter().collect();
     waiting.sort_by_key(|(batch, waiting)| (waiting.since, *batch));
     let groups: Vec<Group> = waiting.into_iter().map(|(_, waiting)| waiting.group).collect();
-    let mut decisions = memory.cluster.schedule(&groups, p.now);
+    decisions.extend(memory.cluster.schedule(&groups, p.now));
     for Decision { task, outcome } in &mut decisions {
         if let (Outcome::Unplaced { explanation }, Some((service, until, why))) = (outcome, bound.get(task)) {
             *explanation = format!("{why}: {explanation}").into();

@@ -22,7 +22,7 @@ const BORN_IN_THIS_ENTRY: u64 = 0;
 pub(super) struct Proposal<'a> {
     pub state: &'a State,
     pub now: TimestampMs,
-    ids: &'a mut dyn FnMut() -> u128,
+    pub ids: &'a mut dyn FnMut() -> u128,
     changes: Vec<Change>,
     /// The tasks that this pass creates, in order.
     pub born: Vec<Born>,

@@ -10,6 +10,7 @@ use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::slots::{SlotView, TaskView};
+use super::volumes;
 
 /// The decision of the restart policy for a slot without a live task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +51,9 @@ pub(super) fn verdict(
     if !last.ended_by_itself() {
         let never_ran = task.status.state < TaskState::Assigned;
         let is_global = matches!(slot.slot, Slot::Node(_));
-        let is_asked_for = policy.condition != RestartCondition::None || is_global || never_ran;
+        // A move of a volume must not end a service for good. A job that may not be restarted never runs twice.
+        let is_moved = volumes::is_reason(&task.desired_reason) && !service.spec.mode.is_job();
+        let is_asked_for = policy.condition != RestartCondition::None || is_global || never_ran || is_moved;
         return if is_asked_for { at_once } else { Verdict::Never };
     }
     if objection(state, service, task).is_some() {

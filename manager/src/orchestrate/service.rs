@@ -14,6 +14,7 @@ use super::enforce::{Overload, Placeable};
 use super::proposal::{Birth, Proposal};
 use super::restart::{self, Verdict};
 use super::slots::{self, SlotView, TaskView};
+use super::volumes::Tie;
 use super::{drain, global, heal, health, home, job, leaving, reap, rebalance, replicated, stateful, update};
 
 /// Time within which a node that came back reports which of its containers have ended.
@@ -61,12 +62,21 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &Overload, 
     let placeable = Placeable::of(service);
     for slot in slots {
         let can_move = leaving::can_move(service, slot);
+        slot.is_held = Tie::new(p.state, service.id, slot.slot, &service.spec).is_some_and(|tie| tie.is_blocked());
         for view in slot.views.iter_mut().filter(|view| view.is_live()) {
             let node = view.task.node.map(|id| (id, p.state.node(id)));
+            let tie = Tie::of(p.state, view.task);
+            if let Some(tie) = &tie {
+                if let Some(reason) = tie.reason(view.task) {
+                    p.stop(view, DesiredState::Shutdown, &reason);
+                    continue;
+                }
+                view.is_drained &= !node.and_then(|(_, node)| node).is_some_and(|node| tie.stays_on(node));
+            }
             let reason = match node {
                 Some((id, None)) => Some(format!("node {} was removed", id.short())),
                 Some((_, Some(node))) => drain::reason(node)
-                    .filter(|_| !drain::takes_turns(service, view))
+                    .filter(|_| view.is_drained && !drain::takes_turns(service, view))
                     .or_else(|| placeable.reason(node))
                     .or_else(|| overload.reason(view.task.id))
                     .map(|reason| home::with_data(reason, view.task, node)),
@@ -79,7 +89,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &Overload, 
             let Some(node) = node.and_then(|(_, node)| node) else { continue };
             if let Some(reason) = leaving::reason(node) {
                 let reason = home::with_data(reason, view.task, node);
-                if can_move && !home::is_held(service, view.task) {
+                if can_move && tie.is_none() && !home::is_held(service, view.task) {
                     view.is_given_up = Some(reason);
                 } else {
                     p.stop(view, DesiredState::Shutdown, &reason);
@@ -90,6 +100,8 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &Overload, 
             let held_until = home::held_until(p.state, service, view.task).filter(|until| *until > p.now);
             if !health::may_return(node) || view.task.status.state < TaskState::Assigned {
                 p.stop(view, DesiredState::Shutdown, &reason);
+            } else if tie.is_some() {
+                slot.is_held = true;
             } else if let Some(until) = held_until {
                 slot.is_held = true;
                 p.wake(until);

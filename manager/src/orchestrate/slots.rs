@@ -18,7 +18,8 @@ pub(super) struct TaskView<'a> {
     pub is_removed: bool,
     /// Whether the task's node is down or removed. Nothing waits for such a task to stop.
     pub is_lost: bool,
-    /// Whether the task's node is drained. A running task stays there until it is its turn to move.
+    /// Whether the task's node is drained. A running task stays there until it is its turn to move. Not set
+    /// for a task that moves with its volumes.
     pub is_drained: bool,
     /// The reason for replacing the task, if its node is down or shutting down. The task stays wanted until the
     /// replacement runs. If the node comes back before that, the task continues.
@@ -37,7 +38,8 @@ pub(super) struct SlotView<'a> {
     pub can_fill: bool,
     /// Whether this pass creates a task here, or a later one will do so after the restart delay.
     pub is_filled: bool,
-    /// Whether the slot's task stays on a node that is down, because its data is there. It is not replaced for now.
+    /// Whether the slot's task stays on a node that is down, because its data is there, or its managed volumes
+    /// let no other task start. It is not replaced for now.
     pub is_held: bool,
 }
 

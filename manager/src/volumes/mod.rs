@@ -2,3 +2,8 @@
 
 mod needed;
 pub use needed::needed;
+
+pub(crate) mod adopt;
+pub(crate) mod drain;
+pub(crate) mod target;
+pub(crate) mod usage;

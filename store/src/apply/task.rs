@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rswarm_types::command::{NewTask, RestartHistory};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::level::HEALING_LEVEL;
-use rswarm_types::node::Node;
-use rswarm_types::spec::{Placement, RestartPolicy, ServiceSpec};
+use rswarm_types::node::{Node, NodeState};
+use rswarm_types::spec::{Availability, Placement, RestartPolicy, ServiceSpec};
 use rswarm_types::task::{Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, TaskId, TimestampMs};
@@ -155,7 +155,12 @@ impl Draft {
         };
         let constraints = &task.spec.task.placement.constraints;
         let matches = |expression: &String| Constraint::parse(expression).is_ok_and(|c| c.matches(node));
-        node.is_schedulable()
+        let groups = self.state.groups_of(task.service, task.slot, &task.spec);
+        // A drained node runs the tasks of its managed volumes until these have moved.
+        let is_up = node.status.state == NodeState::Ready && !node.description.is_leaving;
+        let keeps = !groups.is_empty() && is_up && node.spec.availability == Availability::Drain;
+        (node.is_schedulable() || keeps)
+            && groups.iter().all(|(_, group)| group.owner == Some(node.id) && group.may_start())
             && constraints.iter().all(matches)
             && fits(wanted.reserve_cpu.0, load.cpu.0, node.description.cpus.0)
             && fits(wanted.reserve_memory.0, load.memory.0, node.description.memory.0)

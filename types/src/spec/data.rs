@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use super::{Mount, MountKind, ServiceSpec, VolumeOptions};
+use super::{Mount, MountKind, Platform, ServiceSpec, VolumeOptions};
+use crate::id::{NodeId, ServiceId, TaskId};
 use crate::limits::VOLUME_WAIT_MS;
 use crate::parse::{ParseError, format_duration, parse_duration};
+use crate::task::Slot;
+use crate::template::{self, Subject};
 
 /// Value of `--volume-wait forever`: no time limit.
 pub const FOREVER: Duration = Duration::from_nanos(u64::MAX);
@@ -32,6 +35,35 @@ impl ServiceSpec {
             MountKind::Tmpfs => false,
         };
         self.task.container.mounts.iter().filter(is_kept)
+    }
+
+    /// Returns the mounts of volumes that have a name.
+    pub fn named_volumes(&self) -> impl Iterator<Item = &Mount> {
+        self.task.container.mounts.iter().filter(|mount| mount.is_named_volume())
+    }
+
+    /// Returns the names of a slot's volumes, except those that differ from node to node or from task to task.
+    pub fn volume_names(&self, service: ServiceId, slot: Slot) -> Vec<String> {
+        self.named_volumes().filter_map(|mount| self.volume_name(mount, service, slot)).collect()
+    }
+
+    /// Returns the name of a mount's volume in a slot. `None` if it depends on the node or the task.
+    pub fn volume_name(&self, mount: &Mount, service: ServiceId, slot: Slot) -> Option<String> {
+        let source = &mount.source;
+        if !source.contains("{{") {
+            return Some(source.clone());
+        }
+        let rest = if matches!(slot, Slot::Number(_)) { source.replace(".Task.Slot", "") } else { source.clone() };
+        if rest.contains(".Task") || rest.contains(".Node") {
+            return None;
+        }
+        // The template engine is slow, and stateful services do not need it.
+        let name = source.replace(SLOT, &slot.to_string());
+        if !name.contains("{{") {
+            return Some(name);
+        }
+        let (node, task, platform) = (NodeId(0), TaskId(0), &Platform::default());
+        Some(template::source(&Subject { node, hostname: "", platform, service, spec: self, task, slot }, mount))
     }
 
     /// Returns whether two tasks on one node would write to the same files.
@@ -69,6 +101,17 @@ impl ServiceSpec {
 }
 
 impl Mount {
+    /// Returns whether this mounts a volume that is not anonymous.
+    pub fn is_named_volume(&self) -> bool {
+        self.kind == MountKind::Volume && !self.source.is_empty()
+    }
+
+    /// Returns whether this mounts a named volume that is a folder of rswarm on the node. Only those can be managed.
+    pub fn is_plain_volume(&self) -> bool {
+        let mounts_other = ["type", "device"].iter().any(|option| self.volume.options.contains_key(*option));
+        self.is_named_volume() && self.volume.driver.is_empty() && !mounts_other
+    }
+
     /// Gives each slot its own volume if tasks write to it: `data-1`, `data-2`, … instead of `data`.
     ///
     /// Volume names that already contain a template stay as they are.
@@ -179,6 +222,21 @@ mod tests {
         db.task.container.mounts.clear();
         db.task.placement.volume_wait = None;
         assert_eq!((db.volume_wait(), db.asked_wait()), (Duration::ZERO, None));
+    }
+
+    #[test]
+    fn a_volume_has_one_name_in_the_cluster_unless_it_depends_on_the_node_or_the_task() {
+        for (source, expected) in [
+            ("data", &["data"][..]),
+            ("data-{{.Task.Slot}}", &["data-2"]),
+            ("{{.Service.Name}}-{{ .Task.Slot }}", &["db-2"]),
+            ("data-{{.Node.Hostname}}", &[]),
+            ("data-{{.Task.Slot}}-{{.Task.ID}}", &[]),
+        ] {
+            let mut spec = ServiceSpec { name: "db".into(), ..spec("src=data,target=/data", None) };
+            spec.task.container.mounts[0].source = source.into();
+            assert_eq!(spec.volume_names(ServiceId(1), Slot::Number(2)), expected, "{source}");
+        }
     }
 
     #[test]

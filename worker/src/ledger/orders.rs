@@ -5,6 +5,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::Table;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::delta::Delta;
+use rswarm_types::volume::VolumeOrders;
 use sled::{Batch, Db};
 
 use crate::limits::LEDGER_CHANGES_BYTES_MIN;
@@ -105,9 +106,13 @@ fn decode<Pb: prost::Message + Default, T: Wire<Pb = Pb>>(bytes: &[u8]) -> Resul
     T::from_pb(message).map_err(|e| e.to_string())
 }
 
-/// Returns the orders without the content of secrets and configs, and without the edge's table, which contains keys.
+/// Returns the orders without the content of secrets and configs, without the edge's table, which contains keys,
+/// and without the images of moves, which come with credentials.
 pub fn without_payloads(orders: &Assignments) -> Assignments {
-    Assignments { payloads: Table::default(), edge: Default::default(), ..orders.clone() }
+    let mut volumes = orders.volumes.clone();
+    let moving = orders.volumes.iter().filter(|volume| !volume.images.is_empty());
+    volumes.extend(moving.map(|volume| VolumeOrders { images: Vec::new(), ..volume.clone() }));
+    Assignments { payloads: Table::default(), edge: Default::default(), volumes, ..orders.clone() }
 }
 
 /// Returns the tasks without registry credentials.

@@ -1,0 +1,112 @@
+//! Makes volumes managed when their settings or a drain ask for it, and keeps the volumes of a task in one group. Pure.
+
+use std::collections::BTreeSet;
+
+use rswarm_store::State;
+use rswarm_types::command::{Body, Caller, Change, Command};
+use rswarm_types::spec::{Availability, Role};
+use rswarm_types::volume::{DrainPolicy, Phase, Step, VolumeChange, VolumeSettings};
+use rswarm_types::{GroupId, NodeId, RequestId, TimestampMs};
+
+use super::usage::Survey;
+use super::{drain, target};
+
+/// Changes that create or extend groups.
+#[derive(Default)]
+pub(crate) struct Adoptions {
+    pub changes: Vec<Change>,
+    /// The state after these changes; `None` = there are none.
+    pub state: Option<State>,
+}
+
+impl Adoptions {
+    /// Adds a change unless the state refuses it. A refused change would be proposed again in every pass.
+    fn add(&mut self, state: &State, change: VolumeChange) {
+        if let Ok(after) = attempt(self.state.as_ref().unwrap_or(state), &change) {
+            self.state = Some(after);
+            self.changes.push(Change::Volume(Box::new(change)));
+        }
+    }
+}
+
+/// Returns the changes for volumes that already have a node. That node becomes their owner.
+pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoptions {
+    let survey = Survey::of(state);
+    let is_drained = |id: &NodeId| {
+        state.node(*id).is_some_and(|node| node.spec.availability == Availability::Drain && !node.is_lost())
+    };
+    let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::new());
+    for (name, nodes) in survey.places() {
+        let is_candidate =
+            has_settings(state, name) || state.group_of_volume(name).is_some() || nodes.iter().any(is_drained);
+        if !is_candidate || seen.contains(name) {
+            continue;
+        }
+        let Ok((volumes, Some(owner))) = survey.group(name) else { continue };
+        seen.extend(volumes.iter().cloned());
+        // A group with backups absorbs the others, because its repository stays in use.
+        let groups = volumes.iter().filter_map(|name| state.group_of_volume(name));
+        if let Some(group) = groups.min_by_key(|group| (group.backup.last_success.is_none(), group.owned_since)) {
+            let volumes: Vec<String> = volumes.into_iter().filter(|name| !group.volumes.contains(name)).collect();
+            if !volumes.is_empty() && group.phase == Phase::Ready {
+                let step = Step::Extend { volumes };
+                adoptions.add(state, VolumeChange::Step { group: group.id, after: group.entry, step });
+            }
+            continue;
+        }
+        let moves = || drain::policy(state, &volumes) == DrainPolicy::Move && target::anchor(state, &volumes).is_none();
+        if volumes.iter().any(|name| has_settings(state, name)) || is_drained(&owner) && moves() {
+            adoptions.add(state, VolumeChange::Adopt { id: GroupId(ids()), volumes, owner: Some(owner) });
+        }
+    }
+    adoptions
+}
+
+/// Returns the changes for volumes with settings whose first tasks get these nodes. Commit them before the tasks are
+/// assigned: the state then refuses to assign a second task to another node.
+pub(crate) fn first_used(state: &State, placed: &[(String, NodeId)], ids: &mut dyn FnMut() -> u128) -> Vec<Change> {
+    let is_new = |name: &str| state.group_of_volume(name).is_none() && has_settings(state, name);
+    let mut new = placed.iter().filter(|(name, _)| is_new(name)).peekable();
+    if new.peek().is_none() {
+        return Vec::new();
+    }
+    let survey = Survey::of(state);
+    let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::new());
+    for (name, node) in new {
+        if seen.insert(name.clone())
+            && let Ok((volumes, None)) = survey.group(name)
+        {
+            seen.extend(volumes.iter().cloned());
+            adoptions.add(state, VolumeChange::Adopt { id: GroupId(ids()), volumes, owner: Some(*node) });
+        }
+    }
+    adoptions.changes
+}
+
+/// Returns whether a volume has settings that need a record. `drain: leave` alone asks for an unmanaged volume.
+fn has_settings(state: &State, name: &str) -> bool {
+    let needs_record = |settings: &VolumeSettings| settings.drain != Some(DrainPolicy::Leave) || is_copied(settings);
+    state.volume_policy(name).is_some_and(|policy| needs_record(&policy.settings))
+}
+
+/// Returns whether these settings ask for backups or standby copies.
+pub(super) fn is_copied(settings: &VolumeSettings) -> bool {
+    settings.backup.is_some() || settings.standby.is_some()
+}
+
+/// Applies a change to a copy of the state. Returns that copy, or why the change has no effect.
+pub(super) fn attempt(state: &State, change: &VolumeChange) -> Result<State, String> {
+    let command = Command {
+        at: state.now(),
+        wall: TimestampMs(0),
+        request: RequestId(0),
+        caller: Caller { role: Role::Manager, ..Caller::default() },
+        needs_level: 0,
+        asked: None,
+        body: Body::Volume(Box::new(change.clone())),
+    };
+    let mut after = state.clone();
+    let applied = after.apply(state.index() + 1, &command, [0; 32]);
+    applied.result.map_err(|refusal| refusal.to_string())?;
+    if applied.changed.groups.is_empty() { Err("the record of the volume does not change".into()) } else { Ok(after) }
+}
