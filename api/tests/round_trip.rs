@@ -648,3 +648,82 @@ fn edge_messages_survive_a_round_trip() {
         assert_eq!(delta.apply(from.clone()).as_ref(), Some(to));
     }
 }
+
+#[test]
+fn managed_volumes_survive_a_round_trip() {
+    use rswarm_types::volume::{self as v, Phase, Step, VolumeChange};
+
+    let (node, text) = (NodeId(1), || "text".to_owned());
+    let (entry, at) = (v::EntryId { era: 2, index: 3 }, TimestampMs(4));
+    let id = v::CopyId { owned_since: entry, number: 5 };
+    let copy = v::CopyLabel { id, at, wall: TimestampMs(6), seal: Some(entry), ..Default::default() };
+    let mark = v::Mark { role: v::MarkRole::Sealed, entry, sent: id, ..Default::default() };
+    let moving = v::Move { to: node, began: entry, limit: Bytes(7), is_drain: true, ..Default::default() };
+    let source = v::RestoreSource::Backup { target: text(), repository: "db".into(), at: Some(at), volume: None };
+    let restore = v::Restore { to: node, source, ..Default::default() };
+    let answers = vec![v::MarkAnswer { node, mark: Some(mark.clone()) }];
+    for (phase, origin, purpose) in [
+        (Phase::Ready, v::Origin::Adopted, v::Purpose::Standby),
+        (Phase::Copying(moving.clone()), v::Origin::Moved { copy }, v::Purpose::Move),
+        (Phase::Stopping(moving), v::Origin::Promoted { copy: id }, v::Purpose::Backup),
+        (Phase::Restoring(restore), v::Origin::Restored { entry }, v::Purpose::Former { until: at }),
+        (Phase::Fencing { to: node }, v::Origin::Confirmed, v::Purpose::Standby),
+        (Phase::Unconfirmed { reason: text(), answers }, v::Origin::Adopted, v::Purpose::Standby),
+        (Phase::Releasing { removes_data: true }, v::Origin::Adopted, v::Purpose::Standby),
+    ] {
+        let replicas = vec![v::Replica { node, purpose, copy: Some(copy), ..Default::default() }];
+        let group = v::VolumeGroup { owner: Some(node), phase, origin, replicas, ..Default::default() };
+        check(&Record::VolumeGroup(Box::new(group.clone())));
+        let images = vec![(text(), RegistryAuth("auth".into()))];
+        let volumes = [v::VolumeOrders { group, images, ..Default::default() }].into();
+        check(&Assignments { volumes, ..Assignments::default() });
+    }
+    let steps = [
+        Step::Extend { volumes: vec![text()] },
+        Step::SetReplicas { replicas: vec![(node, v::Purpose::Backup)] },
+        Step::Begin { to: node, limit: Bytes(7), is_drain: true },
+        Step::BeginRestore { to: node, source: v::RestoreSource::Kept { id: KeptId(8), volume: Some(text()) } },
+        Step::Stop,
+        Step::Switch,
+        Step::Cancel { reason: text() },
+        Step::Revoke { to: node },
+        Step::Promote { to: node, copy: id, is_owner_off: true },
+        Step::Confirm { owner: node },
+        Step::StartBackup { node, maintains: true },
+        Step::FailBackup { reason: text() },
+        Step::Release { removes_data: true },
+    ];
+    let backup = Some(v::BackupSettings { before: Some(Default::default()), ..Default::default() });
+    // A setting with the default value differs from a missing one.
+    let settings = v::VolumeSettings { drain: Some(v::DrainPolicy::Move), backup, ..Default::default() };
+    let report = |work: v::Work, backup: v::BackupWork| v::VolumeReport {
+        mark: Some(mark.clone()),
+        size: Some(Bytes(0)),
+        work: Some((entry, work)),
+        backup: Some((entry, backup)),
+        failed_sends: vec![(node, text())],
+        hook_error: Some((entry, text())),
+        ..Default::default()
+    };
+    let reports = vec![
+        report(v::Work::Running(Default::default()), v::BackupWork::Running(Default::default())),
+        report(v::Work::Done(Default::default()), v::BackupWork::Ended(Default::default())),
+        report(v::Work::Failed(text()), v::BackupWork::Ended(Default::default())),
+    ];
+    let others = [
+        VolumeChange::SetPolicy(Box::new(v::VolumePolicy { name: text(), stack: "shop".into(), settings })),
+        VolumeChange::Adopt { id: GroupId(9), volumes: vec![text()], owner: None },
+        VolumeChange::Report { node, epoch: 10, reports },
+        VolumeChange::RemoveKept { id: KeptId(8) },
+        VolumeChange::SetTarget(Box::default()),
+        VolumeChange::RemoveTarget { name: text() },
+        VolumeChange::ClusterBackup { target: text(), node, result: Some(Box::default()) },
+    ];
+    let steps = steps.map(|step| VolumeChange::Step { group: GroupId(9), after: entry, step });
+    for change in steps.into_iter().chain(others).map(Box::new) {
+        for body in [Body::Volume(change.clone()), Body::Reconcile(vec![Change::Volume(change)])] {
+            assert_eq!(body.needs_level(), 4);
+            check(&command(body));
+        }
+    }
+}

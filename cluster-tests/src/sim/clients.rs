@@ -312,7 +312,10 @@ fn random_spec(dice: &Dice, name: &str, state: &State) -> ServiceSpec {
     }
     if dice.chance(30) {
         let (source, target) = ("data".to_owned(), "/data".to_owned());
-        spec.task.container.mounts = vec![Mount { source, target, ..Mount::default() }];
+        let mut mount = Mount { source, target, ..Mount::default() };
+        // A volume on a device is never managed, so a drain leaves it behind.
+        mount.volume.options = [("type".into(), "ext4".into()), ("device".into(), "/dev/vdb".into())].into();
+        spec.task.container.mounts = vec![mount];
         spec.task.placement.volume_wait = Some(dice.millis(0, 4_000));
     }
     if dice.chance(50) {

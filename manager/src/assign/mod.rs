@@ -51,12 +51,13 @@ impl SentTable {
         let mut must_look_at_networks = !changed.networks.is_empty() || changed.tasks.contains(&edge_of(node.id));
         let mut must_look_at_payloads = changed.payloads;
         let mut must_look_at_groups = changed.cluster || changed.policies || !changed.services.is_empty();
+        let has_groups = state.volume_groups().next().is_some();
         for task in &changed.tasks {
-            must_look_at_groups |= self.has_volumes(*task);
+            must_look_at_groups |= has_groups && self.has_volumes(*task);
             must_look_at_payloads |= self.has_files(*task);
             must_look_at_networks |= self.look_at_own_task(state, *task, node.id);
             must_look_at_payloads |= self.has_files(*task);
-            must_look_at_groups |= self.has_volumes(*task);
+            must_look_at_groups |= has_groups && self.has_volumes(*task);
         }
         if must_look_at_groups {
             self.look_at_all_groups(state, node.id);
@@ -116,7 +117,7 @@ impl SentTable {
 
     fn look_at_all_groups(&mut self, state: &State, node: NodeId) {
         let told = self.assignments.volumes.iter().map(|orders| orders.group.id);
-        let all = told.chain(state.volume_groups().map(|group| group.id)).collect();
+        let all: BTreeSet<GroupId> = told.chain(state.volume_groups().map(|group| group.id)).collect();
         self.look_at_groups(state, node, &all);
     }
 

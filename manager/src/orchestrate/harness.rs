@@ -18,6 +18,7 @@ use rswarm_types::spec::{
 };
 use rswarm_types::task::{Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::volume::{DrainPolicy, VolumeChange, VolumePolicy, VolumeSettings};
 use rswarm_types::{
     Bytes, ClusterId, MemberId, NanoCpus, NetworkId, NodeId, Refusal, RequestId, ServiceId, TaskId, TimestampMs,
 };
@@ -140,6 +141,13 @@ impl Lab {
         self.update_node(node, |spec| spec.availability = availability);
     }
 
+    /// Sets what a drain does with a volume.
+    pub fn on_drain(&mut self, volume: &str, drain: DrainPolicy) {
+        let settings = VolumeSettings { drain: Some(drain), ..VolumeSettings::default() };
+        let policy = VolumePolicy { name: volume.into(), stack: String::new(), settings };
+        self.run(Body::Volume(Box::new(VolumeChange::SetPolicy(Box::new(policy))))).expect("valid settings");
+    }
+
     pub fn create(&mut self, id: u128, spec: ServiceSpec) -> ServiceId {
         let id = ServiceId(id);
         self.run(Body::CreateService { id, spec: Arc::new(spec), auth: Default::default() })
@@ -209,7 +217,11 @@ impl Lab {
             assert!(state == before || (state > before && !before.is_terminal()), "task {id}: {before} → {state}");
             if state == TaskState::Assigned && before < state {
                 let node = task.node.and_then(|node| self.state.node(node)).expect("it was assigned to a node");
-                assert!(node.is_schedulable(), "task {id} was assigned to a node that takes none");
+                let groups = self.state.groups_of(task.service, task.slot, &task.spec);
+                let is_owner = groups.iter().all(|(_, group)| group.owner == Some(node.id));
+                assert!(is_owner, "task {id} was assigned to a node that lacks its managed volumes");
+                let keeps = !groups.is_empty() && node.spec.availability == Availability::Drain;
+                assert!(node.is_schedulable() || keeps, "task {id} was assigned to a node that takes none");
             }
             if task.is_attachment() {
                 // Standalone containers have no slot.

@@ -28,7 +28,7 @@ const FOR_VOLUME: &str = "its volume ";
 pub(super) struct Tie<'a> {
     state: &'a State,
     slot: Slot,
-    /// The group of the first managed volume, and the name of that volume.
+    /// The group and one of its volumes. A slot has several groups only until they are joined; a busy one then decides.
     group: &'a VolumeGroup,
     name: String,
     /// The only node on which a task may start, or what tasks wait for.
@@ -39,7 +39,8 @@ impl<'a> Tie<'a> {
     /// Returns `None` if the spec mounts no managed volume in this slot.
     pub fn new(state: &'a State, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<Self> {
         let groups = state.groups_of(service, slot, spec);
-        let (name, group) = groups.first().cloned()?;
+        let busy = groups.iter().find(|(_, group)| group.phase != Phase::Ready);
+        let (name, group) = busy.or(groups.first()).cloned()?;
         let waits = groups.iter().find_map(|(name, group)| waits_for(state, name, group));
         let apart = groups.iter().find(|(_, other)| other.owner != group.owner);
         let owner = match (waits, apart, group.owner) {
@@ -77,6 +78,7 @@ impl<'a> Tie<'a> {
     pub fn reason(&self, task: &Task) -> Option<String> {
         let node = task.node.filter(|_| task.status.state >= TaskState::Assigned)?;
         let what = match (&self.group.phase, self.group.owner) {
+            (Phase::Restoring(restore), _) if restore.is_filled => "is being restored".to_owned(),
             // The record may be wrong, so it is no reason to stop a task.
             (Phase::Unconfirmed { .. }, _) | (_, None) => return None,
             (_, Some(owner)) if owner != node => format!("is now on node {}", node_name(self.state, owner)),
@@ -85,7 +87,6 @@ impl<'a> Tie<'a> {
                 let because = drained.map(|reason| format!(", because {reason}")).unwrap_or_default();
                 format!("moves to node {}{because}", node_name(self.state, moving.to))
             }
-            (Phase::Restoring(restore), _) if restore.is_filled => "is being restored".to_owned(),
             _ => return None,
         };
         Some(format!("{FOR_VOLUME}{} {what}", self.name))

@@ -100,6 +100,7 @@ fn a_task_that_started_without_its_data_is_reported_until_the_service_is_updated
     lab.settle();
     lab.join(3);
     assert_eq!(told(&lab), [""; 0]);
+    lab.on_drain("pgdata", rswarm_types::volume::DrainPolicy::Leave);
     lab.avail(NodeId(2), Availability::Drain);
     lab.settle();
     let left = "data-left-behind service db: db.1 started on n3 with an empty volume: its data (pgdata) stayed on n2";

@@ -35,7 +35,7 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
     let is_drained = |id: &NodeId| {
         state.node(*id).is_some_and(|node| node.spec.availability == Availability::Drain && !node.is_lost())
     };
-    let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::new());
+    let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::<String>::new());
     for (name, nodes) in survey.places() {
         let is_candidate =
             has_settings(state, name) || state.group_of_volume(name).is_some() || nodes.iter().any(is_drained);
@@ -71,7 +71,7 @@ pub(crate) fn first_used(state: &State, placed: &[(String, NodeId)], ids: &mut d
         return Vec::new();
     }
     let survey = Survey::of(state);
-    let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::new());
+    let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::<String>::new());
     for (name, node) in new {
         if seen.insert(name.clone())
             && let Ok((volumes, None)) = survey.group(name)

@@ -69,7 +69,7 @@ pub(crate) fn outlook(state: &State, node: NodeId) -> Vec<Outlook> {
         add(&mut cluster, group.volumes.clone(), what);
     }
     let survey = Survey::of(state);
-    let mut seen = BTreeSet::new();
+    let mut seen: BTreeSet<String> = BTreeSet::new();
     let plain = usage::named(state);
     for (name, nodes) in survey.places() {
         if !nodes.contains(&node) || !plain.contains(name) || seen.contains(name) {
@@ -140,7 +140,7 @@ pub(crate) fn policy(state: &State, volumes: &[String]) -> DrainPolicy {
     let settings = || volumes.iter().filter_map(|name| state.volume_policy(name)).map(|policy| &policy.settings);
     // Such services have other tasks that serve meanwhile, and each of these has its own data.
     let stays = |service: &Service| match service.spec.mode {
-        ServiceMode::Replicated { replicas } => service.spec.is_stateful && replicas > 1,
+        ServiceMode::Replicated { replicas } => service.spec.is_stateful && replicas != 1,
         ServiceMode::ReplicatedJob { .. } => false,
         ServiceMode::Global | ServiceMode::GlobalJob => true,
     };

@@ -168,7 +168,7 @@ impl<'a> Survey<'a> {
         if let Some(why) = self.refusal(name) {
             return Err(why);
         }
-        let (mut names, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let (mut names, mut nodes) = (BTreeSet::<String>::new(), BTreeSet::<NodeId>::new());
         let (mut open, mut is_managed) = (vec![name.to_owned()], false);
         while let Some(next) = open.pop() {
             if !names.insert(next.clone()) {

@@ -227,15 +227,15 @@ mod tests {
     #[test]
     fn a_volume_has_one_name_in_the_cluster_unless_it_depends_on_the_node_or_the_task() {
         for (source, expected) in [
-            ("data", &["data"][..]),
-            ("data-{{.Task.Slot}}", &["data-2"]),
-            ("{{.Service.Name}}-{{ .Task.Slot }}", &["db-2"]),
-            ("data-{{.Node.Hostname}}", &[]),
-            ("data-{{.Task.Slot}}-{{.Task.ID}}", &[]),
+            ("data", "data"),
+            ("data-{{.Task.Slot}}", "data-2"),
+            ("{{.Service.Name}}-{{ .Task.Slot }}", "db-2"),
+            ("data-{{.Node.Hostname}}", ""),
+            ("data-{{.Task.Slot}}-{{.Task.ID}}", ""),
         ] {
             let mut spec = ServiceSpec { name: "db".into(), ..spec("src=data,target=/data", None) };
             spec.task.container.mounts[0].source = source.into();
-            assert_eq!(spec.volume_names(ServiceId(1), Slot::Number(2)), expected, "{source}");
+            assert_eq!(spec.volume_names(ServiceId(1), Slot::Number(2)).concat(), expected, "{source}");
         }
     }
 

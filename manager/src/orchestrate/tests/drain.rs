@@ -2,6 +2,7 @@
 
 use rswarm_types::spec::{Availability, ServiceSpec, UpdateConfig, UpdateOrder};
 use rswarm_types::task_state::TaskState;
+use rswarm_types::volume::DrainPolicy;
 use rswarm_types::{NodeId, ServiceId};
 
 use super::update::{bump, with_update};
@@ -61,6 +62,7 @@ fn order_and_parallelism_bound_what_is_missing_and_what_is_too_much() {
 #[test]
 fn tasks_with_data_stop_first_and_a_rollback_does_not_change_the_order() {
     let (mut lab, db) = crowded(ServiceSpec { update: Some(start_first()), ..database(2) });
+    lab.on_drain("pgdata", DrainPolicy::Leave);
     assert_eq!(drain(&mut lab, db), (1, 2));
     let (mut lab, web) = crowded(ServiceSpec { rollback: None, ..with_update(1, start_first()) });
     bump(&mut lab, web);

@@ -8,6 +8,7 @@ use rswarm_types::node::NodeState;
 use rswarm_types::spec::{Availability, FOREVER, ServiceSpec, UpdateConfig, UpdateOrder};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::volume::DrainPolicy;
 use rswarm_types::{NanoCpus, NodeId, ServiceId, TaskId, TimestampMs};
 
 use crate::orchestrate::harness::{Fate, Lab, database, global, replicated};
@@ -130,6 +131,7 @@ fn a_drained_or_full_node_holds_the_slot_only_as_long_as_the_service_says() {
         let mut spec = database(1);
         spec.task.placement.volume_wait = wait;
         let (mut lab, db, home) = lab(2, spec);
+        lab.on_drain("pgdata", DrainPolicy::Leave);
         lab.avail(home, Availability::Drain);
         lab.settle();
         if wait.is_some() {

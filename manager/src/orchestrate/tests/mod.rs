@@ -7,6 +7,7 @@ mod job;
 pub(crate) mod random;
 mod rollback;
 mod update;
+mod volumes;
 
 use std::time::Duration;
 
