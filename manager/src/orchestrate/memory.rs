@@ -36,10 +36,10 @@ pub struct Memory {
 }
 
 /// The parts of a group's record that matter to tasks. Most changes of a record are only reports about copies.
-type Gist = (EntryId, Option<NodeId>, bool, usize);
+type Gist = (EntryId, Option<NodeId>, bool, bool, usize);
 
 fn gist(group: &VolumeGroup) -> Gist {
-    (group.entry, group.owner, group.may_start(), group.volumes.len())
+    (group.entry, group.owner, group.may_start(), group.is_marked, group.volumes.len())
 }
 
 /// The objects that a pass checks.

@@ -232,9 +232,7 @@ fn volumes_that_cannot_or_should_not_move_stay_unmanaged_in_a_drain() {
         lab.avail(SOURCE, Availability::Drain);
         lab.run_for(SECOND);
         assert!(!lab.running_nodes(db).contains(&2), "case {case}");
-        if case != 2 {
-            assert_eq!(lab.state.volume_groups().count(), 0, "case {case}");
-        }
+        assert_eq!(lab.state.volume_groups().count(), 0, "case {case}");
     }
 }
 
