@@ -523,6 +523,8 @@ fn sessions_survive() {
         Up::Open(Box::new(Open { node: NodeId(1), description, sandboxes: vec![TaskId(2)], ..Default::default() })),
         Up::Heartbeat,
         Up::GoingAway(Leaving::Shutdown),
+        Up::Volumes { number: 3, reports: vec![Default::default()] },
+        Up::AskLeases { uptime: std::time::Duration::from_secs(7) },
         Up::Statuses { number: 3, statuses: vec![(TaskId(1), TaskStatus::default())] },
     ] {
         check(&up);

@@ -70,6 +70,8 @@ pub fn everything(state: &State) -> Changed {
         payloads: true,
         certificates: true,
         routes: true,
+        groups: state.volume_groups().map(|group| group.id).collect(),
+        policies: true,
     }
 }
 

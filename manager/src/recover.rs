@@ -16,6 +16,7 @@ use rswarm_types::cluster::UnlockKey;
 use rswarm_types::command::{Body, Caller, Command, Record};
 use rswarm_types::node::{Node, NodeDescription, NodeState};
 use rswarm_types::spec::{Availability, ClusterSpec, NodeSpec, Role};
+use rswarm_types::volume::EntryId;
 use rswarm_types::{ClusterId, MemberId, NodeId, Refusal, RequestId, TimestampMs};
 
 use crate::access::MADE_ANEW;
@@ -185,11 +186,17 @@ impl Saved {
     }
 
     fn begin_era(&mut self, wall: TimestampMs) -> Result<(), RecoverError> {
+        // Use the clock, so that the era is also later than that of any earlier recovery from the same data.
+        let era = self.state.cluster().map_or(0, |cluster| (cluster.era + 1).max(wall.0 / 1_000));
+        let (entry, at) = (EntryId { era, index: self.state.index() }, self.state.now());
         let later = |record| match record {
             Record::Cluster(mut cluster) => {
-                // Use the clock, so that the era is also later than that of any earlier recovery from the same data.
-                cluster.era = (cluster.era + 1).max(wall.0 / 1_000);
+                cluster.era = era;
                 Record::Cluster(cluster)
+            }
+            Record::VolumeGroup(mut group) => {
+                group.begin_era(entry, at);
+                Record::VolumeGroup(group)
             }
             other => other,
         };

@@ -25,6 +25,7 @@ impl State {
         let mut problems = self.held_twice();
         problems.extend(self.overbooked());
         problems.extend(self.misplaced());
+        problems.extend(self.misrecorded_groups());
         match Self::from_records(self.records()) {
             Ok(rebuilt) => {
                 if rebuilt.indexes != self.indexes {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rswarm_types::GroupId;
-use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy, VolumeSettings};
+use rswarm_types::{GroupId, NodeId};
+use rswarm_types::volume::{BackupTarget, Purpose, VolumeGroup, VolumePolicy, VolumeSettings};
 
 use crate::state::State;
 
@@ -49,6 +49,24 @@ impl State {
                 failover: first.failover.or(next.failover),
             }
         })
+    }
+
+    /// Returns the name of a node for messages, or its id if it was removed.
+    pub fn node_name(&self, id: NodeId) -> String {
+        self.node(id).map_or_else(|| id.short(), |node| node.display_name())
+    }
+
+    /// Finds groups that name a removed node, or whose owner is its own standby.
+    pub(crate) fn misrecorded_groups(&self) -> Vec<String> {
+        let is_valid = |group: &VolumeGroup| {
+            let own = group.owner.and_then(|owner| group.replica(owner));
+            group.nodes().into_iter().chain(group.target()).all(|node| self.node(node).is_some())
+                && own.is_none_or(|replica| replica.purpose == Purpose::Backup)
+                && group.volumes.is_sorted()
+                && (group.needs_lease || !group.has_lease)
+        };
+        let invalid = self.volume_groups().filter(|group| !is_valid(group));
+        invalid.map(|group| format!("the record of volume {} is invalid: {group:?}", group.name)).collect()
     }
 
     /// Returns all backup targets, ordered by name.

@@ -204,6 +204,8 @@ pub const LOG_FILES: u32 = 3;
 
 /// Maximum number of groups of managed volumes. Each standby copy costs a log entry.
 pub const VOLUME_GROUPS_MAX: usize = 1_000;
+/// Maximum number of volume names with settings.
+pub const VOLUME_POLICIES_MAX: usize = 4 * VOLUME_GROUPS_MAX;
 /// Maximum number of standby copies per group.
 pub const STANDBYS_MAX: u32 = 2;
 /// Minimum time between two standby copies, in milliseconds. Each copy freezes the tasks.
@@ -220,6 +222,12 @@ pub const HOOK_TIMEOUT_MS: u64 = 60_000;
 pub const MAX_LOSS_MS: u64 = 300_000;
 /// Time without progress after which a move with stopped tasks is cancelled, in milliseconds.
 pub const LAST_PASS_SILENCE_MS: u64 = 30_000;
+/// Time for which a move, a restore or a standby waits for a node that is unreachable, in milliseconds. It allows for a
+/// reboot.
+pub const TRANSFER_PATIENCE_MS: u64 = 600_000;
+/// Time in a new era after which the newest mark is confirmed, in milliseconds. Nodes that the record does not name
+/// report their marks until then.
+pub const CONFIRM_AFTER_MS: u64 = 10_000;
 /// Time for which the source of a move keeps its copy, in milliseconds.
 pub const FORMER_COPY_MS: u64 = 24 * 3_600_000;
 /// Duration of an owner's lease, from the moment when the owner asked for it, in milliseconds.

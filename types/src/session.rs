@@ -12,6 +12,8 @@ use crate::id::{MemberId, NetworkId, NodeId, TaskId};
 use crate::node::{NodeDescription, Roots};
 use crate::spec::{Control, Role};
 use crate::task::TaskStatus;
+use crate::units::TimestampMs;
+use crate::volume::{Lease, VolumeReport};
 
 /// Message from the worker to the manager.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,6 +32,16 @@ pub enum Up {
     },
     Describe(Box<NodeDescription>),
     GoingAway(Leaving),
+    /// Latest report about each changed group of volumes. The worker repeats the message until
+    /// [`Down::VolumesReported`] confirms its number. Older managers read it as a heartbeat.
+    Volumes {
+        number: u64,
+        reports: Vec<VolumeReport>,
+    },
+    /// Asks for the leases of the node's volumes, at this uptime of its host.
+    AskLeases {
+        uptime: Duration,
+    },
 }
 
 /// Why a daemon stops.
@@ -98,6 +110,16 @@ pub enum Down {
     Stream(StreamRequest),
     /// Asks the worker to run the checks of `rswarm doctor`, and to send the results in a separate call.
     Examine(Box<ExamineRequest>),
+    /// The reports with this number are stored in the replicated state, whose cluster time is `at`.
+    VolumesReported {
+        number: u64,
+        at: TimestampMs,
+    },
+    /// Answers [`Up::AskLeases`]. The leases count from the `uptime` in the request.
+    Leases {
+        uptime: Duration,
+        leases: Vec<Lease>,
+    },
 }
 
 /// Log indexes up to which all relevant nodes have applied changes of endpoints. A stopping task waits for them.

@@ -3,6 +3,7 @@
 use rswarm_types::NetworkId;
 use rswarm_types::examination::*;
 use rswarm_types::session::*;
+use rswarm_types::volume::Lease;
 
 use crate::pb;
 use crate::wire::{Wire, WireError, required, wire_enum, wire_struct};
@@ -43,6 +44,7 @@ wire_struct!(KernelDifference => pb::KernelDifference { kind, what, repaired_ms,
 wire_struct!(NamesProbe => pb::NamesProbe { asked, problems });
 wire_struct!(NameProblem => pb::NameProblem { task, name, reason, is_answered });
 wire_struct!(StreamRequest => pb::StreamRequest { id, task, follow, tail, since_ns, sources, to, is_entry, until_ns, with_details, edge_domain });
+wire_struct!(Lease => pb::VolumeLease { group; owned_since });
 wire_struct!(LogSource => pb::LogSource { task, tail, since_ns, known });
 
 /// The log index up to which a network has settled.
@@ -120,10 +122,14 @@ impl Wire for LogBatch {
 impl Wire for Up {
     type Pb = pb::UpMessage;
     fn to_pb(&self) -> pb::UpMessage {
-        use pb::up_message::{Applied, Heartbeat, Statuses, Up as Pb};
+        use pb::up_message::{Applied, Heartbeat, Statuses, Up as Pb, Volumes};
         let up = match self {
             Self::Open(open) => Pb::Open(open.to_pb()),
-            Self::Heartbeat => Pb::Heartbeat(Heartbeat {}),
+            Self::Heartbeat => Pb::Heartbeat(Heartbeat { volumes: None }),
+            Self::Volumes { number, reports } => {
+                Pb::Heartbeat(Heartbeat { volumes: Some(Volumes { number: *number, reports: reports.to_pb() }) })
+            }
+            Self::AskLeases { uptime } => Pb::AskLeases(uptime.to_pb()),
             Self::Applied { index } => Pb::Applied(Applied { index: *index }),
             Self::Statuses { number, statuses } => {
                 Pb::Statuses(Statuses { number: *number, statuses: statuses.to_pb() })
@@ -137,7 +143,11 @@ impl Wire for Up {
         use pb::up_message::Up as Pb;
         Ok(match pb.up.ok_or(WireError::Missing("UpMessage.up"))? {
             Pb::Open(open) => Self::Open(Wire::from_pb(open)?),
-            Pb::Heartbeat(_) => Self::Heartbeat,
+            Pb::Heartbeat(heartbeat) => match heartbeat.volumes {
+                Some(sent) => Self::Volumes { number: sent.number, reports: Wire::from_pb(sent.reports)? },
+                None => Self::Heartbeat,
+            },
+            Pb::AskLeases(uptime) => Self::AskLeases { uptime: Wire::from_pb(uptime)? },
             Pb::Applied(applied) => Self::Applied { index: applied.index },
             Pb::Statuses(s) => Self::Statuses { number: s.number, statuses: Wire::from_pb(s.statuses)? },
             Pb::Describe(description) => Self::Describe(Wire::from_pb(description)?),
@@ -149,7 +159,7 @@ impl Wire for Up {
 impl Wire for Down {
     type Pb = pb::DownMessage;
     fn to_pb(&self) -> pb::DownMessage {
-        use pb::down_message::{Behind, Closed, Down as Pb, NodeChange, Opened, Reported};
+        use pb::down_message::{Behind, Closed, Down as Pb, Leases, NodeChange, Opened, Reported, VolumesReported};
         let down = match self {
             Self::Opened { epoch } => Pb::Opened(Opened { epoch: *epoch }),
             Self::Behind { at } => Pb::Behind(Behind { at: Some(at.to_pb()) }),
@@ -169,6 +179,10 @@ impl Wire for Down {
             Self::Reported { number } => Pb::Reported(Reported { number: *number }),
             Self::Stream(request) => Pb::Stream(request.to_pb()),
             Self::Examine(request) => Pb::Examine(request.to_pb()),
+            Self::VolumesReported { number, at } => {
+                Pb::VolumesReported(VolumesReported { number: *number, at: at.to_pb() })
+            }
+            Self::Leases { uptime, leases } => Pb::Leases(Leases { uptime: uptime.to_pb(), leases: leases.to_pb() }),
         };
         pb::DownMessage { down: Some(down) }
     }
@@ -193,6 +207,10 @@ impl Wire for Down {
             Pb::Reported(reported) => Self::Reported { number: reported.number },
             Pb::Stream(request) => Self::Stream(Wire::from_pb(request)?),
             Pb::Examine(request) => Self::Examine(Wire::from_pb(request)?),
+            Pb::VolumesReported(stored) => Self::VolumesReported { number: stored.number, at: Wire::from_pb(stored.at)? },
+            Pb::Leases(granted) => {
+                Self::Leases { uptime: Wire::from_pb(granted.uptime)?, leases: Wire::from_pb(granted.leases)? }
+            }
         })
     }
 }

@@ -219,6 +219,8 @@ fn name_of_up(up: &Up) -> &'static str {
         Up::Statuses { .. } => "statuses",
         Up::Describe(_) => "describe",
         Up::GoingAway(_) => "going-away",
+        Up::Volumes { .. } => "volumes",
+        Up::AskLeases { .. } => "ask-leases",
     }
 }
 
@@ -235,5 +237,7 @@ fn name_of_down(down: &Down) -> &'static str {
         Down::Reported { .. } => "reported",
         Down::Stream(_) => "stream",
         Down::Examine(_) => "examine",
+        Down::VolumesReported { .. } => "volumes-reported",
+        Down::Leases { .. } => "leases",
     }
 }

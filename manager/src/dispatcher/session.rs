@@ -10,11 +10,13 @@ use rswarm_raft::in_step;
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::delta::Delta;
+use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::limits::MANAGER_STALE_MS;
 use rswarm_types::node::{Node, NodeDescription, NodeState, Roots};
 use rswarm_types::session::{CloseReason, Down, Open, Up};
 use rswarm_types::validate::node_hostname;
-use rswarm_types::{MemberId, NodeId, Refusal};
+use rswarm_types::volume::{VolumeChange, VolumeReport};
+use rswarm_types::{MemberId, NodeId, Refusal, TimestampMs};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +28,7 @@ use crate::consensus::{Consensus, ProposeError};
 use crate::feed::Inbox;
 use crate::liveness::{HEARTBEATS_MISSED_MAX, Liveness};
 use crate::machine::Snapshot;
+use crate::volumes::steps;
 
 /// Time without a message after which a session is closed. The leader decides separately whether the node is down.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -309,12 +312,45 @@ impl Session {
                     }
                 }
             }
+            Up::Volumes { number, reports } => match self.store_volumes(reports).await {
+                Some(at) => send(arrival, Down::VolumesReported { number, at }).await,
+                // The worker sends the reports again.
+                None => Ok(()),
+            },
+            // A read with a majority sees every `Revoke` that was committed before the worker asked.
+            Up::AskLeases { uptime } => match self.consensus.read().await {
+                Ok(snapshot) => {
+                    self.node(&snapshot)?;
+                    let leases = steps::leases(&snapshot.state, self.node);
+                    send(arrival, Down::Leases { uptime, leases }).await
+                }
+                Err(error) => {
+                    tracing::warn!(node.id = %self.node, %error, "cannot renew the leases of a node's volumes");
+                    Ok(())
+                }
+            },
             Up::Describe(mut description) => {
                 if let Some(known) = self.consensus.local().state.node(self.node) {
                     keep_plain_name(&mut description, known);
                 }
                 self.describe(description).await;
                 Ok(())
+            }
+        }
+    }
+
+    /// Stores reports about volumes, and returns the cluster time after that.
+    async fn store_volumes(&self, reports: Vec<VolumeReport>) -> Option<TimestampMs> {
+        // A host may have marks from another cluster, while older managers could not read the entry.
+        if self.consensus.peek(|snapshot| snapshot.state.level()) < VOLUMES_LEVEL {
+            return None;
+        }
+        let report = VolumeChange::Report { node: self.node, epoch: self.epoch, reports };
+        match self.consensus.propose_own(Body::Volume(Box::new(report))).await {
+            Ok(_) => Some(self.consensus.now()),
+            Err(error) => {
+                tracing::warn!(node.id = %self.node, %error, "cannot store a worker's report about its volumes");
+                None
             }
         }
     }

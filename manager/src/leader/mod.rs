@@ -22,6 +22,7 @@ use crate::orchestrate::{self, Scope, rebalance};
 use crate::roles;
 use crate::root_change;
 use crate::schedule;
+use crate::volumes::steps;
 
 /// Time between two checks of all nodes.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
@@ -110,6 +111,7 @@ fn reigns(consensus: &Consensus, term: u64) -> bool {
 async fn reign(consensus: &Consensus, liveness: &Liveness, term: u64) {
     tokio::join!(
         reconcile(consensus, term),
+        step_volumes(consensus, term),
         judge(consensus, liveness, term),
         move_roles(consensus, term),
         rotate_gossip_keys(consensus, term),
@@ -165,6 +167,26 @@ async fn reconcile(consensus: &Consensus, term: u64) {
                 full_pass_at = Instant::now() + FULL_PASS_PERIOD;
             }
         }
+    }
+}
+
+/// Takes the next step of each group of volumes as soon as it is possible, because tasks may be waiting for it.
+async fn step_volumes(consensus: &Consensus, term: u64) {
+    let inbox = consensus.subscribe();
+    let mut changed = Changed { cluster: true, ..Changed::default() };
+    let mut memory = steps::Memory::default();
+    while reigns(consensus, term) {
+        let state = consensus.local().state;
+        let changes = memory.decide(&state, &changed, consensus.now());
+        drop(state);
+        for batch in changes.chunks(BATCH_CHANGES_MAX) {
+            // The memory repeats a step that had no effect.
+            commit(consensus, batch.to_vec()).await;
+        }
+        changed = tokio::select! {
+            changed = inbox.changed() => changed,
+            () = sleep_until(memory.wake_at(), consensus.now()) => Changed::default(),
+        };
     }
 }
 

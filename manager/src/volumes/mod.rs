@@ -2,3 +2,6 @@
 
 mod needed;
 pub use needed::needed;
+
+mod standbys;
+pub mod steps;

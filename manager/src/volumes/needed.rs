@@ -10,11 +10,12 @@ use rswarm_types::service::Service;
 use rswarm_types::spec::{Mount, MountKind, ServiceMode, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::template::{self, Subject};
+use rswarm_types::volume::Invariant;
 
 /// Maximum number of slots to consider that have never had a task. A job may ask for millions of completions.
 const SLOTS_MAX: u64 = 1_000;
 
-/// Returns which of a node's volumes a task of any service would mount there, now or after a rollback.
+/// Returns which of a node's volumes are managed, or a task of any service would mount there, now or after a rollback.
 ///
 /// It does not matter where the tasks run at present: a volume that a task left behind may have the only copy of its data.
 pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String> {
@@ -40,7 +41,8 @@ pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String>
         let subject = Subject::on(node, task.service, &task.spec, task.slot, task.id);
         mounted.extend(volumes(&task.spec).map(|mount| template::source(&subject, mount)));
     }
-    names.retain(|name| mounted.contains(name));
+    let is_managed = |name: &str| state.group_of_volume(name).is_some() && Invariant::SurvivesRemovals.is_on();
+    names.retain(|name| mounted.contains(name) || is_managed(name));
     names
 }
 

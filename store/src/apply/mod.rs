@@ -13,6 +13,7 @@ mod revisions;
 mod service;
 mod stack;
 mod task;
+mod volume;
 
 use rswarm_types::cluster::Meta;
 use rswarm_types::command::{Answer, Body, Command, RequestRecord};
@@ -195,6 +196,7 @@ impl Draft {
             Body::DeployStack(stack) => self.deploy_stack(stack),
             Body::RemoveStack { name } => self.remove_stack(name),
             Body::Edge(change) => self.change_edge(change),
+            Body::Volume(change) => self.change_volume(change),
             Body::SetPlace(place) => self.set_place(place),
             Body::Reconcile(changes) => {
                 changes.iter().for_each(|change| self.reconcile(change));

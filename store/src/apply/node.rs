@@ -146,6 +146,10 @@ impl Draft {
                 node.status.state,
             )));
         }
+        if !force {
+            self.check_owner_removal(id, &name)?;
+        }
+        self.forget_holder(id, &name);
         self.changed.nodes.insert(id);
         self.state.remove_node(id);
         let until = TimestampMs(self.at.0.saturating_add(NODE_NUMBER_REST_MS));

@@ -162,6 +162,7 @@ impl Draft {
         }
         if payload.spec.kind == PayloadKind::Secret {
             self.check_edge_secret(&payload.spec.name)?;
+            self.check_target_secret(&payload.spec.name)?;
         }
         self.changed.payloads = true;
         self.state.remove_payload(id);

@@ -31,6 +31,7 @@ impl Draft {
             }
             Change::ForgetService { service } => self.forget_service(*service),
             Change::ForgetNetwork { network } => self.forget_network(*network),
+            Change::Volume(change) => drop(self.change_volume(change)),
         }
     }
 }

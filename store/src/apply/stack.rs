@@ -94,6 +94,7 @@ impl Draft {
             });
         }
         self.follow_all(&updated)?;
+        self.deploy_policies(&stack.name, &stack.volumes)?;
         Ok(Answer::Stack(outcomes))
     }
 

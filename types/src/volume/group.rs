@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::BackupStatus;
+use super::{BackupStatus, Invariant, Mark, MarkRole};
 use crate::id::{GroupId, KeptId, NodeId};
+use crate::limits::FORMER_COPY_MS;
 use crate::units::{Bytes, TimestampMs};
 
 /// A log entry, in an order that also holds across eras.
@@ -38,7 +39,7 @@ pub struct VolumeGroup {
     /// The owner has confirmed that its reapers enforce the lease.
     pub has_lease: bool,
     pub phase: Phase,
-    /// The last entry that changed the phase, the owner or `needs_lease`.
+    /// The last entry that changed the phase, the owner or `needs_lease`, or that filled a restore.
     pub entry: EntryId,
     /// Cluster time of `entry`.
     pub since: TimestampMs,
@@ -102,7 +103,7 @@ pub enum Phase {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MarkAnswer {
     pub node: NodeId,
-    pub mark: Option<super::Mark>,
+    pub mark: Option<Mark>,
 }
 
 /// A move that has begun.
@@ -177,8 +178,15 @@ pub enum Purpose {
     Move,
     /// It receives a copy before each backup, for restic to read.
     Backup,
-    /// It was the source of a clean move. It receives nothing, and deletes its copy at this cluster time.
+    /// It was a standby, or the source of a clean move. It receives nothing, and deletes its copy at this cluster time.
     Former { until: TimestampMs },
+}
+
+impl Purpose {
+    /// Returns the purpose of a copy that is no longer needed since this cluster time.
+    pub fn former(since: TimestampMs) -> Self {
+        Self::Former { until: since.after(Duration::from_millis(FORMER_COPY_MS)) }
+    }
 }
 
 /// Orders the copies of a group: first by owner, then by the owner's counter.
@@ -273,20 +281,85 @@ impl VolumeGroup {
         self.replica(node)?.copy.filter(is_usable)
     }
 
+    /// Returns the copy on a node, if the owner sent it after it had sealed its folders for the current `Stop` entry.
+    pub fn sealed_copy(&self, node: NodeId) -> Option<CopyLabel> {
+        self.replica(node)?.copy.filter(|copy| copy.seal == Some(self.entry) || !Invariant::SwitchNeedsSeal.is_on())
+    }
+
+    /// Returns the node to which the group is moving, being restored or failing over.
+    pub fn target(&self) -> Option<NodeId> {
+        match &self.phase {
+            Phase::Copying(moving) | Phase::Stopping(moving) => Some(moving.to),
+            Phase::Restoring(restore) => Some(restore.to),
+            Phase::Fencing { to } => Some(*to),
+            Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => None,
+        }
+    }
+
+    /// Returns the entry that began the move, restore or failover.
+    pub fn began(&self) -> Option<EntryId> {
+        match &self.phase {
+            Phase::Copying(moving) | Phase::Stopping(moving) => Some(moving.began),
+            Phase::Restoring(restore) => Some(restore.began),
+            Phase::Fencing { .. } => Some(self.entry),
+            Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => None,
+        }
+    }
+
+    /// Returns whether the owner's data is known to be in its volumes, and not in a copy that it must still put in place.
+    pub fn is_in_place(&self) -> bool {
+        self.is_marked || matches!(self.origin, Origin::Adopted | Origin::Confirmed)
+    }
+
+    /// Returns whether managers renew the lease of the owner, if it needs one.
+    pub fn renews_lease(&self) -> bool {
+        let is_revoked = matches!(self.phase, Phase::Fencing { .. } | Phase::Unconfirmed { .. });
+        self.needs_lease && self.owner.is_some() && !is_revoked
+    }
+
+    /// Returns whether `Revoke` would stop the owner's tasks, also if the owner is unreachable.
+    pub fn can_be_fenced(&self) -> bool {
+        self.has_lease && self.renews_lease()
+    }
+
+    /// Returns the answer of a node, while the group is unconfirmed.
+    pub fn answer(&self, node: NodeId) -> Option<&MarkAnswer> {
+        let Phase::Unconfirmed { answers, .. } = &self.phase else { return None };
+        answers.iter().find(|answer| answer.node == node)
+    }
+
+    /// Returns the node that has answered with an owner's mark that no other mark or copy outdates.
+    ///
+    /// A sealed mark does not count, because the target of its move may have written since.
+    pub fn newest_writer(&self) -> Option<NodeId> {
+        let Phase::Unconfirmed { answers, .. } = &self.phase else { return None };
+        let is_newest = |mark: &Mark| mark.role == MarkRole::Owner && mark.sent >= self.sent;
+        answers.iter().find(|answer| answer.mark.as_ref().is_some_and(is_newest)).map(|answer| answer.node)
+    }
+
     /// Makes the group unconfirmed. A move, restore or failover that is under way fails.
     pub fn doubt(&mut self, entry: EntryId, at: TimestampMs, reason: String) {
         self.fail(at, &reason);
         self.enter(Phase::Unconfirmed { reason, answers: Vec::new() }, entry, at);
     }
 
+    /// Distrusts the record at the start of a new era, because the nodes may have carried out later entries.
+    pub fn begin_era(&mut self, entry: EntryId, at: TimestampMs) {
+        if !Invariant::DoubtsNewEra.is_on() {
+            return;
+        }
+        self.backup.running = None;
+        // A removal deletes no more data, because the volume may have been created again since.
+        if matches!(self.phase, Phase::Releasing { .. }) {
+            self.enter(Phase::Releasing { removes_data: false }, entry, at);
+        } else {
+            self.doubt(entry, at, "the cluster was recreated, and its record may be outdated".into());
+        }
+    }
+
     /// Records the failure of the move, restore or failover that is under way, if any.
     pub fn fail(&mut self, at: TimestampMs, reason: &str) {
-        let began = match &self.phase {
-            Phase::Copying(moving) | Phase::Stopping(moving) => moving.began,
-            Phase::Restoring(restore) => restore.began,
-            Phase::Fencing { .. } => self.entry,
-            Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return,
-        };
+        let Some(began) = self.began() else { return };
         self.outcome = Some(Outcome { began, at, is_success: false, message: reason.to_owned() });
     }
 

@@ -6,7 +6,7 @@ use crate::table::Row;
 use crate::units::Bytes;
 
 /// A group as one node sees it. Nodes get the groups that name them ([`VolumeGroup::nodes`]) or that their tasks mount.
-/// The ledger keeps the orders, but without `images`.
+/// A node acts only on orders that it has received since its daemon started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeOrders {
     pub group: VolumeGroup,
@@ -36,6 +36,14 @@ pub struct Mark {
     pub sent: CopyId,
     /// Containers with these volumes need a lease.
     pub needs_lease: bool,
+}
+
+/// Permission for an owner's tasks to run for [`crate::limits::LEASE_MS`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lease {
+    pub group: GroupId,
+    /// [`VolumeGroup::owned_since`].
+    pub owned_since: EntryId,
 }
 
 /// Role in a [`Mark`].

@@ -99,6 +99,9 @@ macro_rules! unit_enums {
     })* };
 }
 
+// The module uses the macros above.
+mod volumes;
+
 impl Canonical for bool {
     fn write(&self, out: &mut Vec<u8>) {
         out.push(u8::from(*self));

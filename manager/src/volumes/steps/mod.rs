@@ -1,0 +1,314 @@
+//! Decides the next step of each group of volumes, and which leases a node gets. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rswarm_store::{Changed, State};
+use rswarm_types::command::Change;
+use rswarm_types::limits::{
+    CONFIRM_AFTER_MS, FENCING_MS, LAST_PASS_SILENCE_MS, LEASE_MS, STOP_GRACE_MS, TRANSFER_PATIENCE_MS,
+};
+use rswarm_types::node::NodeState;
+use rswarm_types::parse::format_duration;
+use rswarm_types::spec::Availability;
+use rswarm_types::task_state::DesiredState;
+use rswarm_types::volume::{
+    EntryId, Invariant, Lease, MarkRole, Move, Phase, Purpose, Restore, Step, VolumeChange, VolumeGroup,
+};
+use rswarm_types::{GroupId, NodeId, TimestampMs};
+
+use super::{standbys, target};
+
+/// Time after which a step is proposed again if it had no effect.
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
+const SILENCE: Duration = Duration::from_millis(LAST_PASS_SILENCE_MS);
+const PATIENCE: Duration = Duration::from_millis(TRANSFER_PATIENCE_MS);
+const FENCING: Duration = Duration::from_millis(FENCING_MS);
+
+/// What one leader remembers. A new leader starts without it, and so waits every time in full again.
+#[derive(Debug, Default)]
+pub struct Memory {
+    /// Each group's last entry, and the cluster time at which this leader first saw it. An entry may be committed long
+    /// after its own time, and leases are granted until then.
+    seen: BTreeMap<GroupId, (EntryId, TimestampMs)>,
+    wakes: BTreeMap<GroupId, TimestampMs>,
+}
+
+/// What to do for a group.
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    Take(Step),
+    /// Nothing, until this cluster time or a change of the state.
+    Wait(Option<TimestampMs>),
+}
+
+impl Memory {
+    /// Returns the steps that are possible now. `now` must have been read after `state`.
+    pub fn decide(&mut self, state: &State, changed: &Changed, now: TimestampMs) -> Vec<Change> {
+        let mut due = changed.groups.clone();
+        due.extend(self.wakes.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id));
+        if changed.cluster || !changed.nodes.is_empty() {
+            due.extend(state.volume_groups().map(|group| group.id));
+        }
+        let mut changes = Vec::new();
+        for id in due {
+            self.wakes.remove(&id);
+            let Some(group) = state.volume_group(id) else {
+                self.seen.remove(&id);
+                continue;
+            };
+            let seen = self.seen.get(&id).filter(|(entry, _)| *entry == group.entry).map_or(now, |(_, at)| *at);
+            self.seen.insert(id, (group.entry, seen));
+            let wake_at = match (Moment { state, group, seen, now }).next() {
+                Next::Take(step) => {
+                    changes.push(Change::Volume(Box::new(VolumeChange::Step { group: id, after: group.entry, step })));
+                    Some(now.after(REPEAT_AFTER))
+                }
+                Next::Wait(until) => until,
+            };
+            self.wakes.extend(wake_at.map(|at| (id, at)));
+        }
+        changes
+    }
+
+    /// Returns the cluster time at which a step may become possible without a change of the state.
+    pub fn wake_at(&self) -> Option<TimestampMs> {
+        self.wakes.values().min().copied()
+    }
+}
+
+/// Returns the leases of a node. `state` must come from a read with a majority that began after the node had asked.
+pub fn leases(state: &State, node: NodeId) -> Vec<Lease> {
+    let own = state.volume_groups().filter(|group| group.owner == Some(node) && group.renews_lease());
+    own.map(|group| Lease { group: group.id, owned_since: group.owned_since }).collect()
+}
+
+/// Returns why a group waits for the user or for a node, and what the user can do about it.
+pub fn obstacle(state: &State, group: &VolumeGroup) -> Option<String> {
+    let name = &group.name;
+    let names = |nodes: &[NodeId]| nodes.iter().map(|node| state.node_name(*node)).collect::<Vec<_>>().join(", ");
+    let has_copy = group.replicas.iter().any(|replica| group.usable_copy(replica.node).is_some());
+    let replace = match has_copy {
+        true => format!("continue with a copy: rswarm volume failover {name}"),
+        false => format!("restore a backup: rswarm volume restore {name}"),
+    };
+    match (&group.phase, group.owner) {
+        (Phase::Unconfirmed { reason, answers }, _) => {
+            let silent = silent(state, group);
+            let marked = answers.iter().find(|answer| answer.mark.as_ref().is_some_and(|m| m.role != MarkRole::Standby));
+            let confirm = |node| format!("rswarm volume update --confirm {} {name}", state.node_name(node));
+            let waits = if silent.is_empty() { String::new() } else { format!("; no answer from {}", names(&silent)) };
+            Some(match (group.newest_writer(), marked) {
+                (Some(writer), _) => format!("{reason}{waits}; to continue without waiting: {}", confirm(writer)),
+                (None, Some(old)) => format!("{reason}{waits}; {replace}; or accept older data: {}", confirm(old.node)),
+                (None, None) => format!("{reason}{waits}; {replace}"),
+            })
+        }
+        (Phase::Releasing { .. }, _) => {
+            let away: Vec<NodeId> = group.holders.iter().copied().filter(|node| !is_ready(state, *node)).collect();
+            match group.kept.iter().find(|kept| !kept.is_removing) {
+                _ if !away.is_empty() => Some(format!("waiting for {}; start or remove these nodes", names(&away))),
+                Some(kept) => Some(format!("a kept copy is left; remove it: rswarm volume rm --kept {}", kept.id.short())),
+                None => Some(group.problem.clone()).filter(|problem| !problem.is_empty()),
+            }
+        }
+        (Phase::Fencing { .. }, _) | (Phase::Restoring(_), None) => None,
+        (_, None) => Some(format!("no node has the data; {replace}")),
+        (_, Some(owner)) if is_down(state, owner) => {
+            let node = state.node_name(owner);
+            let why = failover(state, group).err().filter(|_| group.needs_lease);
+            let why = why.map(|why| format!(", and there is no automatic failover, because {why}")).unwrap_or_default();
+            let first = if has_copy { "" } else { "remove it with --force and then " };
+            Some(format!("node {node} is down{why}; start it, or {first}{replace}"))
+        }
+        (_, Some(owner)) if !group.problem.is_empty() => {
+            Some(format!("node {}: {}", state.node_name(owner), group.problem))
+        }
+        (Phase::Ready, Some(_)) if group.is_marked => {
+            let wanted = state.volume_settings(group).standby.map_or(0, |standby| standby.copies as usize);
+            let count = group.replicas.iter().filter(|replica| replica.purpose == Purpose::Standby).count();
+            (count < wanted).then(|| {
+                format!("only {count} of {wanted} standbys have a node; add an active node that meets the constraints")
+            })
+        }
+        (_, Some(_)) => group.target().filter(|to| !is_ready(state, *to)).map(|to| {
+            format!("node {} is unreachable; start it, or cancel: rswarm volume move --cancel {name}", names(&[to]))
+        }),
+    }
+}
+
+/// A group at the time of a decision.
+#[derive(Clone, Copy)]
+struct Moment<'a> {
+    state: &'a State,
+    group: &'a VolumeGroup,
+    /// Cluster time at which this leader first saw the group's entry.
+    seen: TimestampMs,
+    now: TimestampMs,
+}
+
+impl Moment<'_> {
+    fn next(self) -> Next {
+        let Self { state, group, .. } = self;
+        let has_last_pass = matches!(&group.phase, Phase::Stopping(moving) if group.sealed_copy(moving.to).is_some());
+        // A last pass that has arrived loses nothing, so it is better than a failover.
+        if has_last_pass && group.target().is_some_and(|to| is_ready(state, to)) {
+            return Next::Take(Step::Switch);
+        }
+        if group.owner.is_some_and(|owner| is_down(state, owner))
+            && let Ok(to) = failover(state, group)
+        {
+            return Next::Take(Step::Revoke { to });
+        }
+        match &group.phase {
+            Phase::Ready => self.ready(),
+            Phase::Copying(moving) => self.copying(moving),
+            Phase::Stopping(moving) => self.stopping(moving.to),
+            Phase::Restoring(restore) => self.restoring(restore),
+            Phase::Fencing { to } => self.fencing(*to),
+            Phase::Unconfirmed { .. } => self.unconfirmed(),
+            Phase::Releasing { .. } => Next::Wait(None),
+        }
+    }
+
+    fn ready(self) -> Next {
+        let Self { state, group, .. } = self;
+        // While the owner is in trouble, every copy may be the last one.
+        if !(group.is_marked && group.owner.is_some_and(|owner| is_ready(state, owner))) {
+            return Next::Wait(None);
+        }
+        let choice = standbys::choose(state, group, self.now);
+        if group.replicas.iter().map(|replica| (replica.node, replica.purpose)).eq(choice.replicas.iter().copied()) {
+            return Next::Wait(choice.wake_at);
+        }
+        Next::Take(Step::SetReplicas { replicas: choice.replicas })
+    }
+
+    fn copying(self, moving: &Move) -> Next {
+        let Self { state, group, .. } = self;
+        let away = group.owner.into_iter().chain([moving.to]).find(|node| !is_ready(state, *node));
+        let problem = group.replica(moving.to).map_or("", |replica| replica.problem.as_str());
+        match away {
+            Some(node) => self.wait_for(node),
+            None if moving.is_drafted && moving.has_images => Next::Take(Step::Stop),
+            None if problem.is_empty() => Next::Wait(None),
+            None => self.at(self.progressed().after(PATIENCE), cancel(problem.to_owned())),
+        }
+    }
+
+    /// The tasks are stopping or have stopped, so the wait is short.
+    fn stopping(self, to: NodeId) -> Next {
+        let Self { state, group, .. } = self;
+        if is_down(state, to) {
+            return Next::Take(cancel(format!("node {} is down", state.node_name(to))));
+        }
+        let tasks = group.owner.into_iter().flat_map(|owner| state.tasks_on_node(owner));
+        let stopping = tasks.filter(|task| task.desired >= DesiredState::Shutdown && !task.status.state.is_terminal());
+        let default = Duration::from_millis(STOP_GRACE_MS);
+        let grace = stopping.map(|task| task.spec.task.container.stop_grace.unwrap_or(default)).max();
+        let silent_since = self.progressed().max(self.seen.after(grace.unwrap_or_default()));
+        let replica = group.replica(to).map(|replica| &replica.problem);
+        let problem = [Some(&group.problem), replica].into_iter().flatten().find(|problem| !problem.is_empty());
+        let detail = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+        let reason = format!("no progress for {} after the tasks were told to stop{detail}", format_duration(SILENCE));
+        self.at(silent_since.after(SILENCE), cancel(reason))
+    }
+
+    fn restoring(self, restore: &Restore) -> Next {
+        let is_stopped = restore.is_sealed || self.group.owner.is_none();
+        match is_ready(self.state, restore.to) {
+            true if restore.is_filled && is_stopped => Next::Take(Step::Switch),
+            _ if restore.is_filled => self.stopping(restore.to),
+            true => Next::Wait(None),
+            false => self.wait_for(restore.to),
+        }
+    }
+
+    fn fencing(self, to: NodeId) -> Next {
+        let Self { state, group, .. } = self;
+        let has_returned = group.owner.is_some_and(|owner| is_ready(state, owner)) && group.problem.is_empty();
+        if has_returned || !group.has_lease {
+            return Next::Take(cancel("the owner has returned".into()));
+        }
+        let wait = if Invariant::PromoteWaitsForLease.is_on() { FENCING } else { Duration::ZERO };
+        let step = match group.usable_copy(to).filter(|_| is_ready(state, to)) {
+            Some(copy) => Step::Promote { to, copy: copy.id, is_owner_off: false },
+            None => cancel(format!("node {} is unreachable or has lost its copy", state.node_name(to))),
+        };
+        self.at(self.seen.after(wait), step)
+    }
+
+    fn unconfirmed(self) -> Next {
+        let Self { state, group, .. } = self;
+        let Some(owner) = group.newest_writer().filter(|_| silent(state, group).is_empty()) else {
+            return Next::Wait(None);
+        };
+        let wait = if group.has_lease && group.owner.is_none_or(|former| group.answer(former).is_none()) {
+            FENCING
+        } else if group.entry.era > group.owned_since.era {
+            Duration::from_millis(CONFIRM_AFTER_MS)
+        } else {
+            Duration::ZERO
+        };
+        self.at(self.seen.after(wait), Step::Confirm { owner })
+    }
+
+    /// Waits for an unreachable node while the tasks run.
+    fn wait_for(self, node: NodeId) -> Next {
+        let since = self.state.node(node).map_or(self.seen, |node| node.status.since.max(self.seen));
+        let reason = format!("node {} was unreachable for {}", self.state.node_name(node), format_duration(PATIENCE));
+        self.at(since.after(PATIENCE), cancel(reason))
+    }
+
+    fn progressed(self) -> TimestampMs {
+        self.group.progressed.max(self.seen)
+    }
+
+    fn at(self, time: TimestampMs, step: Step) -> Next {
+        if self.now >= time { Next::Take(step) } else { Next::Wait(Some(time)) }
+    }
+}
+
+fn cancel(reason: String) -> Step {
+    Step::Cancel { reason }
+}
+
+/// Returns the standby for an automatic failover, or why there is none.
+fn failover(state: &State, group: &VolumeGroup) -> Result<NodeId, String> {
+    let settings = state.volume_settings(group).failover.ok_or("it is turned off")?;
+    let owner = group.owner.and_then(|owner| state.node(owner)).filter(|_| group.can_be_fenced());
+    let owner = owner.ok_or("the node had not confirmed its lease")?;
+    // A node that is down has no session, and so gets no more leases.
+    let lease_end = owner.status.since.after(Duration::from_millis(LEASE_MS));
+    let is_active = |node: NodeId| state.node(node).is_some_and(|node| node.spec.availability == Availability::Active);
+    let others = group.replicas.iter().map(|replica| replica.node).filter(|node| *node != owner.id);
+    let copies = others.filter(|node| is_ready(state, *node) && is_active(*node)).filter_map(|node| {
+        let copy = group.usable_copy(node).filter(|copy| copy.id.owned_since == group.owned_since)?;
+        Some((lease_end.since(copy.at) <= settings.max_loss, node, copy.id))
+    });
+    let fits = |node: NodeId| target::fits(state, &group.volumes, node).is_ok();
+    match copies.max_by_key(|(is_recent, node, copy)| (*is_recent, fits(*node), *copy)) {
+        Some((true, node, _)) => Ok(node),
+        Some(_) => Err(format!("the newest copy is more than {} old", format_duration(settings.max_loss))),
+        None => Err("no active node has a copy from that node".into()),
+    }
+}
+
+/// Returns the nodes that have not said what they have of an unconfirmed group. A host that has joined again answers as
+/// its new node.
+fn silent(state: &State, group: &VolumeGroup) -> Vec<NodeId> {
+    let has_answered = |node: NodeId| group.answer(state.host_of(node).unwrap_or(node)).is_some();
+    group.nodes().into_iter().filter(|node| !has_answered(*node)).collect()
+}
+
+fn is_ready(state: &State, node: NodeId) -> bool {
+    state.node(node).is_some_and(|node| node.status.state == NodeState::Ready)
+}
+
+/// A daemon that has announced its restart is neither ready nor down.
+fn is_down(state: &State, node: NodeId) -> bool {
+    state.node(node).is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,159 @@
+//! Commands for backup targets, and for the start and end of backups.
+
+use rswarm_types::payload::PayloadKind;
+use rswarm_types::volume::{
+    BackupResult, BackupRun, BackupStatus, BackupTarget, Progress, Purpose, Replica, VolumeGroup,
+};
+use rswarm_types::{NodeId, Refusal};
+
+use crate::apply::Draft;
+
+impl Draft {
+    pub(super) fn set_target(&mut self, target: &BackupTarget) -> Result<(), Refusal> {
+        let known = self.state.backup_target(&target.name);
+        // A target whose node was removed can still be paused.
+        if known.is_none_or(|known| known.node != target.node) {
+            target.node.map(|node| self.node(node)).transpose()?;
+        }
+        let secret = (PayloadKind::Secret, target.credentials.clone());
+        if !target.credentials.is_empty() && !self.state.indexes.payload_names.contains_key(&secret) {
+            return Err(Refusal::not_found("secret", &target.credentials));
+        }
+        // Two users may create the same name at the same time. Another key would make the backups unreadable.
+        if known.is_some_and(|known| known.recovery_key != target.recovery_key) {
+            return Err(Refusal::Conflict(format!("backup target \"{}\" already exists", target.name)));
+        }
+        let cluster = known.map_or(&target.cluster, |known| &known.cluster).clone();
+        self.put_target(BackupTarget { cluster, ..target.clone() });
+        Ok(())
+    }
+
+    pub(super) fn remove_target(&mut self, name: &str) -> Result<(), Refusal> {
+        self.target(name)?;
+        let mut policies = self.state.volume_policies();
+        if let Some(user) = policies.find(|policy| policy.settings.backup.as_ref().is_some_and(|b| b.target == name)) {
+            return Err(Refusal::Conflict(format!(
+                "backup target \"{name}\" is in use by volume \"{}\"\n       turn the volume's backups off first",
+                user.name,
+            )));
+        }
+        self.changed.policies = true;
+        self.state.remove_target(name);
+        // A later target with this name is another place, without these repositories.
+        for mut group in self.state.volume_groups().map(|group| VolumeGroup::clone(group)).collect::<Vec<_>>() {
+            if group.backup.running.as_ref().is_some_and(|run| run.target == name) {
+                self.fail_backup(&mut group, "the backup target was removed");
+            }
+            group.backup.repositories.retain(|target| target != name);
+            self.put_group(group);
+        }
+        Ok(())
+    }
+
+    /// Refuses the removal of a secret that a backup target needs.
+    pub(in crate::apply) fn check_target_secret(&self, name: &str) -> Result<(), Refusal> {
+        let user = self.state.backup_targets().find(|target| target.credentials == name);
+        user.map_or(Ok(()), |user| {
+            Err(Refusal::Conflict(format!("secret \"{name}\" is in use by backup target \"{}\"", user.name)))
+        })
+    }
+
+    pub(super) fn back_up_cluster(
+        &mut self,
+        name: &str,
+        node: NodeId,
+        result: Option<&BackupResult>,
+    ) -> Result<(), Refusal> {
+        let mut target = self.target(name)?;
+        match result {
+            // A run that a dead manager has left is replaced.
+            None => self.start(&mut target.cluster, name, node, false),
+            Some(result) if target.cluster.running.as_ref().is_some_and(|run| run.node == node) => {
+                self.end(&mut target.cluster, result.clone());
+            }
+            Some(_) => return Err(Refusal::Conflict(format!("node {node} runs no backup to target \"{name}\""))),
+        }
+        self.put_target(target);
+        Ok(())
+    }
+
+    pub(super) fn start_backup(&self, group: &mut VolumeGroup, node: NodeId, maintains: bool) -> Result<(), Refusal> {
+        self.node(node)?;
+        let name = &group.name;
+        let Some(settings) = self.state.volume_settings(group).backup else {
+            return Err(Refusal::Conflict(format!(
+                "volume \"{name}\" has no backup target\n       set one: rswarm volume update --backup TARGET {name}"
+            )));
+        };
+        if self.target(&settings.target)?.is_paused {
+            return Err(Refusal::Conflict(format!(
+                "backup target \"{0}\" is paused\n       resume it: rswarm backup-target resume {0}",
+                settings.target,
+            )));
+        }
+        if group.backup.running.is_some() {
+            return Err(Refusal::Conflict(format!("a backup of volume \"{name}\" is already running")));
+        }
+        group.replicas.retain(|replica| replica.purpose != Purpose::Backup || replica.node == node);
+        match group.replicas.iter_mut().find(|replica| replica.node == node) {
+            Some(replica) if replica.purpose == Purpose::Standby => {}
+            Some(replica) => replica.purpose = Purpose::Backup,
+            None => group.replicas.push(Replica { node, purpose: Purpose::Backup, ..Replica::default() }),
+        }
+        group.hook_error.clear();
+        self.start(&mut group.backup, &settings.target, node, maintains);
+        Ok(())
+    }
+
+    /// Ends the group's running backup, if it has one.
+    pub(super) fn end_backup(&self, group: &mut VolumeGroup, mut result: BackupResult) {
+        add_error(&mut result, &std::mem::take(&mut group.hook_error));
+        self.end(&mut group.backup, result);
+    }
+
+    pub(super) fn fail_backup(&self, group: &mut VolumeGroup, reason: &str) {
+        self.end_backup(group, BackupResult { wall: self.wall, error: reason.to_owned(), ..BackupResult::default() });
+    }
+
+    fn start(&self, status: &mut BackupStatus, target: &str, node: NodeId, maintains: bool) {
+        let (entry, since, progress) = (self.entry(), self.at, Progress::default());
+        status.running = Some(BackupRun { entry, since, target: target.to_owned(), node, maintains, progress });
+        status.scheduled_from = self.wall;
+    }
+
+    fn end(&self, status: &mut BackupStatus, mut result: BackupResult) {
+        let Some(run) = status.running.take() else { return };
+        result.entry = run.entry;
+        if result.wall.0 == 0 {
+            result.wall = self.wall;
+        }
+        if result.has_repository && !status.repositories.contains(&run.target) {
+            status.repositories.push(run.target);
+        }
+        if !result.snapshot.is_empty() {
+            status.last_success = Some(result.clone());
+            if run.maintains && result.error.is_empty() {
+                status.maintained = self.wall;
+            }
+        }
+        status.last = Some(result);
+    }
+
+    fn target(&self, name: &str) -> Result<BackupTarget, Refusal> {
+        let target = self.state.backup_target(name).ok_or_else(|| Refusal::not_found("backup target", name))?;
+        Ok(BackupTarget::clone(target))
+    }
+
+    fn put_target(&mut self, target: BackupTarget) {
+        self.changed.policies = true;
+        self.state.put_target(target);
+    }
+}
+
+/// Adds an error to a result that does not have it yet.
+pub(super) fn add_error(result: &mut BackupResult, error: &str) {
+    if !result.error.contains(error) {
+        let separator = if result.error.is_empty() { "" } else { "; " };
+        result.error = format!("{}{separator}{error}", result.error);
+    }
+}

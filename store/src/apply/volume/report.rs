@@ -1,0 +1,200 @@
+//! Applies what a node reports about its marks, copies and transfers.
+//!
+//! Facts about the disk always count. Everything else counts only if the node had the current orders.
+
+use rswarm_types::limits::VOLUME_GROUPS_MAX;
+use rswarm_types::volume::{
+    BackupResult, BackupWork, CopyLabel, Invariant, KeptCopy, MarkAnswer, MarkRole, Phase, Progress, Purpose, Replica,
+    VolumeGroup, VolumeReport, Work,
+};
+use rswarm_types::{NodeId, TimestampMs};
+
+use super::backup::add_error;
+use crate::apply::Draft;
+
+impl Draft {
+    pub(super) fn report_volumes(&mut self, node: NodeId, epoch: u64, reports: &[VolumeReport]) {
+        if self.state.node(node).is_none_or(|known| known.session_epoch != epoch) {
+            return;
+        }
+        for report in reports.iter().take(VOLUME_GROUPS_MAX) {
+            let known = self.state.volume_group(report.group).map(|group| VolumeGroup::clone(group));
+            let Some(mut group) = known.or_else(|| self.forgotten_group(report)) else { continue };
+            let is_new = !group.holders.contains(&node);
+            if is_new && report.mark.is_none() && report.kept.is_empty() && !group.nodes().contains(&node) {
+                continue;
+            }
+            self.note_holder(&mut group, node, report);
+            self.note_copies(&mut group, node, report, is_new);
+            self.note_backup(&mut group, node, report);
+            if group.owner == Some(node) {
+                self.note_owner(&mut group, node, report);
+            }
+            if report.seen == group.entry {
+                self.note_work(&mut group, node, report);
+            }
+            self.put_group(group);
+        }
+    }
+
+    /// Returns a record for a group that was created after the backup from which this era began.
+    fn forgotten_group(&self, report: &VolumeReport) -> Option<VolumeGroup> {
+        let mark = report.mark.as_ref().filter(|mark| mark.entry.era < self.entry().era)?;
+        let mut group = self.new_group(report.group, &mark.volumes).ok().filter(|_| Invariant::DoubtsNewEra.is_on())?;
+        group.name.clone_from(&mark.name);
+        group.doubt(self.entry(), self.at, "the cluster was restored from a state that did not know the volume".into());
+        Some(group)
+    }
+
+    fn note_holder(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport) {
+        let Some(mark) = &report.mark else { return };
+        if group.holders.contains(&node) {
+            return;
+        }
+        group.holders.push(node);
+        group.holders.sort();
+        // Without this, the host of the owner would set the only data aside after it has joined again.
+        let is_owners_host = group.owner.is_some_and(|owner| owner != node && self.state.host_of(owner) == Some(node));
+        let is_decided = !matches!(group.phase, Phase::Unconfirmed { .. } | Phase::Releasing { .. });
+        if is_owners_host && is_decided && mark.role != MarkRole::Standby {
+            let reason = format!("its host has joined again as node {}", self.state.node_name(node));
+            group.doubt(self.entry(), self.at, reason);
+        }
+    }
+
+    fn note_copies(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport, is_new: bool) {
+        let old = std::mem::take(&mut group.kept);
+        let is_removing = |kept: &KeptCopy| old.iter().any(|known| known.id == kept.id && known.is_removing);
+        group.kept.extend(old.iter().filter(|kept| kept.node != node).cloned());
+        let own = report.kept.iter().map(|kept| KeptCopy { node, is_removing: is_removing(kept), ..kept.clone() });
+        group.kept.extend(own);
+        group.kept.sort_by_key(|kept| (kept.wall, kept.id, kept.node));
+        if matches!(group.phase, Phase::Releasing { .. }) {
+            return;
+        }
+
+        let is_unconfirmed = matches!(group.phase, Phase::Unconfirmed { .. });
+        // A copy that the record does not know may be the last one, so its node must not delete it.
+        if (is_new || is_unconfirmed) && report.copy.is_some() && group.replica(node).is_none() {
+            let purpose = if group.owner == Some(node) { Purpose::Backup } else { Purpose::former(self.at) };
+            group.replicas.push(Replica { node, purpose, ..Replica::default() });
+        }
+        if let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) {
+            let known = replica.copy.zip(report.copy).filter(|(known, copy)| known.id == copy.id);
+            let dated = report.copy.map(|copy| CopyLabel { at: copy.at.min(self.at), ..copy });
+            replica.copy = known.map(|(known, _)| known).or(dated);
+            if group.owner != Some(node) && !report.problem.is_empty() {
+                replica.problem.clone_from(&report.problem);
+            }
+        }
+
+        let ids = report.mark.iter().map(|mark| mark.sent).chain(report.copy.map(|copy| copy.id));
+        let newest = ids.filter(|id| is_unconfirmed || id.owned_since == group.owned_since).max();
+        if let Some(newest) = newest.filter(|newest| *newest > group.sent) {
+            group.sent = newest;
+            if let Phase::Unconfirmed { reason, .. } = group.phase.clone() {
+                // All nodes answer again, because those with older data must first kill their containers.
+                group.doubt(self.entry(), self.at, reason);
+            }
+        }
+    }
+
+    fn note_owner(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport) {
+        let since = group.owned_since;
+        let has_mark = report.mark.as_ref().is_some_and(|m| m.role != MarkRole::Standby && m.sent.owned_since == since);
+        group.is_marked |= has_mark;
+        group.problem.clone_from(&report.problem);
+        if report.seen != group.entry {
+            return;
+        }
+        let is_exempt = matches!(group.phase, Phase::Unconfirmed { .. } | Phase::Releasing { .. });
+        if !report.doubt.is_empty() && !is_exempt {
+            let reason = format!("node {} {}", self.state.node_name(node), report.doubt);
+            // A failover that has begun is the best way out.
+            if matches!(group.phase, Phase::Fencing { .. }) {
+                group.problem = reason;
+            } else {
+                self.fail_backup(group, &reason);
+                group.doubt(self.entry(), self.at, reason);
+            }
+        } else if has_mark && !is_exempt {
+            group.has_lease = group.needs_lease && report.has_lease;
+            group.size = report.size.unwrap_or(group.size);
+            for replica in &mut group.replicas {
+                let failure = report.failed_sends.iter().find(|(to, _)| *to == replica.node);
+                replica.problem = failure.map(|(_, why)| why.clone()).unwrap_or_default();
+            }
+        }
+    }
+
+    fn note_backup(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport) {
+        let is_owner = group.owner == Some(node);
+        if let Some((entry, error)) = report.hook_error.as_ref().filter(|_| is_owner) {
+            if group.backup.running.as_ref().is_some_and(|run| run.entry == *entry) {
+                group.hook_error.clone_from(error);
+            } else if let Some(last) = group.backup.last.as_mut().filter(|last| last.entry == *entry) {
+                add_error(last, error);
+            }
+        }
+        let Some((entry, work)) = &report.backup else { return };
+        let Some(run) = group.backup.running.as_mut().filter(|run| run.entry == *entry) else { return };
+        match work {
+            BackupWork::Running(progress) if run.node == node => run.progress = *progress,
+            BackupWork::Ended(result) if run.node == node => self.end_backup(group, result.clone()),
+            BackupWork::Ended(BackupResult { error, .. }) if is_owner => self.fail_backup(group, error),
+            BackupWork::Running(_) | BackupWork::Ended(_) => {}
+        }
+    }
+
+    /// Notes the node's part in the current phase.
+    fn note_work(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport) {
+        let (is_owner, is_target) = (group.owner == Some(node), group.target() == Some(node));
+        let began = group.began();
+        let work = report.work.as_ref().filter(|(entry, _)| Some(*entry) == began && (is_owner || is_target));
+        let (progress, is_done) = match work.map(|(_, work)| work) {
+            Some(Work::Failed(why)) => {
+                return self.cancel(group, &format!("node {}: {why}", self.state.node_name(node)));
+            }
+            Some(Work::Running(progress)) => (Some(*progress), false),
+            Some(Work::Done(progress)) => (Some(*progress), true),
+            None => (None, false),
+        };
+        let is_sealed = report.mark.as_ref().is_some_and(|m| m.role == MarkRole::Sealed && m.entry == group.entry);
+        let mut phase = group.phase.clone();
+        match &mut phase {
+            Phase::Copying(moving) if is_owner => {
+                moving.is_drafted |= is_done;
+                advance(group, progress, self.at);
+            }
+            Phase::Copying(moving) if is_target => moving.has_images |= is_done,
+            Phase::Stopping(_) if is_owner => advance(group, progress, self.at),
+            Phase::Restoring(restore) if restore.is_filled => restore.is_sealed |= is_owner && is_sealed,
+            Phase::Restoring(restore) if is_target => {
+                advance(group, progress, self.at);
+                if is_done {
+                    restore.is_filled = true;
+                    // The owner seals its folders for this entry.
+                    (group.entry, group.since, group.progressed) = (self.entry(), self.at, self.at);
+                }
+            }
+            Phase::Unconfirmed { answers, .. } => {
+                answers.retain(|answer| answer.node != node);
+                answers.push(MarkAnswer { node, mark: report.mark.clone() });
+                answers.sort_by_key(|answer| answer.node);
+            }
+            Phase::Releasing { .. } if report.mark.is_none() && report.copy.is_none() => {
+                group.holders.retain(|holder| *holder != node);
+            }
+            _ => {}
+        }
+        group.phase = phase;
+    }
+}
+
+fn advance(group: &mut VolumeGroup, progress: Option<Progress>, at: TimestampMs) {
+    let Some(mut progress) = progress else { return };
+    progress.last_pass = progress.last_pass.or(group.progress.last_pass);
+    if progress != group.progress {
+        (group.progress, group.progressed) = (progress, at);
+    }
+}

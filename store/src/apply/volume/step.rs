@@ -1,0 +1,364 @@
+//! The transitions of a group. Only `Switch`, `Promote` and `Confirm` hand it to another writer.
+
+use std::time::Duration;
+
+use rswarm_types::limits::FENCING_MS;
+use rswarm_types::node::NodeState;
+use rswarm_types::volume::{
+    CopyId, EntryId, Invariant, MarkRole, Move, Origin, Outcome, Phase, Progress, Purpose, Replica, Restore,
+    RestoreSource, Step, VolumeGroup,
+};
+use rswarm_types::{GroupId, NodeId, Refusal};
+
+use crate::apply::Draft;
+
+impl Draft {
+    pub(super) fn step(&mut self, id: GroupId, after: EntryId, step: &Step) -> Result<(), Refusal> {
+        let known = self.state.volume_group(id).ok_or_else(|| Refusal::not_found("managed volume", id))?;
+        let mut group = VolumeGroup::clone(known);
+        if group.entry != after {
+            let (at, from) = (group.entry.index, after.index);
+            return Err(Refusal::Stale { kind: "volume".into(), name: group.name, at, from });
+        }
+        let (entry, at) = (self.entry(), self.at);
+        let is_owned = group.owner.is_some();
+        match (step, group.phase.clone()) {
+            (Step::Extend { volumes }, Phase::Ready) => self.extend(&mut group, volumes)?,
+            (Step::SetReplicas { replicas }, Phase::Ready) => self.set_replicas(&mut group, replicas)?,
+            (Step::Begin { to, limit, is_drain }, Phase::Ready) if is_owned => {
+                self.check_other_node(&group, *to)?;
+                if group.replica(*to).is_none() {
+                    group.replicas.push(Replica { node: *to, purpose: Purpose::Move, ..Replica::default() });
+                }
+                let moving = Move { to: *to, began: entry, limit: *limit, is_drain: *is_drain, ..Move::default() };
+                group.progress = Progress::default();
+                group.enter(Phase::Copying(moving), entry, at);
+            }
+            (Step::BeginRestore { to, source }, Phase::Ready | Phase::Unconfirmed { .. }) => {
+                self.begin_restore(&mut group, *to, source)?;
+            }
+            (Step::Stop, Phase::Copying(moving)) if moving.is_drafted && moving.has_images => {
+                group.progress = Progress { last_pass: group.progress.last_pass, ..Progress::default() };
+                group.enter(Phase::Stopping(moving), entry, at);
+            }
+            (Step::Switch, Phase::Stopping(moving)) => self.switch(&mut group, &moving)?,
+            (Step::Switch, Phase::Restoring(restore)) if restore.is_filled && (restore.is_sealed || !is_owned) => {
+                let message = format!("restored on node {}", self.state.node_name(restore.to));
+                self.hand_over(&mut group, restore.to, Origin::Restored { entry: restore.began });
+                group.outcome = Some(Outcome { began: restore.began, at, is_success: true, message });
+            }
+            (Step::Cancel { reason }, _) if group.target().is_some() => self.cancel(&mut group, reason),
+            (Step::Revoke { to }, _) if group.can_be_fenced() => {
+                self.check_other_node(&group, *to)?;
+                self.check_copy(&group, *to, CopyId::default())?;
+                group.fail(at, "a failover has begun");
+                group.enter(Phase::Fencing { to: *to }, entry, at);
+            }
+            (Step::Promote { to, copy, is_owner_off }, phase) if !matches!(phase, Phase::Releasing { .. }) => {
+                self.promote(&mut group, *to, *copy, *is_owner_off)?;
+            }
+            (Step::Confirm { owner }, Phase::Unconfirmed { .. }) => self.confirm(&mut group, *owner)?,
+            (Step::StartBackup { node, maintains }, Phase::Ready) if is_owned => {
+                self.start_backup(&mut group, *node, *maintains)?;
+            }
+            (Step::FailBackup { reason }, _) if group.backup.running.is_some() => self.fail_backup(&mut group, reason),
+            (Step::Release { removes_data }, Phase::Ready) => self.release(&mut group, *removes_data)?,
+            (Step::Release { removes_data: true }, Phase::Unconfirmed { .. }) => self.release(&mut group, true)?,
+            _ => return Err(self.out_of_turn(&group)),
+        }
+        self.put_group(group);
+        Ok(())
+    }
+
+    /// Ends the move, restore or failover that is under way. The owner stays.
+    pub(super) fn cancel(&self, group: &mut VolumeGroup, reason: &str) {
+        group.fail(self.at, reason);
+        group.enter(Phase::Ready, self.entry(), self.at);
+    }
+
+    fn extend(&mut self, group: &mut VolumeGroup, volumes: &[String]) -> Result<(), Refusal> {
+        let mut absorbed: Vec<VolumeGroup> = Vec::new();
+        for other in volumes.iter().filter_map(|name| self.state.group_of_volume(name)) {
+            if other.id != group.id && absorbed.iter().all(|known| known.id != other.id) {
+                absorbed.push(VolumeGroup::clone(other));
+            }
+        }
+        for part in absorbed.iter().chain([&*group]) {
+            if part.owner != group.owner {
+                let (one, other) = (&group.name, &part.name);
+                return Err(Refusal::Conflict(format!("volumes \"{one}\" and \"{other}\" are on different nodes")));
+            }
+            if part.phase != Phase::Ready || !part.is_in_place() {
+                return Err(self.out_of_turn(part));
+            }
+        }
+        if volumes.iter().all(|name| group.volumes.contains(name)) {
+            return Ok(());
+        }
+        group.volumes.extend_from_slice(volumes);
+        for mut other in absorbed {
+            group.volumes.append(&mut other.volumes);
+            self.begin_release(&mut other, false);
+            self.put_group(other);
+        }
+        group.volumes.sort();
+        group.volumes.dedup();
+        self.fail_backup(group, "a volume was added to the group");
+        // The owner writes a new mark. Its copies then have ids that show that they contain all volumes.
+        if group.is_marked {
+            group.origin = Origin::Confirmed;
+        }
+        (group.owned_since, group.extended) = (self.entry(), self.entry());
+        (group.is_marked, group.has_lease) = (false, false);
+        group.enter(Phase::Ready, self.entry(), self.at);
+        Ok(())
+    }
+
+    fn set_replicas(&self, group: &mut VolumeGroup, wanted: &[(NodeId, Purpose)]) -> Result<(), Refusal> {
+        let mut replicas: Vec<Replica> = Vec::new();
+        for (node, purpose) in wanted.iter().copied() {
+            self.node(node)?;
+            if purpose != Purpose::Backup {
+                self.check_other_node(group, node)?;
+            }
+            if replicas.iter().all(|replica| replica.node != node) {
+                replicas.push(Replica { node, purpose, ..group.replica(node).cloned().unwrap_or_default() });
+            }
+        }
+        // A backup may have started since the decision.
+        let reader = group.backup.running.as_ref().and_then(|run| group.replica(run.node));
+        if let Some(reader) = reader.filter(|reader| replicas.iter().all(|replica| replica.node != reader.node)) {
+            replicas.push(reader.clone());
+        }
+        group.replicas = replicas;
+        Ok(())
+    }
+
+    fn begin_restore(&self, group: &mut VolumeGroup, to: NodeId, source: &RestoreSource) -> Result<(), Refusal> {
+        self.node(to)?;
+        match source {
+            RestoreSource::Backup { target, .. } => {
+                self.state.backup_target(target).ok_or_else(|| Refusal::not_found("backup target", target))?;
+            }
+            RestoreSource::Kept { id, .. } => {
+                let mut kept = self.state.volume_groups().flat_map(|group| &group.kept);
+                if !kept.any(|kept| kept.id == *id && kept.node == to && !kept.is_removing) {
+                    let node = self.state.node_name(to);
+                    return Err(Refusal::Conflict(format!("node {node} has no kept copy {}", id.short())));
+                }
+            }
+        }
+        let is_unconfirmed = matches!(group.phase, Phase::Unconfirmed { .. });
+        let is_ready = |node: &NodeId| self.state.node(*node).is_some_and(|n| n.status.state == NodeState::Ready);
+        match group.owner.filter(|owner| !is_ready(owner)) {
+            // A cluster that was restored on new machines does not wait for its old ones.
+            Some(_) if is_unconfirmed && group.entry.era > group.owned_since.era => {}
+            Some(owner) => {
+                return Err(Refusal::Conflict(format!(
+                    "volume \"{}\" is on node {1}, which is unreachable and may still write\n       \
+                     start that node; or if it is gone for good: rswarm node rm --force {1}",
+                    group.name,
+                    self.state.node_name(owner),
+                )));
+            }
+            None if is_unconfirmed => self.check_no_writer(group)?,
+            None => {}
+        }
+        if is_unconfirmed {
+            // Otherwise, tasks could start with the doubtful data during the restore, or after it has failed.
+            (group.owner, group.is_marked, group.has_lease) = (None, false, false);
+            group.problem.clear();
+        }
+        group.progress = Progress::default();
+        group.holders.push(to);
+        let restore = Restore { to, began: self.entry(), source: source.clone(), ..Restore::default() };
+        group.enter(Phase::Restoring(restore), self.entry(), self.at);
+        Ok(())
+    }
+
+    fn switch(&self, group: &mut VolumeGroup, moving: &Move) -> Result<(), Refusal> {
+        let node = self.state.node_name(moving.to);
+        let Some(copy) = group.sealed_copy(moving.to) else {
+            return Err(Refusal::Conflict(format!("node {node} lacks the last changes of volume \"{}\"", group.name)));
+        };
+        if let Some(former) = group.owner {
+            group.replicas.retain(|replica| replica.node != former);
+            group.replicas.push(Replica { node: former, purpose: Purpose::former(self.at), ..Replica::default() });
+        }
+        self.hand_over(group, moving.to, Origin::Moved { copy });
+        let message = format!("moved to node {node}");
+        group.outcome = Some(Outcome { began: moving.began, at: self.at, is_success: true, message });
+        Ok(())
+    }
+
+    fn promote(&self, group: &mut VolumeGroup, to: NodeId, copy: CopyId, is_owner_off: bool) -> Result<(), Refusal> {
+        let is_unconfirmed = matches!(group.phase, Phase::Unconfirmed { .. });
+        // An owner that has lost its volumes may still have the copy for its backups.
+        if !is_unconfirmed {
+            self.check_other_node(group, to)?;
+        }
+        self.check_copy(group, to, copy)?;
+        let is_fencing = matches!(group.phase, Phase::Fencing { .. });
+        if is_unconfirmed && !is_owner_off {
+            self.check_no_writer(group)?;
+        } else if is_fencing && group.has_lease && !is_owner_off {
+            self.check_lease_ended(group)?;
+        } else if group.owner.is_some() && !is_owner_off {
+            return Err(self.may_write(group));
+        }
+        let began = if is_fencing { group.entry } else { self.entry() };
+        let message = format!("failed over to node {}", self.state.node_name(to));
+        self.hand_over(group, to, Origin::Promoted { copy });
+        group.outcome = Some(Outcome { began, at: self.at, is_success: true, message });
+        Ok(())
+    }
+
+    fn confirm(&self, group: &mut VolumeGroup, owner: NodeId) -> Result<(), Refusal> {
+        let (name, node) = (&group.name, self.state.node_name(owner));
+        let Some(answer) = group.answer(owner) else {
+            return Err(Refusal::Conflict(format!("node {node} has not reported what it has of volume \"{name}\"")));
+        };
+        if let Some(writer) = group.newest_writer().filter(|writer| *writer != owner) {
+            let writer = self.state.node_name(writer);
+            return Err(Refusal::Conflict(format!("node {writer} has newer data of volume \"{name}\" than node {node}")));
+        }
+        let mark = answer.mark.clone().filter(|mark| mark.role != MarkRole::Standby);
+        if mark.is_none() && group.replicas.iter().any(|replica| group.usable_copy(replica.node).is_some()) {
+            return Err(Refusal::Conflict(format!(
+                "node {node} does not have volume \"{name}\", and would overwrite its copies\n       \
+                 continue with a copy: rswarm volume failover {name}"
+            )));
+        }
+        if group.owner.is_none_or(|former| group.answer(former).is_none()) && group.has_lease {
+            self.check_lease_ended(group)?;
+        }
+        let origin = if mark.is_some() { Origin::Confirmed } else { Origin::Adopted };
+        // The mark may be from a time that the record does not know, with more volumes.
+        if let Some(mark) = mark {
+            let is_new = |name: &String| self.state.group_of_volume(name).is_none();
+            let added: Vec<String> = mark.volumes.into_iter().filter(is_new).collect();
+            if !added.is_empty() {
+                group.extended = self.entry();
+            }
+            group.volumes.extend(added);
+            group.volumes.sort();
+            group.volumes.dedup();
+            group.sent = mark.sent;
+        }
+        self.hand_over(group, owner, origin);
+        Ok(())
+    }
+
+    fn release(&mut self, group: &mut VolumeGroup, removes_data: bool) -> Result<(), Refusal> {
+        if let Some(kept) = group.kept.iter().find(|kept| !kept.is_removing) {
+            return Err(Refusal::Conflict(format!(
+                "volume \"{}\" has a kept copy, which may contain data that exists nowhere else\n       \
+                 remove it first: rswarm volume rm --kept {}",
+                group.name,
+                kept.id.short(),
+            )));
+        }
+        // A new owner that has not put its copy in place would delete it.
+        let is_in_place = group.owner.is_some() && group.is_in_place();
+        if !(removes_data || is_in_place) {
+            return Err(self.out_of_turn(group));
+        }
+        self.replace_policies(&group.volumes, &[])?;
+        self.begin_release(group, removes_data);
+        Ok(())
+    }
+
+    fn begin_release(&self, group: &mut VolumeGroup, removes_data: bool) {
+        self.fail_backup(group, "the volume is no longer managed");
+        group.replicas.clear();
+        (group.needs_lease, group.has_lease) = (false, false);
+        group.enter(Phase::Releasing { removes_data }, self.entry(), self.at);
+    }
+
+    fn hand_over(&self, group: &mut VolumeGroup, to: NodeId, origin: Origin) {
+        self.fail_backup(group, "the volume changed its owner during the backup");
+        group.replicas.retain(|replica| replica.node != to);
+        group.replicas.iter_mut().for_each(|replica| replica.problem.clear());
+        (group.owner, group.owned_since, group.origin) = (Some(to), self.entry(), origin);
+        (group.is_marked, group.has_lease) = (false, false);
+        group.problem.clear();
+        group.enter(Phase::Ready, self.entry(), self.at);
+    }
+
+    fn check_other_node(&self, group: &VolumeGroup, to: NodeId) -> Result<(), Refusal> {
+        let node = self.node(to)?.display_name();
+        if group.owner == Some(to) {
+            return Err(Refusal::Conflict(format!("volume \"{}\" is already on node {node}", group.name)));
+        }
+        Ok(())
+    }
+
+    /// Refuses a failover to a node that lacks this copy or a newer one.
+    fn check_copy(&self, group: &VolumeGroup, node: NodeId, copy: CopyId) -> Result<(), Refusal> {
+        if group.usable_copy(node).is_some_and(|known| known.id >= copy) {
+            return Ok(());
+        }
+        let node = self.state.node_name(node);
+        Err(Refusal::Conflict(format!("node {node} has no complete copy of volume \"{}\"", group.name)))
+    }
+
+    /// Refuses to replace the data of an unconfirmed group while a task may run. A node with outdated data kills its
+    /// containers before it answers.
+    fn check_no_writer(&self, group: &VolumeGroup) -> Result<(), Refusal> {
+        if let Some(writer) = group.newest_writer() {
+            return Err(Refusal::Conflict(format!(
+                "node {1} has the newest data of volume \"{0}\"\n       \
+                 confirm it first: rswarm volume update --confirm {1} {0}",
+                group.name,
+                self.state.node_name(writer),
+            )));
+        }
+        match group.owner {
+            Some(owner) if group.answer(owner).is_some() => Ok(()),
+            _ if group.has_lease => self.check_lease_ended(group),
+            Some(_) => Err(self.may_write(group)),
+            None => Ok(()),
+        }
+    }
+
+    /// No manager grants a lease in the phases Fencing and Unconfirmed.
+    fn check_lease_ended(&self, group: &VolumeGroup) -> Result<(), Refusal> {
+        let left = Duration::from_millis(FENCING_MS).saturating_sub(self.at.since(group.since));
+        if left.is_zero() || !Invariant::PromoteWaitsForLease.is_on() {
+            return Ok(());
+        }
+        Err(Refusal::Conflict(format!(
+            "the last owner of volume \"{}\" may still have its lease\n       try again in {} s",
+            group.name,
+            left.as_secs() + 1,
+        )))
+    }
+
+    fn may_write(&self, group: &VolumeGroup) -> Refusal {
+        Refusal::Conflict(format!(
+            "node {1} may still write to volume \"{0}\"\n       \
+             turn that host off, then: rswarm volume failover --owner-is-off {0}",
+            group.name,
+            group.owner.map(|owner| self.state.node_name(owner)).unwrap_or_default(),
+        ))
+    }
+
+    /// Returns the refusal of a step that the group's state does not allow.
+    fn out_of_turn(&self, group: &VolumeGroup) -> Refusal {
+        let to = group.target().map(|to| self.state.node_name(to)).unwrap_or_default();
+        let state = match &group.phase {
+            Phase::Ready if group.owner.is_none() => "no node has its data".into(),
+            Phase::Ready if !group.is_in_place() => "its node has not taken it over yet".into(),
+            Phase::Ready => "nothing is under way that this step could continue".into(),
+            Phase::Copying(_) | Phase::Stopping(_) => format!("it is moving to node {to}"),
+            Phase::Restoring(_) => format!("it is being restored on node {to}"),
+            Phase::Fencing { .. } => format!("it is failing over to node {to}"),
+            Phase::Unconfirmed { reason, .. } => format!("its owner is unconfirmed, because {reason}"),
+            Phase::Releasing { .. } => "it is being released".into(),
+        };
+        Refusal::Conflict(format!(
+            "volume \"{0}\" can't be changed now: {state}\n       see: rswarm volume inspect {0}",
+            group.name,
+        ))
+    }
+}

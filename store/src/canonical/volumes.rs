@@ -1,0 +1,92 @@
+//! The bytes of managed volumes, their settings and backup targets.
+
+use rswarm_types::volume::{
+    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, DrainPolicy,
+    EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase, Progress,
+    Purpose, Replica, Restore, RestoreSource, Retention, StandbySettings, VolumeGroup, VolumePolicy, VolumeSettings,
+};
+use rswarm_types::{GroupId, KeptId};
+
+use super::Canonical;
+
+/// Writes the number of a variant, and then the listed fields.
+macro_rules! variants {
+    ($($type:ident { $($number:literal: $variant:pat => [$($field:ident),*]),* $(,)? })*) => { $(impl Canonical for $type {
+        fn write(&self, out: &mut Vec<u8>) {
+            match self {
+                $($variant => {
+                    out.push($number);
+                    $($field.write(out);)*
+                })*
+            }
+        }
+    })* };
+}
+
+wrappers!(GroupId, KeptId);
+
+unit_enums! {
+    MarkRole { Owner = 0, Sealed = 1, Standby = 2 }
+    DrainPolicy { Move = 0, Wait = 1, Leave = 2 }
+    Consistency { Pause = 0, None = 1 }
+}
+
+variants! {
+    Origin {
+        0: Origin::Adopted => [],
+        1: Origin::Moved { copy } => [copy],
+        2: Origin::Promoted { copy } => [copy],
+        3: Origin::Restored { entry } => [entry],
+        4: Origin::Confirmed => [],
+    }
+    Phase {
+        0: Phase::Ready => [],
+        1: Phase::Copying(moving) => [moving],
+        2: Phase::Stopping(moving) => [moving],
+        3: Phase::Restoring(restore) => [restore],
+        4: Phase::Fencing { to } => [to],
+        5: Phase::Unconfirmed { reason, answers } => [reason, answers],
+        6: Phase::Releasing { removes_data } => [removes_data],
+    }
+    RestoreSource {
+        0: RestoreSource::Backup { target, repository, at, volume } => [target, repository, at, volume],
+        1: RestoreSource::Kept { id, volume } => [id, volume],
+    }
+    Purpose {
+        0: Purpose::Standby => [],
+        1: Purpose::Move => [],
+        2: Purpose::Backup => [],
+        3: Purpose::Former { until } => [until],
+    }
+}
+
+records! {
+    EntryId { era, index }
+    VolumeGroup {
+        id, name, volumes, owner, owned_since, origin, is_marked, sent, extended, needs_lease, has_lease, phase, entry,
+        since, progressed, replicas, holders, kept, size, progress, outcome, problem, backup, hook_error,
+    }
+    MarkAnswer { node, mark }
+    Mark { group, name, volumes, role, entry, sent, needs_lease }
+    Move { to, began, limit, is_drain, is_drafted, has_images }
+    Restore { to, began, source, is_filled, is_sealed }
+    Replica { node, purpose, copy, problem }
+    CopyId { owned_since, number }
+    CopyLabel { id, at, wall, seal, backup, is_unpaused }
+    KeptCopy { id, node, volumes, wall, size, reason, is_removing }
+    Progress { pass, done, total, last_pass }
+    Outcome { began, at, is_success, message }
+
+    VolumePolicy { name, stack, settings }
+    VolumeSettings { drain, max_pause, backup, standby, failover }
+    BackupSettings { target, schedule, keep, consistency, paths, before, after }
+    Retention { last, hourly, daily, weekly, monthly, yearly }
+    Hook { service, command, timeout }
+    StandbySettings { copies, every, constraints }
+    FailoverSettings { max_loss }
+
+    BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster }
+    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories }
+    BackupRun { entry, since, target, node, maintains, progress }
+    BackupResult { entry, wall, snapshot, size, error, has_repository }
+}
