@@ -7,3 +7,5 @@ pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
 pub(crate) mod usage;
+mod standbys;
+pub mod steps;
