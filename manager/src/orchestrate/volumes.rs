@@ -19,7 +19,6 @@ use super::proposal::Proposal;
 use super::{drain, health};
 use crate::volumes::adopt::{self, Adoptions};
 use crate::volumes::drain::{What, outlook, policy};
-use crate::volumes::usage::node_name;
 
 /// Start of each reason for stopping a task because of its volumes.
 const FOR_VOLUME: &str = "its volume ";
@@ -81,11 +80,11 @@ impl<'a> Tie<'a> {
             (Phase::Restoring(restore), _) if restore.is_filled => "is being restored".to_owned(),
             // The record may be wrong, so it is no reason to stop a task.
             (Phase::Unconfirmed { .. }, _) | (_, None) => return None,
-            (_, Some(owner)) if owner != node => format!("is now on node {}", node_name(self.state, owner)),
+            (_, Some(owner)) if owner != node => format!("is now on node {}", self.state.node_name(owner)),
             (Phase::Stopping(moving), _) => {
                 let drained = self.state.node(node).and_then(|node| drain::reason(node));
                 let because = drained.map(|reason| format!(", because {reason}")).unwrap_or_default();
-                format!("moves to node {}{because}", node_name(self.state, moving.to))
+                format!("moves to node {}{because}", self.state.node_name(moving.to))
             }
             _ => return None,
         };
@@ -105,7 +104,7 @@ impl<'a> Tie<'a> {
             Ok(owner) => *owner,
             Err(why) => return waits(why.clone()),
         };
-        let (name, host) = (&self.name, node_name(self.state, owner));
+        let (name, host) = (&self.name, self.state.node_name(owner));
         if node.is_some_and(|node| node != owner) {
             return waits(format!("waits for its volume {name}, which is on node {host}"));
         }
@@ -122,8 +121,8 @@ impl<'a> Tie<'a> {
 /// Returns what tasks wait for, if the state of this group lets none start.
 fn waits_for(state: &State, name: &str, group: &VolumeGroup) -> Option<String> {
     let until = match &group.phase {
-        Phase::Stopping(moving) => format!("has moved to node {}", node_name(state, moving.to)),
-        Phase::Fencing { to } => format!("has failed over to node {}", node_name(state, *to)),
+        Phase::Stopping(moving) => format!("has moved to node {}", state.node_name(moving.to)),
+        Phase::Fencing { to } => format!("has failed over to node {}", state.node_name(*to)),
         Phase::Unconfirmed { reason, .. } => format!("has a confirmed owner: {reason}"),
         Phase::Restoring(_) if !group.may_start() => "is restored".to_owned(),
         Phase::Releasing { removes_data: true } => "has been removed".to_owned(),
@@ -217,7 +216,7 @@ pub(crate) fn explanation(state: &State, task: &Task) -> Option<(String, Vec<Str
     if task.has_run() && tie.stays_on(node) {
         let what = outlook(state, node.id).into_iter().find(|one| one.volumes.contains(name))?.what;
         let what = match what {
-            What::Moving { to } => format!("is being copied to node {}", node_name(state, to)),
+            What::Moving { to } => format!("is being copied to node {}", state.node_name(to)),
             What::Moves { .. } => "has not begun to move yet".to_owned(),
             What::Impossible { why } => format!("cannot move: {why}"),
             What::Waits | What::Leaves { .. } => "is being released".to_owned(),

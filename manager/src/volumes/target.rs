@@ -10,7 +10,7 @@ use rswarm_types::service::Service;
 use rswarm_types::spec::Availability;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::volume::{Phase, VolumeGroup};
+use rswarm_types::volume::VolumeGroup;
 use rswarm_types::{NodeId, TaskId};
 
 use super::usage::{self, Survey};
@@ -104,13 +104,7 @@ pub(super) fn reserve(state: &State, cluster: &mut Cluster, volumes: &[String], 
 
 /// Returns the node that is about to become the group's owner.
 pub(super) fn destination(group: &VolumeGroup) -> Option<NodeId> {
-    let to = match &group.phase {
-        Phase::Copying(moving) | Phase::Stopping(moving) => moving.to,
-        Phase::Restoring(restore) => restore.to,
-        Phase::Fencing { to } => *to,
-        Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return None,
-    };
-    (Some(to) != group.owner).then_some(to)
+    group.target().filter(|to| Some(*to) != group.owner)
 }
 
 /// Returns why the tasks of these volumes would lose other data if they moved. The volume of a plugin does not count,

@@ -53,11 +53,6 @@ pub(super) fn mounts(task: &Task, volumes: &[String]) -> bool {
     task.spec.volume_names(task.service, task.slot).iter().any(|name| volumes.contains(name))
 }
 
-/// Returns a node's name for messages.
-pub(crate) fn node_name(state: &State, id: NodeId) -> String {
-    state.node(id).map_or_else(|| id.short(), |node| node.display_name())
-}
-
 /// Returns why the data of a mount cannot be managed, if the mount is not a plain folder with a name.
 pub(super) fn foreign(mount: &Mount) -> Option<String> {
     let (name, driver) = (&mount.source, &mount.volume.driver);
@@ -207,7 +202,7 @@ impl<'a> Survey<'a> {
 
     /// Returns the names of the first few nodes.
     fn list(&self, nodes: &BTreeSet<NodeId>) -> String {
-        let mut names: Vec<String> = nodes.iter().take(3).map(|id| node_name(self.state, *id)).collect();
+        let mut names: Vec<String> = nodes.iter().take(3).map(|id| self.state.node_name(*id)).collect();
         names.sort();
         let rest = nodes.len() - names.len();
         if rest > 0 { format!("{} and {rest} more", names.join(", ")) } else { names.join(", ") }
