@@ -2,3 +2,10 @@
 
 mod needed;
 pub use needed::needed;
+
+pub(crate) mod adopt;
+pub(crate) mod drain;
+pub(crate) mod target;
+pub(crate) mod usage;
+mod standbys;
+pub mod steps;
