@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use rswarm_types::command::NewPayload;
 use rswarm_types::spec::{NetworkSpec, ServiceSpec};
 use rswarm_types::validate;
+use rswarm_types::volume::VolumePolicy;
 
 mod config;
 mod convert;
@@ -82,6 +83,8 @@ pub struct Stack {
     pub payloads: Vec<NewPayload>,
     /// The services in the order of the files. Networks are named by name, and images are as in the file.
     pub services: Vec<ServiceSpec>,
+    /// The settings under `x-rswarm` of its volumes.
+    pub volumes: Vec<VolumePolicy>,
     /// The `build:` sections of the services, in the same order.
     pub builds: Vec<Build>,
     /// Warnings for the user, for example about ignored keys. Where Docker has the same warning, its text is used.

@@ -128,6 +128,11 @@ fn deep(base: Node, over: Node) -> Node {
     }
 }
 
+/// Merges mappings by key. For other values, including lists, returns the later one.
+fn nested(base: Node, over: Node) -> Node {
+    merge_keys(base, over, &|_, base, over| nested(base, over))
+}
+
 /// Merges mappings whose keys the user chooses, such as `environment`. Each of them can also be a list of `KEY=VALUE`.
 fn pairs(base: Node, over: Node) -> Node {
     merge_maps(pairs_as_map(base), pairs_as_map(over), &replace)
@@ -137,13 +142,15 @@ fn pairs(base: Node, over: Node) -> Node {
 /// the earlier definition is kept.
 fn object(mut base: Node, over: Node) -> Node {
     let is_external = |node: &Node| !matches!(node.get("external").map(|n| &n.value), None | Some(Value::Bool(false)));
-    let is_own = |node: &Node| node.entries().iter().any(|e| !matches!(e.key.as_str(), "external" | "name"));
+    let is_own =
+        |node: &Node| node.entries().iter().any(|e| !matches!(e.key.as_str(), "external" | "name" | "x-rswarm"));
     if is_external(&over) || is_external(&base) && is_own(&over) {
         let name = base.take("name");
         base.value = Value::Map(name.into_iter().collect());
     }
     merge_keys(base, over, &|key, base, over| match key {
         "labels" | "driver_opts" => pairs(base, over),
+        "x-rswarm" => nested(base, over),
         "ipam" => merge_keys(base, over, &|key, base, over| match key {
             "config" => subnets(base, over),
             _ => over,

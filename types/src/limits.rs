@@ -214,6 +214,17 @@ pub const STANDBY_EVERY_MS: u64 = 60_000;
 pub const TRANSFERS_MAX: usize = 2;
 /// Default time for which a copy may freeze tasks, in milliseconds.
 pub const MAX_PAUSE_MS: u64 = 5_000;
+/// Range of that time, in milliseconds. Freezing and thawing alone can take longer than a shorter limit.
+pub const MAX_PAUSE_RANGE_MS: (u64, u64) = (100, 600_000);
+/// Range of the timeout of a backup's hook, in milliseconds. A dump of a large database takes hours.
+pub const HOOK_TIMEOUT_RANGE_MS: (u64, u64) = (1_000, 12 * 3_600_000);
+/// Maximum time between two standby copies, and maximum loss of an automatic failover, in milliseconds.
+pub const STANDBY_AGE_MAX_MS: u64 = 7 * 24 * 3_600_000;
+/// Maximum number of backups that one rule of the retention keeps.
+pub const BACKUPS_KEPT_MAX: u32 = 10_000;
+/// Maximum size of the paths, commands and constraints in the settings of a volume, in bytes. Nodes get the settings
+/// with each change of a group.
+pub const VOLUME_SETTINGS_BYTES_MAX: usize = 16 << 10;
 /// Default timeout of a backup's hook, in milliseconds.
 pub const HOOK_TIMEOUT_MS: u64 = 60_000;
 /// Default age up to which automatic failover accepts a standby copy, in milliseconds.

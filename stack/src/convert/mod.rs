@@ -22,6 +22,7 @@ mod networks;
 mod payloads;
 pub mod ports;
 mod service;
+mod volume_settings;
 pub mod volumes;
 
 /// The key for settings that compose files do not support. Other tools ignore all keys that start with `x-`.
@@ -90,7 +91,9 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     } else {
         report.error(tree.place, "no services; expected a mapping of services at the top level");
     }
-    Stack { name: context.name.into(), networks: networks.used(), payloads, services, builds, warnings: Vec::new() }
+    let volumes = volume_settings::policies(context, tree, &volumes, &services, report);
+    let (name, networks) = (context.name.into(), networks.used());
+    Stack { name, networks, payloads, services, volumes, builds, warnings: Vec::new() }
 }
 
 /// Checks the version. The Compose Specification ignores it, but a version that never existed is probably a mistake.

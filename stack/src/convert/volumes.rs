@@ -22,12 +22,19 @@ const MOUNT_KEYS: [&str; 10] =
 #[derive(Default)]
 pub struct Volume {
     /// The volume's name on the nodes.
-    name: String,
+    pub name: String,
     /// Labels for the volume. A node sets them when it creates the volume.
     labels: BTreeMap<String, String>,
     /// The volume driver. Empty: `local`.
     driver: String,
     options: BTreeMap<String, String>,
+}
+
+impl Volume {
+    /// Returns whether the volume is a plain folder on a node, as far as the file tells.
+    pub fn is_folder(&self) -> bool {
+        self.driver.is_empty() && !self.options.contains_key("device")
+    }
 }
 
 /// The stack's volumes, by their names in the file.

@@ -18,6 +18,7 @@ mod merge;
 mod networks;
 mod payloads;
 mod service;
+mod volume_settings;
 
 fn file(path: &str, text: &str) -> ComposeFile {
     ComposeFile { path: path.into(), dir: "/srv/app".into(), bytes: text.into() }

@@ -7,6 +7,7 @@ use crate::spec::{
     Availability, Control, DependencyCondition, EndpointMode, FailureAction, MountKind, Overlap, PublishMode,
     RestartCondition, Role, ServiceMode, UpdateOrder,
 };
+use crate::volume::{Consistency, DrainPolicy};
 
 macro_rules! choice {
     ($kind:ty, $what:literal, { $($word:literal => $value:expr),+ $(,)? } $(, later { $($later:literal),+ })?) => {
@@ -60,6 +61,8 @@ choice!(Availability, "availability", {
     "drain" => Self::Drain,
 });
 choice!(Control, "control", { "none" => Self::None, "read" => Self::Read, "full" => Self::Full });
+choice!(DrainPolicy, "drain policy", { "move" => Self::Move, "wait" => Self::Wait, "leave" => Self::Leave });
+choice!(Consistency, "consistency", { "pause" => Self::Pause, "none" => Self::None });
 
 /// Value of `--mode` and `deploy.mode`. It determines how the number of tasks is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,6 +15,7 @@ mod service;
 mod standalone;
 mod task;
 mod volume;
+mod volume_settings;
 
 pub use cluster::{cluster_spec, node_spec};
 pub use container::CAPABILITIES;
@@ -26,6 +27,7 @@ pub use service::service_spec;
 pub use standalone::{container_name, cpu_limit, host_access, standalone_spec};
 pub use task::task_spec;
 pub use volume::{SIZE_OPTION, volume_driver};
+pub use volume_settings::{volume_policy, volume_settings};
 
 /// Violation of a rule: the invalid field, with its value in quotes if there is one, and a message with the allowed
 /// values.
