@@ -199,6 +199,7 @@ impl Worker {
                     _ => caller.refuse(EnterFailure::Other, "this host has no images".to_owned()).await,
                 };
             }
+            Some(What::ListVolumes(order)) => return self.answer_volumes(order, caller).await,
             Some(what @ (What::Build(_) | What::ReadBuildCache(_))) => {
                 return self.inner.host.order_build(BuildOrder { what, caller }).await;
             }
@@ -356,6 +357,7 @@ fn question_of(what: What) -> Result<Question, String> {
         What::Build(_) | What::ReadBuildCache(_) | What::ReadBaseImage(_) => {
             return Err("a request about builds must name a node, not a container".to_owned());
         }
+        What::ListVolumes(_) => return Err("a request about volumes must not name a container".to_owned()),
         What::Exec(exec) => {
             if exec.argv.first().is_none_or(String::is_empty) {
                 return Err("no command specified".to_owned());

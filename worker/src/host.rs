@@ -262,6 +262,11 @@ pub trait Host: Send + Sync + 'static {
         order.caller.refuse(pb::EnterFailure::Other, "this host does not build images".to_owned()).await;
     }
 
+    /// Returns the named volumes that are plain folders on this node, without their containers.
+    async fn list_volumes(&self, _order: pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
+        Ok(Vec::new())
+    }
+
     /// Sends a part of a local image to another node.
     async fn give_part(&self, _part: pb::ReadBlobOrder, caller: Caller) {
         caller.refuse(pb::EnterFailure::Other, "this host has no images".to_owned()).await;

@@ -46,6 +46,7 @@ mod start;
 mod streams;
 mod tunnel_keys;
 mod view;
+mod volume_list;
 
 pub use agent::{CallError, ContainerChange};
 pub use build_sandbox::BuildSandbox;

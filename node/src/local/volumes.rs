@@ -1,10 +1,9 @@
 //! Volumes of this node.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rswarm_api::pb;
-use rswarm_runtime::volume::{PluginError, Volume, VolumeError, VolumeWish};
+use rswarm_runtime::volume::{PluginError, Volume, VolumeError, VolumeWish, disk_usage};
 use rswarm_types::parse::mount::{LOCAL_DRIVER, driver_name};
 use rswarm_types::spec::{ANONYMOUS_LABEL, Mount};
 use rswarm_types::validate;
@@ -42,18 +41,6 @@ fn shown(volume: Volume) -> pb::Volume {
         status: volume.status,
         size: None,
     }
-}
-
-/// Returns the disk usage of a folder in bytes. Ignores files that disappear at the same time.
-fn disk_usage(folder: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
-    let size = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
-        // Divide the size of a file among its hard links.
-        Ok(metadata) => metadata.blocks() * 512 / metadata.nlink().max(1),
-        Err(_) => 0,
-    };
-    entries.flatten().map(size).sum()
 }
 
 impl LocalApi {
@@ -103,7 +90,7 @@ impl LocalApi {
         let measure = move || {
             for volume in &mut list.volumes {
                 if volume.driver == LOCAL_DRIVER && !volume.options.contains_key("device") {
-                    volume.size = Some(disk_usage(Path::new(&volume.mountpoint)));
+                    volume.size = disk_usage(Path::new(&volume.mountpoint), None);
                 }
             }
             list

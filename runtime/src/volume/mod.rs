@@ -6,6 +6,7 @@ mod local;
 mod plugin;
 pub(crate) mod quota;
 mod sys;
+mod usage;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ pub use anonymous::{anonymous_name, anonymous_wish};
 pub use local::MountError;
 pub use plugin::{PluginError, Plugins};
 pub use quota::QuotaError;
+pub use usage::disk_usage;
 pub use volumes::{Held, Volumes};
 
 const DATA: &str = "_data";
@@ -43,7 +45,8 @@ pub struct VolumeWish {
 
 impl VolumeWish {
     /// Returns whether the volume is a plain folder on this node, without a mount.
-    fn is_folder(&self) -> bool {
+    #[must_use]
+    pub fn is_folder(&self) -> bool {
         self.driver.is_empty() && !self.options.contains_key("device")
     }
 }

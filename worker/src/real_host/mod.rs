@@ -508,6 +508,10 @@ impl Host for RealHost {
         let _ = self.builds.send(order).await;
     }
 
+    async fn list_volumes(&self, order: pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
+        crate::volume_list::folders(&self.volumes, order).await
+    }
+
     async fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) {
         neighbours::give(&self.images, part, caller).await;
     }
