@@ -104,7 +104,9 @@ fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
 }
 
 /// Allowed values of arguments, by the argument's id.
-const CHOICES: [(&str, &[&str]); 15] = [
+const CHOICES: [(&str, &[&str]); 17] = [
+    ("drain_policy", &["move", "wait", "leave"]),
+    ("backup_consistency", &["pause", "none"]),
     ("availability", &["active", "pause", "drain"]),
     ("role", &["worker", "manager"]),
     ("control", &["none", "read", "full"]),
@@ -225,7 +227,13 @@ impl Kind {
             }
             Self::Volume => {
                 let list = client.node(pb::Empty {}, async |mut node, r| node.list_volumes(r).await).await?;
-                list.volumes.into_iter().map(|volume| volume.name).collect()
+                // This node's volumes are completed even if the managers are slow or deny access.
+                let (mut control, known) =
+                    (client.daemon().control(), pb::ListClusterVolumesRequest { skips_nodes: true });
+                let asked = tokio::time::timeout(PATIENCE / 2, control.list_cluster_volumes(known)).await;
+                let others = asked.ok().and_then(|answer| answer.ok()).map(|answer| answer.into_inner().volumes);
+                let others = others.unwrap_or_default().into_iter().map(|volume| volume.name);
+                list.volumes.into_iter().map(|volume| volume.name).chain(others).collect()
             }
         })
     }

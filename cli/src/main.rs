@@ -34,6 +34,7 @@ mod specs;
 mod table;
 mod template;
 mod visible;
+mod volume_wait;
 mod wait;
 
 fn main() -> ExitCode {

@@ -311,7 +311,7 @@ fn show(display: &mut Display, frames: &[Frame], prefix: &dyn Fn(usize) -> Strin
 }
 
 /// Returns the width of the terminal in columns.
-fn width() -> usize {
+pub fn width() -> usize {
     match rustix::termios::tcgetwinsize(std::io::stderr()) {
         Ok(size) if size.ws_col > 0 => size.ws_col.into(),
         _ => WIDTH,

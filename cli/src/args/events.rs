@@ -5,7 +5,8 @@ use clap::Args;
 /// Show events in real time
 ///
 /// This includes events of this node's containers, images, volumes and networks. Nodes that have access to the managers
-/// also show events of the cluster's services, nodes, networks, secrets and configs. A lost connection is restored
+/// also show events of the cluster's services, nodes, networks, secrets, configs and managed volumes.
+/// A lost connection is restored
 /// without showing events twice.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:

@@ -56,7 +56,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
         ],
     ),
     (
-        "Images and volumes of this node",
+        "Images and volumes",
         &[
             "build", "images", "pull", "push", "load", "save", "import", "tag", "rmi", "history", "search", "login",
             "logout", "image", "builder", "volume",

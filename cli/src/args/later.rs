@@ -9,8 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Id};
 use crate::errors::{Error, Result};
 
 /// Unsupported commands by group.
-pub(super) const COMMANDS: &[(&str, &[&str])] =
-    &[("rswarm", &["plugin"]), ("context", &["export", "import"]), ("volume", &["update"])];
+pub(super) const COMMANDS: &[(&str, &[&str])] = &[("rswarm", &["plugin"]), ("context", &["export", "import"])];
 /// Heading of unsupported flags in help texts.
 pub const HEADING: &str = "Not supported";
 

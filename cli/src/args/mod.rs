@@ -9,6 +9,7 @@ use clap::{Arg, ArgAction, Args, Command as Tree, CommandFactory, FromArgMatches
 pub mod backup;
 pub mod build;
 pub mod cluster;
+pub mod cluster_volume;
 pub mod completion;
 pub mod container;
 pub mod container_flags;
@@ -143,7 +144,7 @@ pub enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(network::Network),
-    /// Manage this node's volumes
+    /// Manage volumes: list, move, back up and restore them
     #[command(subcommand)]
     Volume(volume::Volume),
     /// Manage this node's images

@@ -47,9 +47,12 @@ pub struct Update {
     /// Availability of the node: active, pause (no new tasks) or drain (no tasks)
     #[arg(long, value_name = "AVAILABILITY")]
     pub availability: Option<String>,
-    /// With --availability drain, wait until the node's tasks have moved to other nodes
+    /// With --availability drain, wait until the node's tasks and their volumes have moved to other nodes
     #[arg(long, requires = "availability")]
     pub wait: bool,
+    /// With --availability drain, show which volumes would move and how large they are, and change nothing
+    #[arg(long, requires = "availability")]
+    pub dry_run: bool,
     /// Add or update a node label
     #[arg(long, value_name = "KEY=VALUE")]
     pub label_add: Vec<String>,

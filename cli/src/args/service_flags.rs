@@ -209,7 +209,7 @@ pub struct WaitFlags {
 }
 
 /// Parses a duration such as `90s`, or a plain number of seconds as in other Docker commands.
-fn seconds_or_duration(text: &str) -> Result<Duration, String> {
+pub fn seconds_or_duration(text: &str) -> Result<Duration, String> {
     let duration = text.parse().map(Duration::from_secs).or_else(|_| parse_duration(text));
     duration.map_err(|error| format!("{}\n       allowed: seconds, or {}", error.problem, error.allowed))
 }

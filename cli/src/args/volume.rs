@@ -1,7 +1,8 @@
-//! Arguments of `rswarm volume`, which manages the volumes of this node.
+//! Arguments of `rswarm volume`.
 
 use clap::{Args, Subcommand};
 
+use super::cluster_volume;
 use super::later::{Later, later};
 use crate::listing::ListArgs;
 
@@ -14,6 +15,11 @@ pub enum Volume {
     Prune(super::prune::Volumes),
     #[command(visible_alias = "remove")]
     Rm(Rm),
+    Move(cluster_volume::Move),
+    Update(Box<cluster_volume::Update>),
+    Backup(cluster_volume::Backup),
+    Restore(Box<cluster_volume::Restore>),
+    Failover(cluster_volume::Failover),
 }
 
 later!(LaterCreate {
@@ -44,19 +50,18 @@ pub struct Create {
     pub name: Option<String>,
 }
 
-later!(LaterLs { "cluster" });
-
 /// List volumes
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  rswarm volume ls --filter label=tier=db")]
+#[command(after_help = "Example:\n  rswarm volume ls --filter label=tier=db\n  rswarm volume ls --cluster")]
 pub struct Ls {
-    /// Filter by dangling, driver, label or name
+    /// List the volumes of all nodes, with their sizes, users, backups and copies
+    #[arg(long)]
+    pub cluster: bool,
+    /// Filter by dangling, driver, label or name; with --cluster, by name or node
     #[arg(long, short, value_name = "KEY=VALUE")]
     pub filter: Vec<String>,
     #[command(flatten)]
     pub list: ListArgs,
-    #[command(flatten)]
-    pub later: Later<LaterLs>,
 }
 
 /// Display detailed information on one or more volumes
@@ -73,12 +78,18 @@ pub struct Inspect {
 
 /// Remove one or more volumes with their content
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  rswarm volume rm pgdata")]
+#[command(after_help = "Example:\n  rswarm volume rm pgdata\n  rswarm volume rm --kept 3k9x0c1v7b2m")]
 pub struct Rm {
     /// Ignore volumes that do not exist
     #[arg(long, short)]
     pub force: bool,
-    /// Name of a volume
+    /// Remove a managed volume and its standby copies, also from other nodes; its backups stay
+    #[arg(long)]
+    pub cluster: bool,
+    /// Remove the kept copies with these IDs, which "volume ls --cluster" shows
+    #[arg(long, conflicts_with = "cluster")]
+    pub kept: bool,
+    /// Name of a volume, or with --kept the ID of a kept copy
     #[arg(value_name = "VOLUME", required = true)]
     pub volumes: Vec<String>,
 }

@@ -1,16 +1,13 @@
 //! The `node` commands.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
-use rswarm_types::ServiceId;
-use rswarm_types::spec::{Availability, NodeSpec, Role};
-use rswarm_types::task::{Slot, Task, TaskStatus};
-use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::spec::{NodeSpec, Role};
+use rswarm_types::task::Task;
 use tokio::time::{Instant, sleep};
 
-use super::{names_for, nodes, placement, services};
+use super::{drain, names_for, nodes, placement};
 use crate::args::node::{Inspect, Ls, Node, Ps, Rm, Update};
 use crate::client::{Client, reference, retry_stale};
 use crate::docker_json;
@@ -100,107 +97,19 @@ async fn change(
 
 async fn update(client: &Client, args: Update) -> Result<()> {
     let is_drain = args.availability.as_deref().is_some_and(|word| word.eq_ignore_ascii_case("drain"));
+    if args.dry_run {
+        let mut spec = node_named(client, &args.node).await?.node.spec;
+        specs::change_node(&args, &mut spec)?;
+        return drain::preview(client, &args.node).await;
+    }
     // Look before the change, because afterwards the tasks may already run elsewhere.
-    let left = if is_drain { left_data(client, &args.node).await? } else { Vec::new() };
+    let outlook = if is_drain { drain::outlook(client, &args.node).await? } else { drain::Outlook::default() };
     change(client, &args.node, |_, spec| specs::change_node(&args, spec).map(|()| true)).await?;
-    left.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    outlook.notes.iter().for_each(|text| note(&format!("{text}\n")));
     if args.wait {
-        let ended = until_empty(client, &args.node).await?;
-        until_replaced(client, &ended).await?;
+        drain::wait(client, &args.node, outlook.moving).await?;
     }
     line(&args.node)
-}
-
-/// Describes the data that stays on a node if it is drained.
-async fn left_data(client: &Client, name: &str) -> Result<Vec<String>> {
-    let node = node_named(client, name).await?.node;
-    let all: Vec<_> = nodes(client).await?.into_iter().map(|view| view.node).collect();
-    let mut warnings = Vec::new();
-    for view in services(client).await?.iter().filter(|view| view.service.spec.data().next().is_some()) {
-        let request = pb::ListTasksRequest { service: view.service.id.to_string(), ..Default::default() };
-        let list = match client.read(request, async |mut c, r| c.list_tasks(r).await).await {
-            Err(Error::NotFound(_)) => continue,
-            list => list?,
-        };
-        let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
-        warnings.extend(render::left_data::warnings(&node, &all, &view.service, &tasks));
-    }
-    Ok(warnings)
-}
-
-/// Waits until all tasks of a drained node have ended, and returns them.
-async fn until_empty(client: &Client, name: &str) -> Result<Vec<Task>> {
-    loop {
-        let request = pb::ListTasksRequest { node: name.to_owned(), ..Default::default() };
-        let list = client.read(request, async |mut c, r| c.list_tasks(r).await).await?;
-        let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
-        let left = tasks.iter().filter(|task| !task.status.state.is_terminal()).count();
-        if left == 0 {
-            return Ok(tasks);
-        }
-        let node = node_named(client, name).await?.node;
-        if node.spec.availability != Availability::Drain {
-            return Err(Error::Conflict(format!("node {name} is no longer drained: another command changed it")));
-        }
-        if node.is_lost() {
-            return Err(Error::Failed(format!(
-                "node {name} is drained, but down: it cannot report whether its {left} tasks have ended"
-            )));
-        }
-        waits_for(format!("{name} still has {left} of its tasks"));
-        sleep(LOOK).await;
-    }
-}
-
-/// Maximum time to wait for the replacements of a drained node's tasks. The node is empty even if this time runs out.
-const REPLACED_WITHIN: Duration = Duration::from_secs(60);
-
-/// Part of the reason with which managers stop the tasks of a drained node.
-const IS_DRAINED: &str = " is drained";
-
-/// Waits until the replacements of these tasks run, and warns about those that cannot start.
-async fn until_replaced(client: &Client, ended: &[Task]) -> Result<()> {
-    let was_moved = |task: &&Task| matches!(task.slot, Slot::Number(_)) && task.desired_reason.contains(IS_DRAINED);
-    let moved: BTreeSet<(ServiceId, Slot)> =
-        ended.iter().filter(was_moved).map(|task| (task.service, task.slot)).collect();
-    let deadline = Instant::now() + REPLACED_WITHIN;
-    loop {
-        let list = client.read(pb::ListTasksRequest::default(), async |mut c, r| c.list_tasks(r).await).await?;
-        let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
-        let mut slots: BTreeMap<(ServiceId, Slot), Vec<Task>> = BTreeMap::new();
-        for task in tasks.into_iter().filter(|task| moved.contains(&(task.service, task.slot))) {
-            slots.entry((task.service, task.slot)).or_default().push(task);
-        }
-        let missing: Vec<(String, bool)> = slots.values().filter_map(|tasks| not_replaced(tasks)).collect();
-        let starting = missing.iter().filter(|(_, is_starting)| *is_starting).count();
-        if starting == 0 || Instant::now() >= deadline {
-            missing.iter().for_each(|(warning, _)| note(&format!("warning: {warning}\n")));
-            return Ok(());
-        }
-        waits_for(format!("{starting} tasks are starting on other nodes"));
-        sleep(LOOK).await;
-    }
-}
-
-/// Returns why none of a slot's tasks runs, and whether one is about to start. `None`: the slot lacks no task.
-fn not_replaced(tasks: &[Task]) -> Option<(String, bool)> {
-    let newest = tasks.iter().max_by_key(|task| (task.is_live(), task.created))?;
-    let TaskStatus { state, error, .. } = &newest.status;
-    // A periodic service rests until its next run.
-    let is_resting = newest.spec.is_periodic() && newest.start_after.0 > 0;
-    let is_done = newest.ended_by_itself() && *state == TaskState::Complete || newest.desired == DesiredState::Remove;
-    if is_resting || is_done || tasks.iter().any(|task| task.is_live() && task.status.state == TaskState::Running) {
-        return None;
-    }
-    let has_failed = |task: &&Task| Some(task.id) == newest.replaces && task.ended_by_itself();
-    let failure = tasks.iter().find(has_failed).map(|task| &task.status.error);
-    let why = [Some(error), failure].into_iter().flatten().find(|why| !why.is_empty()).cloned();
-    let is_starting = newest.is_live() && why.is_none();
-    let why = why.unwrap_or_else(|| match is_starting {
-        true => format!("it is still {state}"),
-        false => "it has no replacement".to_owned(),
-    });
-    Some((format!("{} does not run on another node yet: {why}", newest.short_name()), is_starting))
 }
 
 /// Maximum time to wait until a new manager with a vote is also reachable. The promotion has succeeded even if this
@@ -320,35 +229,4 @@ async fn ps(client: &Client, args: Ps) -> Result<()> {
     let shown = render::task::Shown::new(&args.tasks, &nodes);
     out(&render::task::listing(tasks, &filters, shown)?.show(&args.tasks.list)?)?;
     Error::gather(missing)
-}
-
-#[cfg(test)]
-mod tests {
-    use rswarm_types::{TaskId, TimestampMs};
-
-    use super::*;
-
-    #[test]
-    fn a_drain_waits_for_a_starting_replacement_and_warns_about_a_failing_one() {
-        let task = |number: u64, state, error: &str| Task {
-            id: TaskId(number.into()),
-            replaces: Some(TaskId(u128::from(number) - 1)),
-            created: TimestampMs(number),
-            desired: DesiredState::Running,
-            status: TaskStatus { state, error: error.into(), ..TaskStatus::default() },
-            ..Task::default()
-        };
-        let told = |tasks: &[Task]| {
-            let (warning, is_starting) = not_replaced(tasks)?;
-            Some((warning.split_once("yet: ")?.1.to_owned(), is_starting))
-        };
-        let (old, failed) = (task(1, TaskState::Shutdown, ""), task(2, TaskState::Failed, "boom"));
-        assert_eq!(
-            told(&[old.clone(), task(2, TaskState::Preparing, "")]),
-            Some(("it is still preparing".into(), true))
-        );
-        assert_eq!(told(&[failed.clone(), task(3, TaskState::Ready, "")]), Some(("boom".into(), false)));
-        assert_eq!(told(&[failed, task(3, TaskState::Running, "")]), None);
-        assert_eq!(told(&[old]), Some(("it has no replacement".into(), false)));
-    }
 }

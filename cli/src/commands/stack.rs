@@ -9,6 +9,7 @@ use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::{Wire, pb};
 use rswarm_stack::{ComposeFile, IMAGE_LABEL, Input, StackError, StackNetwork};
 use rswarm_types::command::Fate;
+use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::node::Node;
 use rswarm_types::parse::with_tag;
@@ -20,7 +21,7 @@ use rswarm_types::{NetworkId, ServiceId};
 use super::image::credentials;
 use super::resolve::{self, Resolution};
 use super::stack_build::{self, Building};
-use super::{check_level, edge, names, names_for, nodes, payload, placement, services, stack_diff};
+use super::{check_level, check_nodes, edge, names, names_for, nodes, payload, placement, services, stack_diff};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::builder::Style;
 use crate::client::{Client, reference};
@@ -151,6 +152,9 @@ async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result
     if !loaded.payloads.is_empty() {
         payload::check_level(client).await?;
     }
+    if !loaded.volumes.is_empty() {
+        check_nodes(client, VOLUMES_LEVEL).await?;
+    }
     let old_of = |spec: &ServiceSpec| {
         let old = present.iter().find(|view| view.service.spec.name == spec.name);
         old.map(|view| view.service.spec.as_ref())
@@ -183,8 +187,15 @@ async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result
             resolve::warn(image, why);
         }
     }
-    let payloads = loaded.payloads.to_pb();
-    Ok(pb::StackChange { name: args.stack.clone(), networks: own, services: sent, prune: args.prune, payloads })
+    let (payloads, volumes) = (loaded.payloads.to_pb(), loaded.volumes.to_pb());
+    Ok(pb::StackChange {
+        name: args.stack.clone(),
+        networks: own,
+        services: sent,
+        prune: args.prune,
+        payloads,
+        volumes,
+    })
 }
 
 async fn deploy(client: &Client, args: Deploy) -> Result<()> {
@@ -198,6 +209,13 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let awaited = tell(&answer)?;
+    if !answer.unprotected.is_empty() {
+        note(&format!(
+            "note: these volumes have no backup: {}\n      \
+             create a target with rswarm backup-target create, and add x-rswarm: {{backup: TARGET}} to each volume\n",
+            answer.unprotected.join(", ")
+        ));
+    }
     if args.wait.detach {
         return Ok(());
     }

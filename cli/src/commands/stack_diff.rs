@@ -7,13 +7,16 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::command::Fate;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::Service;
+use rswarm_types::volume::VolumeSettings;
 
 use super::networks;
 use crate::client::Client;
 use crate::docker_json;
 use crate::errors::Result;
 use crate::output::{line, note, out};
+use crate::render::cluster_volume::difference;
 use crate::render::stack_diff::{new_names, service_lines};
+use crate::visible::visible;
 
 /// Prints what a deploy would change, and says whether it would change anything.
 ///
@@ -67,6 +70,13 @@ pub async fn show(client: &Client, change: pb::StackChange) -> Result<bool> {
     services.sort_by(|a, b| a.0.cmp(&b.0));
     for (name, before, after) in &services {
         text.push_str(&service_lines(name, before.as_ref(), after.as_ref()));
+    }
+    for volume in plan.volumes {
+        let before = Option::<VolumeSettings>::from_pb(volume.before)?;
+        let after = Option::<VolumeSettings>::from_pb(volume.after)?;
+        for changed in difference(&volume.name, before.as_ref(), after.as_ref()) {
+            text.push_str(&format!("{}\n", visible(&changed)));
+        }
     }
     if text.is_empty() {
         line("Nothing would change")?;

@@ -31,13 +31,18 @@ pub async fn run(client: &Client) -> Result<()> {
         let tasks: Vec<Task> = Wire::from_pb(tasks.tasks)?;
         reasons.extend(status::reason(&tasks).map(|reason| (name.clone(), reason)));
     }
-    let troubles = match client.daemon().read(pb::Empty {}, |mut c, r| async move { c.list_troubles(r).await }).await {
-        Ok(list) => list.troubles,
+    let found = match client.daemon().read(pb::Empty {}, |mut c, r| async move { c.list_troubles(r).await }).await {
+        Ok(list) => list,
         // Managers of earlier releases do not look for these problems.
-        Err(status) if status.code() == Code::Unimplemented => Vec::new(),
+        Err(status) if status.code() == Code::Unimplemented => pb::TroubleList::default(),
         Err(status) => return Err(client.explain(status)),
     };
+    let (of_volumes, troubles): (Vec<_>, Vec<_>) = found.troubles.into_iter().partition(|one| one.check == "volumes");
     out(&status::text(&nodes, &services, &reasons, &troubles, is_coloured()))?;
+    if !found.volumes.is_empty() || !of_volumes.is_empty() {
+        let problems = of_volumes.into_iter().map(|finding| finding.problem).collect();
+        out(&status::section("Volumes", &found.volumes, problems, is_coloured()))?;
+    }
     if nodes.iter().filter(|view| view.node.status.state == NodeState::Ready).count() < 2 {
         return Ok(());
     }

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use rswarm_api::pb;
 use rswarm_types::validate;
 
-use super::prune;
+use super::{cluster_volume, prune};
 use crate::args::volume::{Create, Inspect, Ls, Rm, Volume};
 use crate::client::{Client, is_missing, reference};
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
+use crate::json::{Json, Object};
 use crate::output::{line, note, out};
 use crate::specs::Problems;
 use crate::{docker_json, inspect, render};
@@ -17,10 +18,16 @@ use crate::{docker_json, inspect, render};
 pub async fn run(client: &Client, command: Volume) -> Result<()> {
     match command {
         Volume::Create(args) => create(client, args).await,
+        Volume::Ls(args) if args.cluster => cluster_volume::ls(client, args).await,
         Volume::Ls(args) => ls(client, args).await,
         Volume::Inspect(args) => inspect(client, args).await,
         Volume::Prune(args) => prune::volumes(client, args).await,
         Volume::Rm(args) => rm(client, args).await,
+        Volume::Move(args) => cluster_volume::move_to(client, args).await,
+        Volume::Update(args) => cluster_volume::update(client, *args).await,
+        Volume::Backup(args) => cluster_volume::backup(client, args).await,
+        Volume::Restore(args) => cluster_volume::restore(client, *args).await,
+        Volume::Failover(args) => cluster_volume::failover(client, args).await,
     }
 }
 
@@ -53,7 +60,6 @@ fn option(text: &str) -> (String, String) {
 }
 
 async fn ls(client: &Client, args: Ls) -> Result<()> {
-    args.later.refuse()?;
     let filters = Filters::parse(&args.filter, &render::volume::FILTERS)?;
     let volumes = client.node(pb::Empty {}, async |mut c, r| c.list_volumes(r).await).await?.volumes;
     let mut used = BTreeSet::new();
@@ -84,23 +90,66 @@ pub async fn needed(client: &Client, names: Vec<String>) -> Result<Vec<String>> 
 async fn inspect(client: &Client, args: Inspect) -> Result<()> {
     let (mut found, mut missing) = (Vec::new(), Vec::new());
     for name in &args.volumes {
-        match client.node(reference(name), async |mut c, r| c.get_volume(r).await).await {
-            Ok(volume) => found.push(docker_json::volume(&volume)),
+        match inspected(client, name).await {
+            Ok(volume) => found.push(volume),
             Err(error) => missing.push(error),
         }
     }
     inspect::print(found, missing, args.format.as_deref())
 }
 
+/// Returns a volume of this node. A managed volume also has the cluster's record, and may be on another node.
+async fn inspected(client: &Client, name: &str) -> Result<Json> {
+    let own = client.node(reference(name), async |mut c, r| c.get_volume(r).await).await;
+    let managed = cluster_volume::managed(client, name).await;
+    let record = managed.and_then(|volume| Some(render::cluster_volume::inspected(&volume, volume.group.as_ref()?)));
+    match (own, record) {
+        (Ok(volume), None) => Ok(docker_json::volume(&volume)),
+        (Ok(volume), Some(record)) => Ok(docker_json::volume(&volume).and(record)),
+        (Err(Error::NotFound(_)), Some(record)) => {
+            Ok(Json::from(Object::new().with("Driver", "local").with("Name", name)).and(record))
+        }
+        (Err(error), _) => Err(error),
+    }
+}
+
 async fn rm(client: &Client, args: Rm) -> Result<()> {
     let mut failed = Vec::new();
-    for name in args.volumes {
-        let request = pb::RemoveVolumeRequest { name: name.clone(), force: args.force };
-        match client.node(request, async |mut c, r| c.remove_volume(r).await).await {
-            Ok(_) => line(&name)?,
+    // Volumes that were removed together with an earlier one of their group.
+    let mut gone = Vec::new();
+    for name in &args.volumes {
+        let result = match args.kept {
+            true => cluster_volume::remove_kept(client, name).await,
+            false if gone.contains(name) => Ok(()),
+            false => remove(client, name, &args).await.map(|group| gone.extend(group)),
+        };
+        match result {
+            Ok(()) => line(name)?,
             Err(error) if args.force && is_missing(&error) => {}
             Err(error) => failed.push(error),
         }
     }
     Error::gather(failed)
+}
+
+/// Removes a volume. For a managed one, returns all volumes of its group.
+async fn remove(client: &Client, name: &str, args: &Rm) -> Result<Vec<String>> {
+    if !args.cluster {
+        let request = pb::RemoveVolumeRequest { name: name.to_owned(), force: args.force };
+        let Err(error) = client.node(request, async |mut c, r| c.remove_volume(r).await).await else {
+            return Ok(Vec::new());
+        };
+        // A command that cleans up one node must not delete the data on another one.
+        match cluster_volume::managed(client, name).await {
+            Some(volume) if volume.view.is_here => {}
+            Some(_) if is_missing(&error) => {
+                return Err(Error::NotFound(format!(
+                    "volume {name} is managed, and not on this node\n       \
+                     to delete it from the cluster: rswarm volume rm --cluster {name}"
+                )));
+            }
+            _ => return Err(error),
+        }
+    }
+    cluster_volume::remove(client, name, &args.volumes).await
 }

@@ -20,6 +20,7 @@ mod patience;
 mod plain;
 mod screen;
 mod trouble;
+pub mod volume;
 
 pub use dependencies::weigh;
 pub use patience::{Outcome, Patience};

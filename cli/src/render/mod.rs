@@ -1,9 +1,11 @@
 //! Formats objects as rows of listings, and as text for people. Pure functions.
 
 pub mod build_cache;
+pub mod cluster_volume;
 pub mod container;
 pub mod df;
 pub mod doctor;
+pub mod drain;
 pub mod edge;
 pub mod events;
 pub mod history;

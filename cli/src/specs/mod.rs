@@ -19,6 +19,7 @@ mod network;
 mod node;
 mod run;
 mod update;
+mod volume;
 
 pub use cluster::{change_cluster, cluster_spec, given_settings};
 pub use create::service_spec;
@@ -29,6 +30,7 @@ pub use network::network_spec;
 pub use node::change_node;
 pub use run::{Pull, RunSpec, not_run, run_spec};
 pub use update::{change_service, removes_nothing};
+pub use volume::change_volume;
 
 /// The files and the environment that a command line refers to.
 pub struct Surroundings<'a> {

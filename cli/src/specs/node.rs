@@ -19,6 +19,9 @@ pub fn change_node(args: &Update, spec: &mut NodeSpec) -> Result<()> {
     if args.wait && spec.availability != Availability::Drain {
         problems.add("--wait", "without --availability drain: it waits until a drained node is empty");
     }
+    if args.dry_run && spec.availability != Availability::Drain {
+        problems.add("--dry-run", "without --availability drain: it shows what a drain would move");
+    }
     if let Some(role) = problems.read("--role", args.role.as_ref(), choice) {
         spec.role = role;
     }

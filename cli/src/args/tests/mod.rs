@@ -176,7 +176,7 @@ fn aliases_and_docker_swarm_commands_are_accepted() {
 fn an_unsupported_docker_command_is_refused_by_name() {
     for (line, text) in [
         ("rswarm plugin ls", "error: \"rswarm plugin\" is not supported\n"),
-        ("rswarm volume update", "error: \"rswarm volume update\" is not supported\n"),
+        ("rswarm context export", "error: \"rswarm context export\" is not supported\n"),
     ] {
         let error = parse_line(line).unwrap_err();
         assert_eq!((error.to_string().as_str(), error.exit_code()), (text, 2), "{line}");

@@ -1,0 +1,250 @@
+//! The `volume` commands that move, protect and restore the cluster's volumes.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
+use rswarm_api::{Wire, pb};
+use rswarm_types::level::VOLUMES_LEVEL;
+use rswarm_types::parse::parse_bytes;
+use rswarm_types::volume::{Phase, VolumeGroup};
+
+use super::check_nodes;
+use crate::args::cluster_volume::{Backup, Failover, Move, Restore, SettingFlags, Update, Waiting};
+use crate::args::volume::Ls;
+use crate::client::{Client, reference, retry_stale};
+use crate::errors::{Error, Result};
+use crate::filter::Filters;
+use crate::output::{line, note, out};
+use crate::progress::volume::Goal;
+use crate::render::cluster_volume::{self as render, ClusterVolume};
+use crate::specs::Problems;
+use crate::volume_wait::{patiently, until, volume_named};
+use crate::{logs, specs};
+
+/// Maximum time to ask whether a volume is managed, in commands that also work without managers.
+const ASKED_WITHIN: Duration = Duration::from_millis(1_500);
+const NS_PER_MS: u64 = 1_000_000;
+
+/// Returns a volume if it is managed. Returns `None` if this node cannot ask the managers.
+pub async fn managed(client: &Client, name: &str) -> Option<ClusterVolume> {
+    let mut control = client.daemon().control();
+    let answer = tokio::time::timeout(ASKED_WITHIN, control.get_cluster_volume(reference(name))).await.ok()?.ok()?;
+    ClusterVolume::read(answer.into_inner()).ok().filter(|volume| volume.group.is_some())
+}
+
+async fn all(client: &Client, skips_nodes: bool) -> Result<Vec<ClusterVolume>> {
+    check_nodes(client, VOLUMES_LEVEL).await?;
+    let question = pb::ListClusterVolumesRequest { skips_nodes };
+    let list = client.read(question, async |mut c, r| c.list_cluster_volumes(r).await).await?;
+    list.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    list.volumes.into_iter().map(|view| ClusterVolume::read(view).map_err(Error::from)).collect()
+}
+
+pub async fn ls(client: &Client, args: Ls) -> Result<()> {
+    let filters = Filters::parse(&args.filter, &render::FILTERS)?;
+    out(&render::listing(&all(client, false).await?, &filters).show(&args.list)?)
+}
+
+/// Returns a volume's record before a change. The record of an unmanaged volume is empty.
+async fn record(client: &Client, name: &str) -> Result<VolumeGroup> {
+    check_nodes(client, VOLUMES_LEVEL).await?;
+    Ok(volume_named(client, name).await?.group.unwrap_or_default())
+}
+
+/// Requests a change, and prints the managers' notes about it.
+async fn change(client: &Client, name: &str, action: Action) -> Result<pb::VolumeAnswer> {
+    let question = pb::ChangeVolumeRequest { name: name.to_owned(), is_dry_run: false, action: Some(action) };
+    let answer = client.change(question, async |mut c, r| c.change_volume(r).await).await?;
+    answer.notes.iter().for_each(|text| note(&format!("{text}\n")));
+    Ok(answer)
+}
+
+/// Like [`change`], but asks again if the volume's record has changed at the same moment.
+async fn begin(client: &Client, name: &str, action: Action) -> Result<pb::VolumeAnswer> {
+    retry_stale(async || change(client, name, action.clone()).await).await
+}
+
+fn continues(what: &str, name: &str) -> String {
+    format!("the {what} continues; watch it: rswarm volume ls --cluster; cancel it: rswarm volume move --cancel {name}")
+}
+
+/// Waits for the end of some work unless the flags say otherwise. Then prints the result and the volume's name.
+async fn follow(client: &Client, name: &str, goal: Goal, before: &VolumeGroup, flags: &Waiting) -> Result<()> {
+    if !flags.detach {
+        let continues = match goal {
+            Goal::Move => continues("move", name),
+            Goal::Restore => continues("restore", name),
+            Goal::Failover => continues("failover", name),
+            _ => "the cluster continues; watch it: rswarm volume ls --cluster".to_owned(),
+        };
+        let result = patiently(until(client, name, &goal, before, flags.quiet), flags.timeout, &continues).await?;
+        if !flags.quiet && !result.is_empty() {
+            note(&format!("{name}: {result}\n"));
+        }
+    }
+    line(name)
+}
+
+pub async fn move_to(client: &Client, args: Move) -> Result<()> {
+    let mut problems = Problems::default();
+    let limit = problems.read("--limit", args.limit.as_ref(), parse_bytes).unwrap_or_default().0;
+    problems.finish()?;
+    let before = record(client, &args.volume).await?;
+    let (action, goal) = match args.cancel {
+        true => (Action::Cancel(Plain {}), Goal::Owned),
+        false => (Action::BeginMove(request::Move { node: args.node.unwrap_or_default(), limit }), Goal::Move),
+    };
+    if begin(client, &args.volume, action).await?.is_unchanged {
+        return line(&args.volume);
+    }
+    follow(client, &args.volume, goal, &before, &args.wait).await
+}
+
+pub async fn update(client: &Client, args: Update) -> Result<()> {
+    let name = &args.volume;
+    let has_settings = args.settings != SettingFlags::default();
+    if has_settings == (args.unmanage || args.confirm.is_some()) {
+        return Err(Error::Usage(match has_settings {
+            true => "--unmanage and --confirm cannot be combined with settings".into(),
+            false => "nothing to change: give a flag such as --backup TARGET or --standby 1".into(),
+        }));
+    }
+    let before = record(client, name).await?;
+    let goal = if args.unmanage {
+        begin(client, name, Action::Unmanage(Plain {})).await?;
+        Goal::Released
+    } else if let Some(node) = args.confirm.clone() {
+        begin(client, name, Action::Confirm(request::Confirm { node })).await?;
+        Goal::Running
+    } else {
+        retry_stale(async || {
+            let own = volume_named(client, name).await?.own_settings;
+            let mut wanted = own.clone();
+            specs::change_volume(&args.settings, &mut wanted)?;
+            let update = request::Update { before: Some(own.to_pb()), after: Some(wanted.to_pb()) };
+            change(client, name, Action::Update(update)).await
+        })
+        .await?;
+        Goal::Owned
+    };
+    follow(client, name, goal, &before, &Waiting::default()).await
+}
+
+pub async fn backup(client: &Client, args: Backup) -> Result<()> {
+    let (name, flags) = (&args.volume, &args.wait);
+    let start = async || {
+        // A backup that already runs may lack the latest writes, so another one follows it.
+        until(client, name, &Goal::NoBackup, &record(client, name).await?, flags.quiet).await?;
+        let before = record(client, name).await?;
+        change(client, name, Action::Backup(Plain {})).await.map(|_| before)
+    };
+    let unknown = "the backup may not have started; look at: rswarm volume ls --cluster";
+    let before = patiently(retry_stale(start), flags.timeout, unknown).await?;
+    follow(client, name, Goal::Backup, &before, flags).await
+}
+
+pub async fn restore(client: &Client, args: Restore) -> Result<()> {
+    let at = args.at.as_deref().map(|text| logs::moment("--at", text, Timestamp::now())).transpose()?;
+    let given = [("--as", &args.new_name), ("--from", &args.from), ("--kept", &args.kept), ("--node", &args.node)];
+    // An unset variable in a script must not turn a trial into a restore of the original.
+    if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
+        return Err(Error::Usage(format!("invalid {flag} \"\": a value is required")));
+    }
+    let wanted = request::Restore {
+        at: at.map(|at| at / NS_PER_MS),
+        target: args.from.unwrap_or_default(),
+        kept: args.kept.unwrap_or_default(),
+        new_name: args.new_name.clone().unwrap_or_default(),
+        node: args.node.unwrap_or_default(),
+    };
+    let name = match args.volume {
+        Some(name) => name,
+        None if args.all => return restore_all(client, &wanted, &args.wait).await,
+        None => return Err(Error::Usage("name a volume, or restore all missing ones with --all".into())),
+    };
+    let restored = args.new_name.as_ref().unwrap_or(&name);
+    let before = record(client, restored).await?;
+    begin(client, &name, Action::Restore(wanted)).await?;
+    let result = follow(client, restored, Goal::Restore, &before, &args.wait).await;
+    if before.volumes.is_empty() && matches!(result, Err(Error::Failed(_))) {
+        // Without data, the record that this command has created would only keep tasks from starting.
+        let is_empty = |group: &VolumeGroup| {
+            group.owner.is_none() && matches!(group.phase, Phase::Ready | Phase::Unconfirmed { .. })
+        };
+        if managed(client, restored).await.and_then(|volume| volume.group).as_ref().is_some_and(is_empty)
+            && let Err(error) = begin(client, restored, Action::Unmanage(Plain {})).await
+        {
+            note(&format!("warning: volume {restored} stays without data: {error}\n"));
+        }
+    }
+    result
+}
+
+/// Restores the volumes whose data is on no node. All restores begin before the command waits for the first one.
+async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting) -> Result<()> {
+    let groups = all(client, true).await?.into_iter().filter_map(|volume| {
+        volume.group.filter(|group| group.owner.is_none() && group.volumes.first() == Some(&volume.view.name))
+    });
+    let (mut begun, mut failed) = (Vec::new(), Vec::new());
+    for group in groups.filter(|group| !matches!(group.phase, Phase::Releasing { .. })) {
+        let name = group.volumes.first().cloned().unwrap_or_default();
+        let result = match group.phase {
+            Phase::Restoring(_) => Ok(()),
+            _ => begin(client, &name, Action::Restore(wanted.clone())).await.map(drop),
+        };
+        match result {
+            Ok(()) => begun.push((name, group)),
+            Err(error) => failed.push(error),
+        }
+    }
+    if begun.is_empty() && failed.is_empty() {
+        note("no managed volume is missing\n");
+    }
+    let wait = async {
+        for (name, before) in &begun {
+            let result = match flags.detach {
+                true => Ok(String::new()),
+                false => until(client, name, &Goal::Restore, before, flags.quiet).await,
+            };
+            match result {
+                Ok(_) => line(name)?,
+                Err(error @ Error::Failed(_)) => failed.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    };
+    let waited = patiently(wait, flags.timeout, &continues("restore of each volume", "VOLUME")).await;
+    failed.extend(waited.err());
+    Error::gather(failed)
+}
+
+pub async fn failover(client: &Client, args: Failover) -> Result<()> {
+    let before = record(client, &args.volume).await?;
+    let action =
+        Action::Failover(request::Failover { node: args.to.unwrap_or_default(), is_owner_off: args.owner_is_off });
+    if args.dry_run {
+        let question = pb::ChangeVolumeRequest { name: args.volume, is_dry_run: true, action: Some(action) };
+        let answer = client.read(question, async |mut c, r| c.change_volume(r).await).await?;
+        return answer.notes.iter().try_for_each(|text| line(text));
+    }
+    begin(client, &args.volume, action).await?;
+    follow(client, &args.volume, Goal::Failover, &before, &args.wait).await
+}
+
+/// Removes a managed volume from all nodes, and returns the volumes of its group. `named` are all volumes that the
+/// command removes.
+pub async fn remove(client: &Client, name: &str, named: &[String]) -> Result<Vec<String>> {
+    let before = record(client, name).await?;
+    begin(client, name, Action::Remove(request::Remove { named: named.to_vec() })).await?;
+    until(client, name, &Goal::Released, &before, false).await?;
+    Ok(before.volumes)
+}
+
+/// Deletes a kept copy.
+pub async fn remove_kept(client: &Client, id: &str) -> Result<()> {
+    check_nodes(client, VOLUMES_LEVEL).await?;
+    let volume = begin(client, id, Action::RemoveKept(Plain {})).await?.volume;
+    until(client, &volume, &Goal::KeptRemoved(id.to_owned()), &VolumeGroup::default(), false).await.map(drop)
+}

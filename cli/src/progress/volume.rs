@@ -1,0 +1,246 @@
+//! Decides from a volume's record whether the work that a command waits for has ended, and describes its progress. Pure.
+
+use std::time::Duration;
+
+use rswarm_types::parse::format_duration;
+use rswarm_types::volume::{Origin, Phase, Progress, VolumeGroup};
+
+use crate::human::{rfc3339, size};
+use crate::render::cluster_volume::ClusterVolume;
+
+/// What a command waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Goal {
+    Move,
+    Restore,
+    Failover,
+    /// The result of a backup.
+    Backup,
+    /// No backup runs.
+    NoBackup,
+    /// The owner has taken on its role.
+    Owned,
+    /// Like [`Self::Owned`], and the tasks run.
+    Running,
+    /// The record has ended.
+    Released,
+    /// The kept copy whose id starts like this is gone.
+    KeptRemoved(String),
+}
+
+/// The state of some work, for users.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stage {
+    pub text: String,
+    /// Bytes that are done, and their total; `None` = unknown.
+    pub bytes: Option<(u64, u64)>,
+}
+
+/// Whether a command must wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The work takes as long as its data needs. The managers end it if it cannot continue.
+    Works(Stage),
+    /// The change is made, and nodes or tasks should follow soon. If they do not, that is an error only with
+    /// `is_required`.
+    Settles {
+        text: String,
+        is_required: bool,
+    },
+    /// The work has ended; the text may be empty.
+    Done(String),
+    Failed(String),
+}
+
+impl Stage {
+    pub fn new(text: impl Into<String>) -> Self {
+        Self { text: text.into(), bytes: None }
+    }
+
+    fn of(text: String, progress: Progress) -> Self {
+        let (done, total) = (progress.done.0, progress.total.0);
+        Self { text, bytes: (total > 0).then_some((done.min(total), total)) }
+    }
+
+    /// Returns how much is done, from 0 to 100.
+    pub fn percent(&self) -> u128 {
+        self.bytes.map_or(0, |(done, total)| u128::from(done) * 100 / u128::from(total.max(1)))
+    }
+
+    /// Returns the text with the numbers.
+    pub fn line(&self) -> String {
+        match self.bytes {
+            Some((done, total)) => format!("{}: {} of {} ({}%)", self.text, size(done), size(total), self.percent()),
+            None => self.text.clone(),
+        }
+    }
+}
+
+/// Returns whether the work has ended. `before` is the record from before the command's change.
+pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Standing {
+    let view = &volume.view;
+    let Some(group) = &volume.group else {
+        return match goal {
+            Goal::Released | Goal::KeptRemoved(_) | Goal::NoBackup | Goal::Owned => Standing::Done(String::new()),
+            _ => Standing::Failed(format!("volume {} is no longer managed: another command changed it", view.name)),
+        };
+    };
+    let settles = |text: &str| Standing::Settles { text: with_obstacle(volume, text.into()), is_required: false };
+    let (what, is_expected) = match goal {
+        Goal::Move => ("move", matches!(group.origin, Origin::Moved { .. })),
+        Goal::Restore => ("restore", matches!(group.origin, Origin::Restored { .. })),
+        Goal::Failover => ("failover", matches!(group.origin, Origin::Moved { .. } | Origin::Promoted { .. })),
+        Goal::Backup => return backup(before, group, volume),
+        Goal::NoBackup if group.backup.running.is_some() => {
+            return Standing::Works(Stage::new("waiting for the end of an earlier backup"));
+        }
+        Goal::Owned if !group.is_marked && group.owner.is_some() && !view.is_node_down => {
+            return settles(&format!("waiting for {}", view.node));
+        }
+        Goal::Running => return arrival(group, volume, String::new()),
+        Goal::Released => return settles("waiting until the nodes have deleted their copies"),
+        Goal::KeptRemoved(id) if group.kept.iter().any(|kept| kept.id.to_string().starts_with(id.as_str())) => {
+            return settles("waiting until its node has deleted the copy");
+        }
+        Goal::NoBackup | Goal::Owned | Goal::KeptRemoved(_) => return Standing::Done(String::new()),
+    };
+    let outcome = group.outcome.as_ref().filter(|outcome| Some(*outcome) != before.outcome.as_ref());
+    if is_expected && group.owned_since > before.owned_since {
+        let message = outcome.filter(|outcome| outcome.is_success).map(|outcome| outcome.message.clone());
+        return arrival(group, volume, message.unwrap_or_else(|| format!("now on {}", view.node)));
+    }
+    match stage(group, volume) {
+        Some(stage) => Standing::Works(stage),
+        None => {
+            let why = outcome.map_or("another command ended it", |outcome| outcome.message.as_str());
+            let stays = if view.node.is_empty() {
+                String::new()
+            } else {
+                format!("\n       the volume stays on {}", view.node)
+            };
+            Standing::Failed(format!("the {what} of volume {} failed: {why}{stays}", view.name))
+        }
+    }
+}
+
+/// Describes the move, restore or failover that is under way, if any.
+pub fn stage(group: &VolumeGroup, volume: &ClusterVolume) -> Option<Stage> {
+    let progress = group.progress;
+    let stage = match &group.phase {
+        Phase::Copying(moving) if moving.is_drafted && !moving.has_images => {
+            Stage::new(format!("{} pulls the images", volume.node(moving.to)))
+        }
+        Phase::Copying(moving) if progress.pass == 0 => {
+            Stage::new(format!("preparing the copy to {}", volume.node(moving.to)))
+        }
+        Phase::Copying(moving) => {
+            let text = format!("copying to {} while the tasks run, pass {}", volume.node(moving.to), progress.pass);
+            Stage::of(format!("{text}{}", downtime(progress)), progress)
+        }
+        Phase::Stopping(moving) => {
+            let text = format!("stopping the tasks and sending the last changes to {}", volume.node(moving.to));
+            Stage::new(format!("{text}{}", downtime(progress)))
+        }
+        Phase::Restoring(restore) if restore.is_filled => Stage::new("stopping the tasks"),
+        Phase::Restoring(restore) => Stage::of(format!("restoring on {}", volume.node(restore.to)), progress),
+        Phase::Fencing { .. } => Stage::new(format!("waiting until the lease of {} has expired", volume.view.node)),
+        Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return None,
+    };
+    Some(Stage { text: with_obstacle(volume, stage.text), bytes: stage.bytes })
+}
+
+fn downtime(progress: Progress) -> String {
+    let text = |time: Duration| {
+        let time = format_duration(Duration::from_secs(time.as_secs() + 1));
+        format!(" (expected downtime: a restart and about {time})")
+    };
+    progress.last_pass.map(text).unwrap_or_default()
+}
+
+fn with_obstacle(volume: &ClusterVolume, text: String) -> String {
+    let problem = volume.group.as_ref().map_or("", |group| group.problem.as_str());
+    match [volume.view.obstacle.as_str(), problem].into_iter().find(|why| !why.is_empty()) {
+        Some(why) => format!("{text}; {why}"),
+        None => text,
+    }
+}
+
+/// Judges a volume that has its new owner.
+fn arrival(group: &VolumeGroup, volume: &ClusterVolume, message: String) -> Standing {
+    let view = &volume.view;
+    let failed = |why: &str| Standing::Failed(format!("volume {} is now on {}, but {why}", view.name, view.node));
+    match &group.phase {
+        Phase::Unconfirmed { reason, .. } => failed(&format!("it is unconfirmed: {reason}")),
+        _ if view.is_node_down => failed("that node is down"),
+        _ if !group.is_marked => {
+            let text = with_obstacle(volume, format!("waiting until {} has put the data in place", view.node));
+            Standing::Settles { text, is_required: true }
+        }
+        _ if !view.start_error.is_empty() => failed(&view.start_error),
+        _ if !view.starting.is_empty() => Standing::Settles { text: view.starting.clone(), is_required: false },
+        _ => Standing::Done(message),
+    }
+}
+
+fn backup(before: &VolumeGroup, group: &VolumeGroup, volume: &ClusterVolume) -> Standing {
+    let name = &volume.view.name;
+    match (group.backup.last.as_ref().filter(|last| Some(*last) != before.backup.last.as_ref()), &group.backup.running)
+    {
+        (Some(last), _) if last.error.is_empty() => {
+            let (id, time) = (last.snapshot.chars().take(8).collect::<String>(), rfc3339(last.wall));
+            Standing::Done(format!("backup {id} has the data of {time} ({})", size(last.size.0)))
+        }
+        (Some(last), _) if last.snapshot.is_empty() => {
+            Standing::Failed(format!("the backup of volume {name} failed: {}", last.error))
+        }
+        (Some(last), _) => Standing::Failed(format!("the backup of volume {name} was stored, but: {}", last.error)),
+        (None, Some(run)) => Standing::Works(Stage::of(
+            format!("backing up to {} from {}", run.target, volume.node(run.node)),
+            run.progress,
+        )),
+        (None, None) => Standing::Failed(format!("the backup of volume {name} ended without a result")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::volume::{BackupResult, CopyLabel, EntryId, Move, Outcome};
+    use rswarm_types::{Bytes, NodeId};
+
+    use super::*;
+
+    fn judged(goal: &Goal, before: &VolumeGroup, group: &VolumeGroup, starting: &str) -> Standing {
+        let mut volume = ClusterVolume { group: Some(group.clone()), ..ClusterVolume::default() };
+        (volume.view.name, volume.view.node, volume.view.starting) = ("data".into(), "n2".into(), starting.into());
+        volume.view.node_names.insert(NodeId(3).to_string(), "n3".into());
+        judge(goal, before, &volume)
+    }
+
+    #[test]
+    fn a_move_ends_when_the_new_owner_has_the_data_and_the_tasks_run() {
+        let before = VolumeGroup::default();
+        let mut group =
+            VolumeGroup { phase: Phase::Copying(Move { to: NodeId(3), ..Move::default() }), ..before.clone() };
+        group.progress = Progress { pass: 1, done: Bytes(250), total: Bytes(1_000), last_pass: None };
+        let Standing::Works(stage) = judged(&Goal::Move, &before, &group, "") else { panic!() };
+        assert_eq!(stage.line(), "copying to n3 while the tasks run, pass 1: 250B of 1kB (25%)");
+        (group.phase, group.origin) = (Phase::Ready, Origin::Moved { copy: CopyLabel::default() });
+        group.owned_since = EntryId { era: 0, index: 9 };
+        assert!(matches!(judged(&Goal::Move, &before, &group, ""), Standing::Settles { is_required: true, .. }));
+        group.is_marked = true;
+        assert!(matches!(judged(&Goal::Move, &before, &group, "db.1 is starting"), Standing::Settles { .. }));
+        assert_eq!(judged(&Goal::Move, &before, &group, ""), Standing::Done("now on n2".into()));
+    }
+
+    #[test]
+    fn an_earlier_success_does_not_hide_a_failure() {
+        let origin = Origin::Moved { copy: CopyLabel::default() };
+        let mut before = VolumeGroup { origin, is_marked: true, ..VolumeGroup::default() };
+        before.backup.last = Some(BackupResult { snapshot: "abc".into(), ..BackupResult::default() });
+        let outcome = Some(Outcome { message: "n3 has no space".into(), ..Outcome::default() });
+        let group = VolumeGroup { outcome, ..before.clone() };
+        let text = "the move of volume data failed: n3 has no space\n       the volume stays on n2";
+        assert_eq!(judged(&Goal::Move, &before, &group, ""), Standing::Failed(text.into()));
+        assert!(matches!(judged(&Goal::Backup, &before, &group, ""), Standing::Failed(_)));
+    }
+}

@@ -1,0 +1,135 @@
+//! Waits for work on managed volumes, and shows its progress.
+//!
+//! Each look is a separate call, so a change of the leader only delays the next one.
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use rswarm_types::volume::VolumeGroup;
+use tokio::time::{Instant, sleep};
+
+use crate::client::{Client, reference};
+use crate::errors::{Error, Result};
+use crate::output::{draw, note};
+use crate::patience::{hush, waits_for};
+use crate::progress::volume::{Goal, Stage, Standing, judge};
+use crate::progress::{Frame, Screen};
+use crate::render::cluster_volume::ClusterVolume;
+use crate::visible::one_line;
+use crate::wait::width;
+
+/// Time between two looks.
+const LOOK: Duration = Duration::from_millis(200);
+/// Maximum time to wait for nodes and tasks after the change itself is complete.
+const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+/// Exit code of a command that Ctrl-C has ended. A script must not continue as if the data had moved.
+const INTERRUPTED: u8 = 130;
+
+/// Shows progress: on a terminal as lines that replace each other, and elsewhere as a line for each stage and tenth.
+pub struct Meter {
+    is_quiet: bool,
+    screen: Option<Screen>,
+    printed: BTreeSet<(String, String, u128)>,
+}
+
+impl Meter {
+    pub fn new(is_quiet: bool) -> Self {
+        if is_quiet {
+            hush();
+        }
+        Self { is_quiet, screen: std::io::stderr().is_terminal().then(Screen::default), printed: BTreeSet::new() }
+    }
+
+    /// Shows the stages of these volumes. Without any, clears the terminal's lines.
+    pub fn show(&mut self, stages: &[(String, Stage)]) {
+        let text = |(name, stage): &(String, Stage)| one_line(&format!("{name}: {}", stage.line()));
+        if let Some(first) = stages.first() {
+            waits_for(text(first));
+        }
+        match &mut self.screen {
+            _ if self.is_quiet => {}
+            Some(screen) => {
+                let frame = |one: &(String, Stage)| (String::new(), Frame { overall: text(one), ..Frame::default() });
+                draw(&screen.draw(&stages.iter().map(frame).collect::<Vec<_>>(), width(), false));
+            }
+            None => {
+                for one in stages {
+                    if self.printed.insert((one.0.clone(), one.1.text.clone(), one.1.percent() / 10)) {
+                        note(&format!("{}\n", text(one)));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns what the managers know about a volume.
+///
+/// # Errors
+/// Returns an error if the managers do not answer or deny access.
+pub async fn volume_named(client: &Client, name: &str) -> Result<ClusterVolume> {
+    let view = client.read(reference(name), async |mut c, r| c.get_cluster_volume(r).await).await?;
+    Ok(ClusterVolume::read(view)?)
+}
+
+/// Waits until a volume has reached a goal, and returns a description of the result, which may be empty. `before` is
+/// the record from before the command's change.
+///
+/// # Errors
+/// Returns the reason if the work fails, and an error if the managers no longer answer.
+pub async fn until(client: &Client, name: &str, goal: &Goal, before: &VolumeGroup, is_quiet: bool) -> Result<String> {
+    let (mut meter, mut deadline) = (Meter::new(is_quiet), None);
+    loop {
+        let stage = match judge(goal, before, &volume_named(client, name).await?) {
+            Standing::Works(stage) => stage,
+            Standing::Settles { text, .. }
+                if Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + SETTLED_WITHIN) =>
+            {
+                Stage::new(text)
+            }
+            Standing::Settles { text, is_required } => {
+                meter.show(&[]);
+                let text = format!("volume {name}, after {} s: {text}", SETTLED_WITHIN.as_secs());
+                if is_required {
+                    return Err(Error::Failed(text));
+                }
+                note(&format!("warning: {text}\n"));
+                return Ok(String::new());
+            }
+            Standing::Done(text) => {
+                meter.show(&[]);
+                return Ok(text);
+            }
+            Standing::Failed(why) => {
+                meter.show(&[]);
+                return Err(Error::Failed(why));
+            }
+        };
+        meter.show(&[(name.to_owned(), stage)]);
+        sleep(LOOK).await;
+    }
+}
+
+/// Runs a wait until it ends, the time is up, or the user presses Ctrl-C. `continues` says what goes on without this
+/// command, and how to end it.
+///
+/// # Errors
+/// Returns the wait's error, or an error with `continues` if the wait ends early.
+pub async fn patiently<T>(
+    wait: impl Future<Output = Result<T>>,
+    limit: Option<Duration>,
+    continues: &str,
+) -> Result<T> {
+    // Dropping the wait is harmless, because the cluster does the work.
+    tokio::select! {
+        result = wait => result.map_err(|error| match error {
+            Error::NoManager(why) => Error::OutcomeUnknown(format!("{why}\n       {continues}")),
+            other => other,
+        }),
+        () = sleep(limit.unwrap_or_default()), if limit.is_some() => {
+            Err(Error::Failed(format!("not finished within --timeout: {continues}")))
+        }
+        _ = tokio::signal::ctrl_c() => Err(Error::Ended { code: INTERRUPTED, why: format!("\n{continues}\n") }),
+    }
+}
