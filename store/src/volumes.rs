@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rswarm_types::volume::{BackupTarget, Purpose, VolumeGroup, VolumePolicy, VolumeSettings};
 use rswarm_types::{GroupId, NodeId};
+use rswarm_types::volume::{BackupTarget, Purpose, VolumeGroup, VolumePolicy, VolumeSettings};
 
 use crate::state::State;
 

@@ -177,7 +177,7 @@ fn body(state: &State, step: &Step) -> Body {
         }
         15 => Body::RemoveService { id: service },
         16 => Body::DeployStack(Box::new(StackChange {
-            volumes: vec![],
+ volumes: vec![],
             payloads: vec![],
             name: "st".into(),
             networks: vec![],

@@ -253,7 +253,7 @@ fn stack(services: &[(u128, ServiceSpec)], prune: bool) -> Body {
     let mut network = NetworkSpec { name: "shop_default".into(), ..NetworkSpec::default() };
     network.labels.insert("com.docker.stack.namespace".into(), "shop".into());
     Body::DeployStack(Box::new(StackChange {
-        volumes: vec![],
+ volumes: vec![],
         payloads: vec![],
         name: "shop".into(),
         networks: vec![NetworkSpecWithId { id: NetworkId(30), spec: network }],

@@ -207,9 +207,7 @@ impl Wire for Down {
             Pb::Reported(reported) => Self::Reported { number: reported.number },
             Pb::Stream(request) => Self::Stream(Wire::from_pb(request)?),
             Pb::Examine(request) => Self::Examine(Wire::from_pb(request)?),
-            Pb::VolumesReported(stored) => {
-                Self::VolumesReported { number: stored.number, at: Wire::from_pb(stored.at)? }
-            }
+            Pb::VolumesReported(stored) => Self::VolumesReported { number: stored.number, at: Wire::from_pb(stored.at)? },
             Pb::Leases(granted) => {
                 Self::Leases { uptime: Wire::from_pb(granted.uptime)?, leases: Wire::from_pb(granted.leases)? }
             }

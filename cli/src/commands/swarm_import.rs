@@ -146,6 +146,7 @@ fn change_of(plan: &Plan) -> pb::StackChange {
             })
             .collect(),
         prune: false,
+        volumes: Vec::new(),
     }
 }
 

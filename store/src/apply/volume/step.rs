@@ -220,9 +220,7 @@ impl Draft {
         };
         if let Some(writer) = group.newest_writer().filter(|writer| *writer != owner) {
             let writer = self.state.node_name(writer);
-            return Err(Refusal::Conflict(format!(
-                "node {writer} has newer data of volume \"{name}\" than node {node}"
-            )));
+            return Err(Refusal::Conflict(format!("node {writer} has newer data of volume \"{name}\" than node {node}")));
         }
         let mark = answer.mark.clone().filter(|mark| mark.role != MarkRole::Standby);
         if mark.is_none() && group.replicas.iter().any(|replica| group.usable_copy(replica.node).is_some()) {
