@@ -228,6 +228,10 @@ pub const TRANSFER_PATIENCE_MS: u64 = 600_000;
 /// Time in a new era after which the newest mark is confirmed, in milliseconds. Nodes that the record does not name
 /// report their marks until then.
 pub const CONFIRM_AFTER_MS: u64 = 10_000;
+/// Time after which a drain tries a failed move again, in milliseconds. Each attempt may stop the tasks.
+pub const DRAIN_RETRY_MS: u64 = 60_000;
+/// Time after which a drain reports that a node has not marked the volumes that it must hand over, in milliseconds.
+pub const MARK_WAIT_MS: u64 = 30_000;
 /// Time for which the source of a move keeps its copy, in milliseconds.
 pub const FORMER_COPY_MS: u64 = 24 * 3_600_000;
 /// Duration of an owner's lease, from the moment when the owner asked for it, in milliseconds.

@@ -5,3 +5,7 @@ pub use needed::needed;
 
 mod standbys;
 pub mod steps;
+pub(crate) mod adopt;
+pub(crate) mod drain;
+pub(crate) mod target;
+pub(crate) mod usage;
