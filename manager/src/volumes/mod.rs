@@ -3,9 +3,9 @@
 mod needed;
 pub use needed::needed;
 
+mod standbys;
+pub mod steps;
 pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
 pub(crate) mod usage;
-mod standbys;
-pub mod steps;
