@@ -22,7 +22,7 @@ pub fn is_told(body: &Body) -> bool {
     let is_object = |change: &Change| {
         let is_of_service =
             matches!(change, Change::SetUpdateStatus { .. } | Change::RollBack { .. } | Change::ForgetService { .. });
-        is_of_service || matches!(change, Change::ForgetNetwork { .. })
+        is_of_service || matches!(change, Change::ForgetNetwork { .. } | Change::Volume(_))
     };
     match body {
         Body::Report { .. } | Body::Tick => false,
@@ -35,14 +35,7 @@ pub fn is_told(body: &Body) -> bool {
 pub fn happened(old: &State, new: &State, changed: &Changed, wall: TimestampMs) -> Vec<Event> {
     let mut told = Vec::new();
     let mut tell = |kind: &str, id: String, what: Option<(&str, Attributes)>| {
-        told.extend(what.map(|(action, attributes)| Event {
-            kind: kind.into(),
-            action: action.into(),
-            id,
-            attributes,
-            at: wall.0.saturating_mul(NS_PER_MS),
-            missing: 0,
-        }));
+        told.extend(what.map(|(action, attributes)| event(kind, action, id, attributes, wall)));
     };
     for id in &changed.nodes {
         let (old, new) = (old.node(*id).map(AsRef::as_ref), new.node(*id).map(AsRef::as_ref));
@@ -69,7 +62,16 @@ pub fn happened(old: &State, new: &State, changed: &Changed, wall: TimestampMs) 
             tell(&kind.to_string(), id.to_string(), of(old, new, name, payload_changes));
         }
     }
+    for (name, all) in changed.groups.iter().filter_map(|id| crate::volumes::events::of_group(old, new, *id)) {
+        told.extend(
+            all.into_iter().map(|(action, attributes)| event("volume", &action, name.clone(), attributes, wall)),
+        );
+    }
     told
+}
+
+pub fn event(kind: &str, action: &str, id: String, attributes: Attributes, wall: TimestampMs) -> Event {
+    Event { kind: kind.into(), action: action.into(), id, attributes, at: wall.0.saturating_mul(NS_PER_MS), missing: 0 }
 }
 
 /// Returns the action and attributes for one object. `None`: nothing has changed that matters to users.

@@ -134,6 +134,8 @@ impl Manager {
         core.tasks().spawn(keep_pace(core.consensus.clone(), peers.clone(), core.stopping()));
         let copies = crate::image_copies::keep_copies(core.clone(), peers.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(copies)));
+        let overdue = crate::volumes::events::tell_overdue(core.clone());
+        core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(overdue)));
         core.tasks().spawn(announce(
             core.consensus.clone(),
             core.announcements.clone(),

@@ -2,6 +2,7 @@
 
 use crate::recorded::write_decisions;
 use crate::text::{Labels, Text};
+use crate::volume::{ManagedVolume, write_volumes};
 
 /// This node's ids, and its role in the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,6 +29,7 @@ pub struct Cluster {
     pub managers_reachable: usize,
     pub managers_unreachable: usize,
     pub services: Vec<ServiceTasks>,
+    pub volumes: Vec<ManagedVolume>,
     /// Name and end of each certificate of the edge, in seconds since 1970.
     pub certificates: Vec<(String, u64)>,
 }
@@ -114,6 +116,7 @@ pub fn write_cluster(text: &mut Text, cluster: &Cluster) {
     of_jobs("rswarm_job_last_failure_timestamp_seconds", help, |runs| runs.failed_s);
     let help = "1 if a job has failed and has not succeeded since, and 0 otherwise";
     of_jobs("rswarm_job_failed", help, |runs| Some(runs.is_failed.into()));
+    write_volumes(text, &cluster.volumes);
 }
 
 #[cfg(test)]

@@ -23,9 +23,11 @@ pub use network::{Traffic, container_traffic, host_traffic};
 mod cluster;
 mod engine;
 mod process;
+mod volume;
 pub use cluster::{Cluster, LastRuns, Member, ServiceTasks, write_cluster, write_member};
 pub use engine::{Engine, write_engine};
 pub use process::write_process;
+pub use volume::{Backups, ManagedVolume};
 
 mod filesystem;
 mod host;

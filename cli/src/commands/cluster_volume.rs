@@ -7,7 +7,7 @@ use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
 use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::parse::parse_bytes;
-use rswarm_types::volume::{Phase, VolumeGroup};
+use rswarm_types::volume::{Phase, VolumeGroup, VolumeSettings};
 
 use super::check_nodes;
 use crate::args::cluster_volume::{Backup, Failover, Move, Restore, SettingFlags, Update, Waiting};
@@ -172,7 +172,9 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
         let is_empty = |group: &VolumeGroup| {
             group.owner.is_none() && matches!(group.phase, Phase::Ready | Phase::Unconfirmed { .. })
         };
-        if managed(client, restored).await.and_then(|volume| volume.group).as_ref().is_some_and(is_empty)
+        if let Some(volume) = managed(client, restored).await
+            && volume.own_settings == VolumeSettings::default()
+            && volume.group.as_ref().is_some_and(is_empty)
             && let Err(error) = begin(client, restored, Action::Unmanage(Plain {})).await
         {
             note(&format!("warning: volume {restored} stays without data: {error}\n"));

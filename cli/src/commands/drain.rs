@@ -49,6 +49,15 @@ fn moving_in(plan: &pb::DrainPlan) -> impl Iterator<Item = &String> {
     plan.groups.iter().filter(|group| moves(group)).filter_map(|group| group.volumes.first())
 }
 
+/// Returns whether the plan decides about the volumes' tasks. Otherwise, the settings of their services do.
+fn is_bound(group: &pb::DrainedVolumes) -> bool {
+    match group.fate() {
+        Fate::Leaves => false,
+        Fate::Waits => group.is_managed,
+        Fate::Moves | Fate::Moving | Fate::Impossible => true,
+    }
+}
+
 fn impossible(plan: &pb::DrainPlan) -> impl Iterator<Item = &pb::DrainedVolumes> {
     plan.groups.iter().filter(|group| group.fate() == Fate::Impossible)
 }
@@ -72,7 +81,7 @@ pub async fn outlook(client: &Client, name: &str) -> Result<Outlook> {
     let told = plan
         .groups
         .iter()
-        .filter(|group| group.fate() != Fate::Leaves)
+        .filter(|group| is_bound(group))
         .map(|group| format!("{}{}", if moves(group) { "" } else { "warning: " }, sentence(group, &node)));
     let notes = told.chain(left.iter().map(|warning| format!("warning: {warning}"))).collect();
     Ok(Outlook { notes, moving: moving_in(&plan).cloned().collect() })
@@ -82,7 +91,7 @@ pub async fn outlook(client: &Client, name: &str) -> Result<Outlook> {
 async fn left_data(client: &Client, name: &str, plan: &pb::DrainPlan) -> Result<(String, Vec<String>)> {
     let node = node_named(client, name).await?.node;
     let all: Vec<_> = nodes(client).await?.into_iter().map(|view| view.node).collect();
-    let bound = plan.groups.iter().filter(|group| group.fate() != Fate::Leaves);
+    let bound = plan.groups.iter().filter(|group| is_bound(group));
     let bound: BTreeSet<&String> = bound.flat_map(|group| &group.volumes).collect();
     let mut warnings = Vec::new();
     for view in services(client).await?.iter().filter(|view| view.service.spec.data().next().is_some()) {

@@ -63,6 +63,7 @@ mod tests {
             to: "n3".into(),
             why: "no node fits".into(),
             size,
+            is_managed: true,
         };
         let mut groups = vec![group(Fate::Moves, Some(2_000)), group(Fate::Impossible, Some(5_000))];
         let text = preview(&groups, "n2");

@@ -1,17 +1,20 @@
 //! Counts the objects of the cluster, for metrics.
 
 use rswarm_domains::status;
-use rswarm_metrics::{Cluster, LastRuns, ServiceTasks};
+use rswarm_metrics::{Backups, Cluster, LastRuns, ManagedVolume, ServiceTasks};
 use rswarm_raft::MemberId as RaftMember;
 use rswarm_store::State;
+use rswarm_types::TimestampMs;
 use rswarm_types::node::NodeState;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::task_state::TaskState;
+use rswarm_types::volume::{Purpose, VolumeGroup};
 
 use super::services::running_and_desired;
 use crate::core::Core;
 use crate::runs;
 use crate::standings::Standing;
+use crate::volumes::{backups, usage};
 
 const NODE_STATES: [NodeState; 4] = [NodeState::Unknown, NodeState::Down, NodeState::Ready, NodeState::Disconnected];
 
@@ -30,7 +33,32 @@ impl Core {
         let certificates = status::certificates(&snapshot.state, snapshot.edge(), self.consensus.wall()).into_iter();
         let certificates = certificates.filter_map(|(name, status)| Some((name.into(), status.validity?.1.0 / 1_000)));
         let certificates = certificates.collect();
-        Some(Cluster { managers_reachable, managers_unreachable, certificates, ..count(&snapshot.state) })
+        let (state, now, wall) = (&snapshot.state, self.consensus.now(), self.consensus.wall());
+        let groups = state.volume_groups().filter(|group| !group.volumes.is_empty());
+        let volumes = groups.map(|group| volume(state, group, now, wall)).collect();
+        Some(Cluster { managers_reachable, managers_unreachable, certificates, volumes, ..count(state) })
+    }
+}
+
+fn volume(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampMs) -> ManagedVolume {
+    let settings = state.volume_settings(group);
+    let standbys = group.replicas.iter().filter(|replica| replica.purpose == Purpose::Standby);
+    let ages = standbys.filter_map(|replica| {
+        Some((usage::node_name(state, replica.node), now.since(group.usable_copy(replica.node)?.at).as_secs()))
+    });
+    ManagedVolume {
+        name: group.name.clone(),
+        size: group.size.0,
+        is_available: group.may_start()
+            && group.owner.and_then(|id| state.node(id)).is_some_and(|node| !node.is_lost()),
+        kept_copies: group.kept.len() as u64,
+        standbys_desired: settings.standby.map_or(0, |standby| standby.copies.into()),
+        standby_ages_s: ages.collect(),
+        backups: settings.backup.map(|_| Backups {
+            succeeded_s: group.backup.last_success.as_ref().map(|last| last.wall.0 / 1_000),
+            is_failed: group.backup.last.as_ref().is_some_and(|last| !last.error.is_empty()),
+            is_overdue: backups::overdue(state, group, wall).is_some(),
+        }),
     }
 }
 

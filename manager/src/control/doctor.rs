@@ -17,7 +17,7 @@ use super::authorize::Need;
 use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
 use crate::dispatcher::ExamineError;
 use crate::machine::Snapshot;
-use crate::troubles;
+use crate::{troubles, volumes};
 
 /// Maximum number of messages that wait for the client.
 const QUEUE_LENGTH: usize = 64;
@@ -64,7 +64,11 @@ impl ControlService {
         let state = self.read().await?.state;
         let mut troubles = troubles::all(&state, self.core.consensus.now());
         troubles.extend(troubles::unplaced_jobs(&state));
-        Ok(pb::TroubleList { troubles: troubles.iter().map(finding).collect() })
+        troubles.extend(volumes::troubles::all(&state, self.core.consensus.now(), self.core.consensus.wall()));
+        Ok(pb::TroubleList {
+            troubles: troubles.iter().map(finding).collect(),
+            volumes: volumes::troubles::summary(&state),
+        })
     }
 
     pub(super) async fn diagnose_cluster(&self, request: Request<pb::Empty>) -> Result<DiagnoseStream, Status> {
@@ -123,11 +127,13 @@ impl ControlService {
         let probes = probe_domains(&snapshot).await;
         // Read the state again, because it may have changed during the examination.
         let snapshot = self.core.consensus.local();
+        let mut troubles = troubles::all(&snapshot.state, self.core.consensus.now());
+        troubles.extend(volumes::troubles::all(&snapshot.state, self.core.consensus.now(), environment.wall()));
         let observed = Observed {
             progress: self.core.standings.all(),
             examined,
             domains: Domains::of(&snapshot, probes, environment.wall()),
-            troubles: troubles::all(&snapshot.state, self.core.consensus.now()),
+            troubles,
             now: environment.wall(),
             ..Observed::of(&snapshot)
         };

@@ -68,6 +68,10 @@ forward! {
     enter(Streaming<pb::EnterMessage>) -> EnterStream = enter;
     diagnose(pb::Empty) -> DiagnoseStream = diagnose_cluster;
     events(pb::EventsRequest) -> EventStream = event_stream;
+    list_cluster_volumes(pb::ListClusterVolumesRequest) -> pb::VolumeViewList = volumes;
+    get_cluster_volume(pb::Ref) -> pb::VolumeView = volume;
+    change_volume(pb::ChangeVolumeRequest) -> pb::VolumeAnswer = alter_volume;
+    plan_drain(pb::DrainRequest) -> pb::DrainPlan = drain_plan;
     find_image(pb::Ref) -> pb::FoundImage = find_image;
     list_domains(pb::Ref) -> pb::DomainList = domains;
     retry_certificate(pb::Ref) -> pb::Empty = retry_domain;

@@ -19,7 +19,9 @@ mod payloads;
 mod port_capacity;
 mod rebalance;
 mod services;
+mod stack_volumes;
 mod stacks;
+mod volumes;
 mod watch;
 
 use rswarm_api::{Reason, status};

@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::State;
-use rswarm_types::command::{Answer, Body, Caller, Command, StackChange};
+use rswarm_types::command::{Answer, Body, StackChange};
 use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
 use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
-use rswarm_types::{NetworkId, PayloadId, Refusal, RequestId, ServiceId, validate};
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Need;
 use super::services::prepare;
-use super::{ControlService, refuse, unexpected};
+use super::{ControlService, refuse, stack_volumes, unexpected};
 use crate::environment::Environment;
+use crate::volumes::requests::try_out;
 
 impl ControlService {
     pub(super) async fn deploy(&self, request: Request<pb::StackChange>) -> Result<pb::StackAnswer, Status> {
@@ -22,13 +23,14 @@ impl ControlService {
         let mut change = read(request.into_inner())?;
         self.await_removals(subnets(&change)).await;
         let warnings = unchanged(&self.core.consensus.local().state, &change);
+        let unprotected = stack_volumes::unprotected(&self.core.consensus.local().state, &change);
         let environment = self.core.consensus.environment();
         let answer = self.change_at(ask, move |state| {
             resolve(state, &mut change, environment)?;
             Ok(Body::DeployStack(Box::new(change)))
         });
         let (version, answer) = answer.await?;
-        Ok(pb::StackAnswer { warnings, version, ..stack_answer(answer)? })
+        Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
     }
 
     /// Deploys the stack to a copy of the state, and returns the differences.
@@ -39,18 +41,8 @@ impl ControlService {
         let before = self.read().await?.state;
         let warnings = unchanged(&before, &change);
         resolve(&before, &mut change, self.core.consensus.environment())?;
-        let body = Body::DeployStack(Box::new(change));
-        let command = Command {
-            at: before.now(),
-            wall: self.core.consensus.wall(),
-            request: RequestId::default(),
-            caller: Caller::default(),
-            needs_level: body.needs_level(),
-            asked: None,
-            body,
-        };
         let mut after = before.clone();
-        let applied = after.apply(before.index() + 1, &command, [0; 32]);
+        let applied = try_out(&mut after, Body::DeployStack(Box::new(change)), self.core.consensus.wall());
         let Answer::Stack(outcomes) = applied.result.map_err(refuse)? else {
             return Err(Status::internal("unexpected answer to a stack change"));
         };
@@ -63,7 +55,8 @@ impl ControlService {
             .services
             .iter()
             .map(|id| pb::PlannedService { before: shown(&before, *id), after: shown(&after, *id) });
-        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services: services.collect(), warnings })
+        let volumes = stack_volumes::planned(&before, &after);
+        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services: services.collect(), warnings, volumes })
     }
 
     pub(super) async fn drop_stack(&self, request: Request<pb::Ref>) -> Result<pb::StackAnswer, Status> {
@@ -194,7 +187,7 @@ fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -
         let spec = prepare(state, spec, &|name| own.get(name).cloned(), &change.payloads)?;
         service.spec = Arc::new(spec);
     }
-    Ok(())
+    stack_volumes::check(state, change).map_err(refuse)
 }
 
 fn check_bound(change: &StackChange) -> Result<(), Status> {

@@ -47,10 +47,11 @@ pub enum Check {
     Ports,
     Domains,
     Services,
+    Volumes,
 }
 
 impl Check {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Nodes,
         Self::Managers,
         Self::ControlPort,
@@ -67,6 +68,7 @@ impl Check {
         Self::Ports,
         Self::Domains,
         Self::Services,
+        Self::Volumes,
     ];
 }
 
@@ -89,6 +91,7 @@ impl fmt::Display for Check {
             Self::Ports => "published ports",
             Self::Domains => "domains",
             Self::Services => "services",
+            Self::Volumes => "volumes",
         })
     }
 }
@@ -140,7 +143,9 @@ pub struct Observed {
     pub examined: Vec<Examined>,
     pub domains: Domains,
     pub images: Vec<Shortage>,
-    /// Problems of services, from [`crate::troubles`].
+    /// Summary of the managed volumes; empty = there are none.
+    pub volumes: String,
+    /// Problems of services and volumes.
     pub troubles: Vec<Finding>,
     /// This manager's wall-clock time.
     pub now: TimestampMs,
@@ -167,6 +172,7 @@ impl Observed {
             voters: snapshot.membership.voters.keys().map(|member| MemberId(member.0)).collect(),
             feature_level: state.level(),
             images: shortages(state),
+            volumes: crate::volumes::troubles::summary(state),
             has_autolock: state.cluster().is_some_and(|cluster| cluster.spec.autolock),
             data_path_port: state.cluster().map_or(0, |cluster| cluster.spec.data_path_port),
             encrypted_port: state.cluster().map_or(0, |cluster| cluster.spec.encrypted_port),
@@ -197,6 +203,8 @@ pub fn diagnose(observed: &Observed) -> Diagnosis {
     subnets::judge(observed, &mut diagnosis);
     images::judge(observed, &mut diagnosis);
     domains::judge(observed, &mut diagnosis);
+    let volumes = if observed.volumes.is_empty() { "none is managed" } else { observed.volumes.as_str() };
+    diagnosis.summaries.insert(Check::Volumes, volumes.to_owned());
     diagnosis.findings.sort_by_key(|f| (f.check, !f.is_fault));
     diagnosis
 }

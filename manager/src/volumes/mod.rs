@@ -2,3 +2,8 @@
 
 mod needed;
 pub use needed::needed;
+
+pub(crate) mod events;
+pub(crate) mod requests;
+pub(crate) mod troubles;
+pub(crate) mod views;

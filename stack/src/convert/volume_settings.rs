@@ -67,6 +67,7 @@ fn mounted_as(name: &str, services: &[ServiceSpec]) -> Vec<String> {
 /// Returns the keys that correspond to a flag of `volume update`.
 fn keys_of(flag: &str) -> &'static [&'static str] {
     match flag {
+        "drain" => &["drain"],
         "max-pause" => &["max_pause"],
         "backup" => &["backup", "target"],
         "backup-schedule" => &["backup", "schedule"],

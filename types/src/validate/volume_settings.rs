@@ -10,7 +10,7 @@ use crate::limits::{
 };
 use crate::parse::cron::Cron;
 use crate::parse::format_duration;
-use crate::volume::{BackupSettings, StandbySettings, VolumePolicy, VolumeSettings};
+use crate::volume::{BackupSettings, DrainPolicy, StandbySettings, VolumePolicy, VolumeSettings};
 
 /// Returns the violations of a policy's name and settings.
 #[must_use]
@@ -37,6 +37,10 @@ pub fn volume_settings(settings: &VolumeSettings) -> Vec<Violation> {
     if let Some(wanted) = &settings.standby {
         standby(&mut found, wanted);
     }
+    let is_copied = settings.backup.is_some() || settings.standby.is_some();
+    found.check_value(settings.drain != Some(DrainPolicy::Leave) || !is_copied, "drain", DrainPolicy::Leave, || {
+        "must be move or wait with backups or standby copies, because an empty volume would replace their data".into()
+    });
     match (settings.failover, &settings.standby) {
         (None, _) => {}
         (Some(_), None) => found.add("auto-failover", "it needs a standby copy to fail over to; add one"),
@@ -114,7 +118,8 @@ mod tests {
     fn each_wrong_setting_is_refused_with_the_allowed_values() {
         assert_eq!(volume_settings(&valid()), []);
         type Change = fn(&mut VolumeSettings);
-        let cases: [(Change, &str); 9] = [
+        let cases: [(Change, &str); 10] = [
+            (|s| s.drain = Some(DrainPolicy::Leave), "invalid drain \"leave\": must be move or wait"),
             (|s| s.max_pause = Some(Duration::ZERO), "invalid max-pause \"0s\": must be from 100ms to 10m0s"),
             (|s| s.standby = None, "invalid auto-failover: it needs a standby"),
             (|s| s.standby = Some(StandbySettings::new(3)), "invalid standby \"3\": must be 0-2"),

@@ -1,0 +1,84 @@
+//! What a deployment means for the stack's volumes. Pure.
+
+use std::collections::BTreeSet;
+
+use rswarm_api::{Wire, pb};
+use rswarm_store::State;
+use rswarm_types::command::{Body, StackChange};
+use rswarm_types::level::VOLUMES_LEVEL;
+use rswarm_types::{Refusal, TimestampMs};
+
+use crate::volumes::{requests, usage};
+
+/// Checks that the cluster can honour the settings of the stack's volumes.
+pub(super) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> {
+    let violations: Vec<_> = change.volumes.iter().flat_map(|policy| requests::violations(state, policy)).collect();
+    if !violations.is_empty() {
+        return Err(Refusal::Invalid(violations));
+    }
+    let copied =
+        change.volumes.iter().filter(|policy| policy.settings.backup.is_some() || policy.settings.standby.is_some());
+    let new: Vec<&String> =
+        copied.map(|policy| &policy.name).filter(|name| state.group_of_volume(name).is_none()).collect();
+    if new.is_empty() {
+        return Ok(());
+    }
+    let mut after = state.without_requests();
+    requests::try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
+    new.into_iter().try_for_each(|name| match usage::unmanaged(&after, name) {
+        Ok(_) => Ok(()),
+        Err(why) => Err(Refusal::Conflict(format!("volume {name} cannot have backups or standby copies: {why}"))),
+    })
+}
+
+/// Returns the volumes without a backup that the stack's services begin to write. Later deployments do not repeat them.
+pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
+    if state.level() < VOLUMES_LEVEL {
+        return Vec::new();
+    }
+    let known: BTreeSet<&String> =
+        state.services().flat_map(|service| service.spec.named_volumes()).map(|mount| &mount.source).collect();
+    let has_backup = |name: &str| {
+        let listed = change.volumes.iter().find(|policy| policy.name == name);
+        listed.or(state.volume_policy(name).map(AsRef::as_ref)).is_some_and(|policy| policy.settings.backup.is_some())
+    };
+    // Each node has its own volume for a global service, and those cannot be managed.
+    let services = change.services.iter().filter(|service| !service.spec.mode.is_global());
+    let mounts = services.flat_map(|service| service.spec.named_volumes());
+    let written = mounts.filter(|mount| mount.is_plain_volume() && !mount.read_only).map(|mount| &mount.source);
+    let names: BTreeSet<&String> = written.filter(|name| !known.contains(name) && !has_backup(name)).collect();
+    names.into_iter().cloned().collect()
+}
+
+/// Returns the settings of volumes that differ between two states.
+pub(super) fn planned(before: &State, after: &State) -> Vec<pb::PlannedVolume> {
+    let names: BTreeSet<&String> =
+        before.volume_policies().chain(after.volume_policies()).map(|own| &own.name).collect();
+    let settings = |state: &State, name: &str| {
+        state.volume_policy(name).filter(|policy| policy.name == name).map(|policy| policy.settings.to_pb())
+    };
+    let all = names.into_iter().map(|name| pb::PlannedVolume {
+        name: name.clone(),
+        before: settings(before, name),
+        after: settings(after, name),
+    });
+    all.filter(|volume| volume.before != volume.after).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::command::StackService;
+
+    use super::*;
+    use crate::orchestrate::harness::{Lab, database};
+
+    #[test]
+    fn a_volume_without_a_backup_is_mentioned_only_before_its_first_use() {
+        let mut lab = Lab::new(1);
+        let service = StackService { spec: database(1).into(), ..StackService::default() };
+        let change = StackChange { services: vec![service], ..StackChange::default() };
+        assert_eq!(unprotected(&lab.state, &change), ["pgdata"]);
+        lab.create(50, database(1));
+        assert!(unprotected(&lab.state, &change).is_empty());
+    }
+}

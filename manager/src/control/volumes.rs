@@ -1,0 +1,150 @@
+//! API calls for the cluster's volumes.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use prost::Message as _;
+use rswarm_api::pb;
+use rswarm_api::pb::enter_order::What;
+use rswarm_store::State;
+use rswarm_types::command::Body;
+use rswarm_types::level::{self, VOLUMES_LEVEL};
+use rswarm_types::node::Node;
+use rswarm_types::{GroupId, NodeId, Refusal, RequestId};
+use tonic::{Request, Status};
+
+use super::authorize::{Ask, Need, Permit};
+use super::{ControlService, found, node_named, refuse};
+use crate::image_names::order_node;
+use crate::volumes::drain;
+use crate::volumes::requests::{self, Plan, Wish};
+use crate::volumes::views::{self, Call, Seen};
+
+/// Maximum time that a node spends on measuring its volumes.
+const MEASURE_MS: u64 = 3_000;
+/// Maximum time for a node's answer, in addition to that.
+const ANSWER_MS: u64 = 3_000;
+
+impl ControlService {
+    fn call(&self, permit: Permit) -> Call {
+        Call { now: self.core.consensus.now(), wall: self.core.consensus.wall(), node: permit.node }
+    }
+
+    /// Asks one node, or all, for the volumes with these names; no names = all volumes.
+    async fn ask_nodes(&self, state: &State, only: Option<NodeId>, names: Vec<String>, measures: bool) -> Seen {
+        let order = pb::ListVolumesOrder { names, measure_ms: if measures { MEASURE_MS } else { 0 } };
+        let nodes: Vec<&Node> =
+            state.nodes().map(AsRef::as_ref).filter(|node| only.is_none_or(|id| id == node.id)).collect();
+        let answers = join_all(nodes.iter().map(|node| self.ask_node(node, &order)).collect::<Vec<_>>()).await;
+        let mut seen = Seen::default();
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            match answer {
+                Ok(volumes) => {
+                    for volume in volumes {
+                        seen.folders.entry(volume.name.clone()).or_default().insert(node.id, volume);
+                    }
+                }
+                Err(why) => {
+                    seen.silent.insert(node.id, why);
+                }
+            }
+        }
+        seen
+    }
+
+    async fn ask_node(&self, node: &Node, order: &pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
+        if node.is_lost() {
+            return Err("it is down".into());
+        }
+        if level::is_older(node, VOLUMES_LEVEL) {
+            return Err(format!("its version is older than {}", level::version_of(VOLUMES_LEVEL)));
+        }
+        let asked = order_node(&self.core, &self.peers, node.id, What::ListVolumes(order.clone()));
+        let answer = tokio::time::timeout(Duration::from_millis(order.measure_ms + ANSWER_MS), asked).await;
+        let bytes = answer.map_err(|_| "it does not answer".to_owned())??;
+        pb::NodeVolumes::decode(&bytes[..]).map(|list| list.volumes).map_err(|error| error.to_string())
+    }
+
+    pub(super) async fn volumes(
+        &self,
+        request: Request<pb::ListClusterVolumesRequest>,
+    ) -> Result<pb::VolumeViewList, Status> {
+        let permit = self.permit(&request, Need::Read)?;
+        let mut state = self.read().await?.state;
+        let mut seen = Seen::default();
+        if !request.into_inner().skips_nodes {
+            seen = self.ask_nodes(&state, None, Vec::new(), true).await;
+            state = self.core.consensus.local().state;
+        }
+        Ok(pb::VolumeViewList {
+            volumes: views::all(&state, &seen, self.call(permit)),
+            warnings: seen.warnings(&state),
+        })
+    }
+
+    pub(super) async fn volume(&self, request: Request<pb::Ref>) -> Result<pb::VolumeView, Status> {
+        let permit = self.permit(&request, Need::Read)?;
+        let state = self.read().await?.state;
+        Ok(views::one(&state, &request.into_inner().name, self.call(permit)))
+    }
+
+    pub(super) async fn drain_plan(&self, request: Request<pb::DrainRequest>) -> Result<pb::DrainPlan, Status> {
+        let permit = self.permit(&request, Need::Read)?;
+        let (request, state) = (request.into_inner(), self.read().await?.state);
+        let node = node_named(&state, &request.node, permit.node)?.id;
+        let outlook = drain::outlook(&state, node);
+        let mut seen = Seen::default();
+        if request.measures && !outlook.is_empty() {
+            let names = outlook.iter().flat_map(|one| one.volumes.clone()).collect();
+            seen = self.ask_nodes(&state, Some(node), names, true).await;
+        }
+        let groups = outlook.into_iter().map(|one| views::drained(&state, one, node, &seen)).collect();
+        Ok(pb::DrainPlan { groups, warnings: seen.warnings(&state) })
+    }
+
+    pub(super) async fn alter_volume(
+        &self,
+        request: Request<pb::ChangeVolumeRequest>,
+    ) -> Result<pb::VolumeAnswer, Status> {
+        let permit = self.permit(&request, if request.get_ref().is_dry_run { Need::Read } else { Need::Write })?;
+        let request = request.into_inner();
+        let ask = |permit| Ask::new(permit, "ChangeVolume", &request);
+        let mut state = self.read().await?.state;
+        if let Some(refusal) = level::lacking(VOLUMES_LEVEL, state.nodes().map(AsRef::as_ref)) {
+            return Err(refuse(refusal));
+        }
+        let mut seen = Seen::default();
+        if let Some((names, node)) = requests::question(&state, &request) {
+            seen = self.ask_nodes(&state, node, names, false).await;
+            state = self.read().await?.state;
+        }
+        let new_group = GroupId(self.core.consensus.environment().random());
+        let wish = Wish { request: &request, seen: &seen, call: self.call(permit), new_group };
+        let plan = |state: &State| found(state, requests::plan(state, wish));
+        let Plan { adoption, change, answer } = match plan(&state) {
+            Ok(plan) if request.is_dry_run => return Ok(plan.answer),
+            Err(error) if request.is_dry_run => return Err(error),
+            Ok(plan) => plan,
+            // If an earlier attempt of this request has made the change, the client gets that result instead.
+            Err(error) => return self.change(ask(permit), |_| Err(error)).await.map(|_| pb::VolumeAnswer::default()),
+        };
+        drop(state);
+        let Some(change) = change else { return Ok(answer) };
+        let Some(adoption) = adoption else {
+            return self.change(ask(permit), |_| Ok(Body::Volume(Box::new(change)))).await.map(|_| answer);
+        };
+        // Only the last entry carries the request's id. A repeated request finds the record, and continues from there.
+        let unnamed = Permit { request: RequestId::default(), ..permit };
+        self.change(ask(unnamed), |_| Ok(Body::Volume(Box::new(adoption)))).await?;
+        let decide = |state: &State| match plan(state)? {
+            Plan { adoption: None, change: Some(change), .. } => Ok(Body::Volume(Box::new(change))),
+            _ => Err(refuse(Refusal::Stale {
+                kind: "volume".into(),
+                name: request.name.clone(),
+                at: state.index(),
+                from: 0,
+            })),
+        };
+        self.change(ask(permit), decide).await.map(|_| answer)
+    }
+}

@@ -1,0 +1,172 @@
+//! Problems of managed volumes and their backups, for `status` and `doctor`. Pure.
+
+use std::time::Duration;
+
+use rswarm_store::State;
+use rswarm_types::TimestampMs;
+use rswarm_types::parse::format_duration;
+use rswarm_types::volume::{Phase, Purpose, StandbySettings, VolumeGroup};
+
+use super::requests::{age, time};
+use super::usage::{Survey, node_name};
+use super::{backups, steps};
+use crate::diagnose::{Check, Finding};
+
+/// Time that a standby copy may take beyond two intervals, and that a new setting may take until it is in effect.
+const GRACE: Duration = Duration::from_secs(60);
+
+/// Returns a summary of the managed volumes; empty if there are none.
+pub(crate) fn summary(state: &State) -> String {
+    let (mut all, mut backed_up, mut copied) = (0, 0, 0);
+    for group in state.volume_groups() {
+        let (settings, count) = (state.volume_settings(group), group.volumes.len());
+        all += count;
+        backed_up += settings.backup.map_or(0, |_| count);
+        copied += settings.standby.map_or(0, |_| count);
+    }
+    if all == 0 {
+        String::new()
+    } else {
+        format!("{all} managed, {backed_up} with backups, {copied} with standby copies")
+    }
+}
+
+/// Returns all problems. `now` is the cluster time.
+pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Finding> {
+    let mut groups: Vec<_> = state.volume_groups().filter(|group| !group.volumes.is_empty()).collect();
+    groups.sort_by(|one, other| one.volumes.cmp(&other.volumes));
+    let mut found: Vec<Finding> = groups.into_iter().flat_map(|group| of_group(state, group, now, wall)).collect();
+    if state.volume_policies().next().is_some() {
+        let survey = Survey::of(state);
+        for (name, _) in survey.places().filter(|(name, _)| state.group_of_volume(name).is_none()) {
+            let settings = state.volume_policy(name).map(|policy| &policy.settings);
+            if settings.is_some_and(|settings| settings.backup.is_some() || settings.standby.is_some())
+                && let Err(why) = survey.group(name)
+            {
+                let problem = format!("volume {name} gets no backups and no standby copies: {why}");
+                let advice = "give each replica its own volume with --stateful, or keep the tasks on one node".into();
+                found.push(finding("volume-unmanageable", true, problem, advice));
+            }
+        }
+    }
+    for target in state.backup_targets() {
+        let name = &target.name;
+        if target.is_paused {
+            let problem = format!("backup target {name} is paused, so no backup runs");
+            found.push(finding("backup-paused", false, problem, format!("rswarm backup-target resume {name}")));
+        } else if let Some(last) = target.cluster.last.as_ref().filter(|last| !last.error.is_empty()) {
+            let problem = format!("the backup of the cluster's state to {name} failed: {}", last.error);
+            found.push(finding("backup-failed", true, problem, format!("rswarm backup-target inspect {name}")));
+        }
+    }
+    found.sort_by_key(|finding| !finding.is_fault);
+    found
+}
+
+fn finding(code: &'static str, is_fault: bool, problem: String, advice: String) -> Finding {
+    Finding { code, check: Check::Volumes, is_fault, nodes: Vec::new(), problem, advice }
+}
+
+fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampMs) -> Vec<Finding> {
+    let name = group.volumes.first().unwrap_or(&group.name);
+    let (settings, inspect) = (state.volume_settings(group), format!("rswarm volume inspect {name}"));
+    let mut found = Vec::new();
+    let mut add = |code, is_fault, problem: String, advice: String| {
+        let nodes = group.owner.map(|owner| node_name(state, owner)).into_iter().collect();
+        let problem = format!("volume {}: {problem}", group.volumes.join(", "));
+        found.push(Finding { nodes, ..finding(code, is_fault, problem, advice) });
+    };
+    let is_ready = group.phase == Phase::Ready;
+    let lost = group.owner.filter(|owner| is_ready && state.node(*owner).is_none_or(|node| node.is_lost()));
+    match (steps::obstacle(state, group), lost) {
+        (Some(why), _) => add("volume-unavailable", true, why, inspect.clone()),
+        (None, Some(owner)) => {
+            let advice =
+                format!("start the node, or see what a failover loses: rswarm volume failover --dry-run {name}");
+            add("volume-unavailable", true, format!("its node {} is down", node_name(state, owner)), advice);
+        }
+        (None, None) if is_ready && group.owner.is_none() => {
+            add("volume-unavailable", true, "no node has its data".into(), format!("rswarm volume restore {name}"));
+        }
+        (None, None) if !group.problem.is_empty() => add("volume-error", true, group.problem.clone(), inspect.clone()),
+        (None, None) => {}
+    }
+    let again = format!("remove the cause, and try again: rswarm volume backup {name}");
+    if let Some(last) = group.backup.last.as_ref().filter(|last| !last.error.is_empty() && settings.backup.is_some()) {
+        let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };
+        let problem = format!("the backup of {} {what}: {}", time(last.wall), last.error);
+        add("backup-failed", last.snapshot.is_empty(), problem, again.clone());
+    }
+    if let Some(why) = backups::overdue(state, group, wall) {
+        add("backup-overdue", true, why, again);
+    }
+    let is_settled = is_ready && lost.is_none() && group.owner.is_some();
+    if let Some(wanted) = settings.standby.as_ref().filter(|_| is_settled) {
+        for (code, problem) in of_standbys(state, group, wanted, now) {
+            add(code, false, problem, inspect.clone());
+        }
+    }
+    if settings.failover.is_some() && is_settled && !group.has_lease && now.since(group.since) > GRACE {
+        let problem = "automatic failover is not in effect, because its node has not confirmed the lease".into();
+        add("failover-inactive", false, problem, inspect);
+    }
+    for kept in group.kept.iter().filter(|kept| !kept.is_removing) {
+        let (id, node) = (kept.id.short(), node_name(state, kept.node));
+        let problem = format!("{node} has the kept copy {id} of {} ({}): {}", time(kept.wall), kept.size, kept.reason);
+        let advice = format!(
+            "read it: rswarm volume restore --kept {id} --as NAME {name}; delete it: rswarm volume rm --kept {id}"
+        );
+        add("kept-copy", false, problem, advice);
+    }
+    found
+}
+
+/// Returns the standbys of a group that are missing, failing or outdated.
+fn of_standbys(
+    state: &State,
+    group: &VolumeGroup,
+    wanted: &StandbySettings,
+    now: TimestampMs,
+) -> Vec<(&'static str, String)> {
+    let standbys: Vec<_> = group.replicas.iter().filter(|replica| replica.purpose == Purpose::Standby).collect();
+    let mut found = Vec::new();
+    if standbys.len() < wanted.copies as usize {
+        let text =
+            format!("it has {} of {} standby copies, because no other node is suitable", standbys.len(), wanted.copies);
+        found.push(("standby-missing", text));
+    }
+    for replica in standbys {
+        let copy = group.usable_copy(replica.node);
+        let is_old = copy.is_some_and(|copy| now.since(copy.at) > wanted.every.saturating_mul(2).saturating_add(GRACE));
+        if is_old || !replica.problem.is_empty() {
+            let has = copy.map_or_else(|| "has no copy yet".into(), |copy| format!("is {} old", age(copy.at, now)));
+            let why = match replica.problem.as_str() {
+                "" => format!("its interval is {}", format_duration(wanted.every)),
+                problem => format!("the last copy failed: {problem}"),
+            };
+            found.push(("standby-outdated", format!("the standby on {} {has}; {why}", node_name(state, replica.node))));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::NodeId;
+    use rswarm_types::volume::{CopyLabel, Replica};
+
+    use super::*;
+    use crate::orchestrate::harness::Lab;
+
+    #[test]
+    fn a_standby_is_reported_if_it_is_missing_or_older_than_two_intervals() {
+        let lab = Lab::new(2);
+        let replica = Replica { node: NodeId(3), copy: Some(CopyLabel::default()), ..Replica::default() };
+        let group = VolumeGroup { owner: Some(NodeId(2)), replicas: vec![replica], ..VolumeGroup::default() };
+        let told = |copies, now| of_standbys(&lab.state, &group, &StandbySettings::new(copies), TimestampMs(now));
+        assert!(told(1, 180_000).is_empty());
+        let outdated = "the standby on n3 is 3m1s old; its interval is 1m0s".to_owned();
+        assert_eq!(told(1, 181_000), [("standby-outdated", outdated)]);
+        assert_eq!(told(2, 0)[0].0, "standby-missing");
+    }
+}

@@ -1,0 +1,231 @@
+//! Describes volumes for clients, from the replicated state and from what nodes have answered. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rswarm_api::pb::drained_volumes::Fate;
+use rswarm_api::{Wire, pb};
+use rswarm_store::State;
+use rswarm_types::task::{Slot, Task};
+use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::volume::VolumeGroup;
+use rswarm_types::{NodeId, TimestampMs};
+
+use super::drain::{Outlook, What};
+use super::usage::{self, Survey, node_name};
+use super::{backups, steps};
+
+/// What nodes have said about their volumes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Seen {
+    /// The nodes that have a folder with each name.
+    pub folders: BTreeMap<String, BTreeMap<NodeId, pb::NodeVolume>>,
+    /// Nodes that were asked but have not answered, with the reason.
+    pub silent: BTreeMap<NodeId, String>,
+}
+
+impl Seen {
+    fn folder(&self, name: &str, node: NodeId) -> Option<&pb::NodeVolume> {
+        self.folders.get(name)?.get(&node)
+    }
+
+    /// Returns why these volumes must stay as they are, if a standalone container on this node mounts one of them.
+    pub fn standalone_use(&self, volumes: &[String], node: NodeId) -> Option<String> {
+        let mut folders = volumes.iter().filter_map(|name| self.folder(name, node));
+        let used = folders.find(|folder| !folder.containers.is_empty())?;
+        let (name, containers) = (&used.name, used.containers.join(" "));
+        Some(format!(
+            "a standalone container uses volume {name}; remove it on its node: rswarm rm --force {containers}"
+        ))
+    }
+
+    /// Returns a line for each node that has not answered.
+    pub fn warnings(&self, state: &State) -> Vec<String> {
+        let line = |(node, why): (&NodeId, &String)| {
+            format!("cannot ask node {} for its volumes: {why}", node_name(state, *node))
+        };
+        self.silent.iter().map(line).collect()
+    }
+}
+
+/// The time and the node of a client's call.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Call {
+    /// Cluster time.
+    pub now: TimestampMs,
+    pub wall: TimestampMs,
+    pub node: NodeId,
+}
+
+/// Returns all volumes, sorted by name. An unmanaged name that is in use on several nodes has a row for each of them.
+pub(crate) fn all(state: &State, seen: &Seen, call: Call) -> Vec<pb::VolumeView> {
+    let (survey, mut names) = (Survey::of(state), usage::named(state));
+    let places: BTreeMap<&String, &BTreeSet<NodeId>> = survey.places().collect();
+    names.extend(state.volume_groups().flat_map(|group| group.volumes.iter().cloned()));
+    names.extend(seen.folders.keys().cloned());
+    let (mut views, none) = (Vec::new(), BTreeMap::new());
+    for name in &names {
+        let (group, folders) = (state.group_of_volume(name), seen.folders.get(name).unwrap_or(&none));
+        let homes: BTreeSet<NodeId> = match group {
+            Some(group) => group.owner.into_iter().collect(),
+            None => places.get(name).map(|nodes| (*nodes).clone()).unwrap_or_default(),
+        };
+        let mut rows = homes.clone();
+        if group.is_none() {
+            let is_own = |folder: &pb::NodeVolume| homes.is_empty() || !folder.containers.is_empty();
+            rows.extend(folders.iter().filter(|(_, folder)| is_own(folder)).map(|(node, _)| *node));
+        }
+        let left = folders.iter().filter(|(node, _)| !rows.contains(*node));
+        let mut leftovers: Vec<pb::LeftoverVolume> = left
+            .map(|(node, folder)| pb::LeftoverVolume { node: node_name(state, *node), size: folder.size })
+            .collect();
+        for node in rows.iter().copied().map(Some).chain(rows.is_empty().then_some(None)) {
+            let mut view = view(state, name, node, call);
+            if node.is_some_and(|node| !homes.is_empty() && !homes.contains(&node)) {
+                view.users.clear();
+            }
+            if let Some(folder) = node.and_then(|node| folders.get(&node)) {
+                view.size = folder.size.or(view.size);
+                view.users.extend(folder.containers.iter().cloned());
+            }
+            views.push(pb::VolumeView { leftovers: std::mem::take(&mut leftovers), ..view });
+        }
+    }
+    views
+}
+
+/// Returns one volume with the state of its tasks. Only a managed volume has a node.
+pub(crate) fn one(state: &State, name: &str, call: Call) -> pb::VolumeView {
+    let group = state.group_of_volume(name);
+    let (starting, start_error) = group.and_then(|group| starting(state, group)).unwrap_or_default();
+    pb::VolumeView { starting, start_error, ..view(state, name, group.and_then(|group| group.owner), call) }
+}
+
+fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::VolumeView {
+    let own = state.volume_policy(name).map(|policy| policy.settings.to_pb());
+    let view = pb::VolumeView {
+        name: name.to_owned(),
+        settings: own.clone(),
+        own_settings: own,
+        node: node.map(|node| node_name(state, node)).unwrap_or_default(),
+        is_node_down: node.is_some_and(|id| state.node(id).is_none_or(|node| node.is_lost())),
+        is_here: node == Some(call.node),
+        users: usage::services(state, &[name.to_owned()]).iter().map(|service| service.spec.name.clone()).collect(),
+        now: call.now.0,
+        wall: call.wall.0,
+        ..pb::VolumeView::default()
+    };
+    let Some(group) = state.group_of_volume(name) else { return view };
+    pb::VolumeView {
+        group: Some(group.to_pb()),
+        settings: Some(state.volume_settings(group).to_pb()),
+        // The record has only the sum of the group's volumes.
+        size: (group.volumes.len() == 1 && group.is_marked).then_some(group.size.0),
+        node_names: group
+            .nodes()
+            .into_iter()
+            .chain(others(group))
+            .map(|id| (id.to_string(), node_name(state, id)))
+            .collect(),
+        overdue: backups::overdue(state, group, call.wall).unwrap_or_default(),
+        obstacle: steps::obstacle(state, group).unwrap_or_default(),
+        ..view
+    }
+}
+
+/// Returns the nodes that work for a group, and may not have a copy yet.
+fn others(group: &VolumeGroup) -> impl Iterator<Item = NodeId> + use<> {
+    super::target::destination(group).into_iter().chain(group.backup.running.as_ref().map(|run| run.node))
+}
+
+/// Describes a slot with the group's volumes that should run but does not, and the failure of its task, if any.
+fn starting(state: &State, group: &VolumeGroup) -> Option<(String, String)> {
+    let services = usage::services(state, &group.volumes).into_iter().filter(|service| !service.spec.runs_to_an_end());
+    let mut slots: BTreeMap<(String, Slot), Vec<&Task>> = BTreeMap::new();
+    for task in services.flat_map(|service| state.tasks_of_service(service.id)) {
+        // The slot of a global service on another node has nothing to wait for.
+        let is_elsewhere = matches!(task.slot, Slot::Node(node) if Some(node) != group.owner);
+        if task.desired < DesiredState::Remove && !is_elsewhere && usage::mounts(task, &group.volumes) {
+            slots.entry((task.spec.name.clone(), task.slot)).or_default().push(task);
+        }
+    }
+    slots.values().find_map(|tasks| {
+        let here = || tasks.iter().filter(|task| task.node == group.owner);
+        if here().any(|task| task.is_live() && task.status.state == TaskState::Running) {
+            return None;
+        }
+        let failed = here().find(|task| task.ended_by_itself() && task.status.applied >= group.since);
+        let error = failed.map(|task| format!("{} failed there: {}", task.short_name(), task.status.error));
+        let newest = tasks.iter().max_by_key(|task| (task.is_live(), task.created))?;
+        let name = newest.short_name();
+        let text = match (newest.is_live(), newest.status.error.as_str()) {
+            (false, _) => format!("{name} has no new task yet"),
+            (true, "") => format!("{name} is {}", newest.status.state),
+            (true, why) => format!("{name} is {}: {why}", newest.status.state),
+        };
+        Some((text, error.unwrap_or_default()))
+    })
+}
+
+/// Describes what a drain of this node does with a group of volumes.
+pub(crate) fn drained(state: &State, outlook: Outlook, node: NodeId, seen: &Seen) -> pb::DrainedVolumes {
+    let Outlook { volumes, services, what } = outlook;
+    let (fate, to, why) = match (what, seen.standalone_use(&volumes, node)) {
+        (What::Moves { .. }, Some(why)) | (What::Impossible { why }, _) => (Fate::Impossible, None, why),
+        (What::Moves { to }, None) => (Fate::Moves, Some(to), String::new()),
+        (What::Moving { to }, _) => (Fate::Moving, Some(to), String::new()),
+        (What::Waits, _) => (Fate::Waits, None, String::new()),
+        (What::Leaves { why }, _) => (Fate::Leaves, None, why),
+    };
+    let group = volumes.first().and_then(|name| state.group_of_volume(name));
+    let measured: Option<u64> = volumes.iter().map(|name| seen.folder(name, node)?.size).sum();
+    pb::DrainedVolumes {
+        fate: fate.into(),
+        to: to.map(|to| node_name(state, to)).unwrap_or_default(),
+        why,
+        size: measured.or(group.filter(|group| group.is_marked).map(|group| group.size.0)),
+        is_managed: group.is_some(),
+        volumes,
+        services,
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::orchestrate::harness::{Lab, database};
+
+    /// Returns the answers of nodes, each with a volume, its size and its standalone containers.
+    pub(crate) fn seen(folders: &[(NodeId, &str, u64, &[&str])]) -> Seen {
+        let mut seen = Seen::default();
+        for (node, name, size, containers) in folders {
+            let containers = containers.iter().map(|name| (*name).to_owned()).collect();
+            let folder = pb::NodeVolume { name: (*name).to_owned(), size: Some(*size), containers };
+            seen.folders.entry((*name).to_owned()).or_default().insert(*node, folder);
+        }
+        seen
+    }
+
+    /// Returns a cluster with a running database, its node, and the other worker.
+    pub(crate) fn with_database() -> (Lab, NodeId, NodeId) {
+        let mut lab = Lab::new(2);
+        let db = lab.create(50, database(1));
+        lab.settle();
+        let home = lab.running_nodes(db)[0];
+        (lab, NodeId(home), NodeId(5 - home))
+    }
+
+    #[test]
+    fn a_folder_on_another_node_is_a_leftover_unless_a_container_uses_it() {
+        let (lab, home, other) = with_database();
+        let rows = |containers: &[&str]| {
+            let views =
+                all(&lab.state, &seen(&[(home, "pgdata", 7, &[]), (other, "pgdata", 3, containers)]), Call::default());
+            let mut rows: Vec<_> =
+                views.iter().map(|view| (view.size, view.users.len(), view.leftovers.len())).collect();
+            rows.sort();
+            rows
+        };
+        assert_eq!(rows(&[]), [(Some(7), 1, 1)]);
+        assert_eq!(rows(&["psql", "shell"]), [(Some(3), 2, 0), (Some(7), 1, 0)]);
+    }
+}
