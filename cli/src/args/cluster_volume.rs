@@ -80,7 +80,7 @@ pub struct SettingFlags {
     /// Turn backups off; existing backups stay
     #[arg(long, conflicts_with = "backup")]
     pub no_backup: bool,
-    /// When to back up, as a cron expression [default: @daily]
+    /// When to back up, as a cron expression; the default is @daily
     #[arg(long, value_name = "CRON")]
     pub backup_schedule: Option<String>,
     /// Time zone of the schedule, e.g. Europe/Berlin [default: UTC]

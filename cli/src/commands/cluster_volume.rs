@@ -175,7 +175,7 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
         if let Some(volume) = managed(client, restored).await
             && volume.own_settings == VolumeSettings::default()
             && volume.group.as_ref().is_some_and(is_empty)
-            && let Err(error) = begin(client, restored, Action::Unmanage(Plain {})).await
+            && let Err(error) = remove(client, restored, std::slice::from_ref(restored)).await
         {
             note(&format!("warning: volume {restored} stays without data: {error}\n"));
         }
@@ -186,7 +186,10 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
 /// Restores the volumes whose data is on no node. All restores begin before the command waits for the first one.
 async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting) -> Result<()> {
     let groups = all(client, true).await?.into_iter().filter_map(|volume| {
-        volume.group.filter(|group| group.owner.is_none() && group.volumes.first() == Some(&volume.view.name))
+        let group = volume.group.filter(|group| group.volumes.first() == Some(&volume.view.name))?;
+        // A cluster that was restored on new machines still names the old ones as owners.
+        let is_orphan = matches!(group.phase, Phase::Unconfirmed { .. }) && volume.view.is_node_down;
+        (group.owner.is_none() || is_orphan).then_some(group)
     });
     let (mut begun, mut failed) = (Vec::new(), Vec::new());
     for group in groups.filter(|group| !matches!(group.phase, Phase::Releasing { .. })) {

@@ -14,7 +14,7 @@ use super::services::running_and_desired;
 use crate::core::Core;
 use crate::runs;
 use crate::standings::Standing;
-use crate::volumes::{backups, usage};
+use crate::volumes::backups;
 
 const NODE_STATES: [NodeState; 4] = [NodeState::Unknown, NodeState::Down, NodeState::Ready, NodeState::Disconnected];
 
@@ -44,7 +44,7 @@ fn volume(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampM
     let settings = state.volume_settings(group);
     let standbys = group.replicas.iter().filter(|replica| replica.purpose == Purpose::Standby);
     let ages = standbys.filter_map(|replica| {
-        Some((usage::node_name(state, replica.node), now.since(group.usable_copy(replica.node)?.at).as_secs()))
+        Some((state.node_name(replica.node), now.since(group.usable_copy(replica.node)?.at).as_secs()))
     });
     ManagedVolume {
         name: group.name.clone(),

@@ -67,7 +67,9 @@ pub(super) fn planned(before: &State, after: &State) -> Vec<pb::PlannedVolume> {
 
 #[cfg(test)]
 mod tests {
+    use rswarm_types::ServiceId;
     use rswarm_types::command::StackService;
+    use rswarm_types::service::RegistryAuth;
 
     use super::*;
     use crate::orchestrate::harness::{Lab, database};
@@ -75,7 +77,7 @@ mod tests {
     #[test]
     fn a_volume_without_a_backup_is_mentioned_only_before_its_first_use() {
         let mut lab = Lab::new(1);
-        let service = StackService { spec: database(1).into(), ..StackService::default() };
+        let service = StackService { id: ServiceId(50), spec: database(1).into(), auth: RegistryAuth::default() };
         let change = StackChange { services: vec![service], ..StackChange::default() };
         assert_eq!(unprotected(&lab.state, &change), ["pgdata"]);
         lab.create(50, database(1));

@@ -7,8 +7,7 @@ use rswarm_store::State;
 use rswarm_types::GroupId;
 use rswarm_types::volume::{Origin, Phase, VolumeGroup};
 
-use super::usage::node_name;
-use super::{backups, target};
+use super::backups;
 use crate::core::Core;
 use crate::events::event;
 
@@ -34,7 +33,7 @@ pub(crate) fn of_group(before: &State, after: &State, id: GroupId) -> Option<(St
     }
     for (_, attributes) in &mut all {
         attributes.insert("volumes".into(), group.volumes.join(","));
-        attributes.extend(group.owner.map(|owner| ("node".into(), node_name(after, owner))));
+        attributes.extend(group.owner.map(|owner| ("node".into(), after.node_name(owner))));
     }
     Some((group.name.clone(), all))
 }
@@ -58,18 +57,19 @@ fn changes(state: &State, old: &VolumeGroup, new: &VolumeGroup) -> Vec<Happened>
     let (was, is) = (work(&old.phase), work(&new.phase));
     if new.owned_since != old.owned_since && new.owner.is_some() {
         let action = match new.origin {
+            _ if new.volumes != old.volumes && old.phase == Phase::Ready => "update",
             Origin::Moved { .. } => "move",
             Origin::Restored { .. } => "restore",
             Origin::Promoted { .. } => "failover",
             Origin::Adopted | Origin::Confirmed => "confirm",
         };
-        all.push(happened(action, [("from", old.owner.map(|node| node_name(state, node)).unwrap_or_default())]));
+        all.push(happened(action, [("from", old.owner.map(|node| state.node_name(node)).unwrap_or_default())]));
     } else if let Some(work) = was.filter(|_| was != is) {
         let error = new.outcome.as_ref().map(|outcome| outcome.message.clone()).unwrap_or_default();
         all.push(happened(&format!("{work}_fail"), [("error", error)]));
     }
     if let Some(work) = is.filter(|_| was != is) {
-        let to = target::destination(new).or(new.owner).map(|node| node_name(state, node));
+        let to = new.target().map(|node| state.node_name(node));
         all.push(happened(&format!("{work}_start"), [("to", to.unwrap_or_default())]));
     }
     if let Phase::Unconfirmed { reason, .. } = &new.phase
@@ -103,7 +103,7 @@ pub(crate) async fn tell_overdue(core: Core) {
             if !earlier.contains(&group.id) {
                 let (action, attributes) =
                     happened("backup_overdue", [("reason", why), ("volumes", group.volumes.join(","))]);
-                core.consensus.events().tell(event("volume", &action, group.name.clone(), attributes, wall));
+                core.events.tell(event("volume", &action, group.name.clone(), attributes, wall));
             }
         }
     }

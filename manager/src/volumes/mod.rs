@@ -3,13 +3,14 @@
 mod needed;
 pub use needed::needed;
 
-pub(crate) mod events;
-pub(crate) mod requests;
-pub(crate) mod troubles;
-pub(crate) mod views;
+mod standbys;
+pub mod steps;
 pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
 pub(crate) mod usage;
-mod standbys;
-pub mod steps;
+
+pub(crate) mod events;
+pub(crate) mod requests;
+pub(crate) mod troubles;
+pub(crate) mod views;

@@ -16,7 +16,7 @@ use rswarm_types::volume::{
 };
 use rswarm_types::{Bytes, GroupId, NodeId, Refusal, RequestId, TimestampMs};
 
-use super::usage::{self, node_name};
+use super::usage;
 use super::views::{Call, Seen};
 use super::{backups, target};
 use crate::schedule;
@@ -223,7 +223,7 @@ impl Planner<'_> {
         let nodes: Vec<NodeId> =
             self.wish.seen.folders.get(name).into_iter().flat_map(|on| on.keys()).copied().collect();
         if home.is_none() && nodes.len() > 1 {
-            let nodes: Vec<String> = nodes.iter().map(|node| node_name(&self.state, *node)).collect();
+            let nodes: Vec<String> = nodes.iter().map(|node| self.state.node_name(*node)).collect();
             let why = format!("nodes {} all have a volume {name}; remove the outdated ones first", nodes.join(", "));
             return Err(self.cannot(verb, &why));
         }
@@ -241,7 +241,7 @@ impl Planner<'_> {
     /// Checks that the owner is up, and that no standalone container there mounts the group's volumes.
     fn check_owner(&self, verb: &str, group: &VolumeGroup) -> Result<(), Refusal> {
         let Some(owner) = group.owner else { return Ok(()) };
-        let (seen, node) = (self.wish.seen, node_name(&self.state, owner));
+        let (seen, node) = (self.wish.seen, self.state.node_name(owner));
         let why = match seen.silent.get(&owner) {
             _ if !self.is_up(owner) => Some(format!(
                 "its node {node} is not ready\n       wait for the node, or continue with a standby copy: rswarm volume \
@@ -277,7 +277,7 @@ impl Planner<'_> {
     ) -> Result<Option<VolumeChange>, Refusal> {
         let name = self.name;
         if let Phase::Copying(moving) | Phase::Stopping(moving) = &group.phase {
-            let text = format!("already moving to {}", node_name(&self.state, moving.to));
+            let text = format!("already moving to {}", self.state.node_name(moving.to));
             if to.is_some_and(|to| to != moving.to) || limit.0 > 0 && limit != moving.limit {
                 return Err(self.cannot(
                     "move",
@@ -293,7 +293,7 @@ impl Planner<'_> {
             );
         };
         if to == Some(owner) && group.phase == Phase::Ready {
-            self.note(format!("volume {name} is already on {}", node_name(&self.state, owner)));
+            self.note(format!("volume {name} is already on {}", self.state.node_name(owner)));
             self.plan.adoption = None;
             self.plan.answer.is_unchanged = true;
             return Ok(None);
@@ -319,7 +319,7 @@ impl Planner<'_> {
         let group = self.managed()?;
         match &group.phase {
             Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => {
-                let on = group.owner.map(|owner| format!("; it is on {}", node_name(&self.state, owner)));
+                let on = group.owner.map(|owner| format!("; it is on {}", self.state.node_name(owner)));
                 let why = format!("no move, restore or failover is under way{}", on.unwrap_or_default());
                 return Err(self.cannot("cancel the work on", &why));
             }
@@ -423,12 +423,16 @@ impl Planner<'_> {
         if is_new && (group.owner.is_some() || group.volumes.len() > 1) {
             return Err(self.cannot("restore", &format!("volume {name} exists already; choose another name for --as")));
         }
-        self.check_owner("restore", &group)?;
+        // The state decides whether an unconfirmed volume may be restored without its former node.
+        let owner = group.owner.filter(|owner| self.is_up(*owner));
+        if owner.is_some() || group.phase == Phase::Ready {
+            self.check_owner("restore", &group)?;
+        }
         let given =
             Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
-        let to = match kept_on.or(given).or(group.owner) {
-            Some(node) if Some(node) == group.owner => Ok(node),
+        let to = match kept_on.or(given).or(owner) {
+            Some(node) if Some(node) == owner => Ok(node),
             Some(node) => fits(node),
             // A container that examines the new volume most likely runs where the user is.
             None if is_new && fits(self.wish.call.node).is_ok() => Ok(self.wish.call.node),
@@ -436,7 +440,7 @@ impl Planner<'_> {
         };
         let to = to.map_err(|why| self.cannot("restore", &why))?;
         self.note_others(&group, "are restored");
-        if group.owner.is_some() {
+        if owner.is_some() {
             self.note(format!("the present data of volume {name} will stay as a kept copy"));
         }
         Ok(step(&group, Step::BeginRestore { to, source }))
@@ -481,8 +485,8 @@ impl Planner<'_> {
             Phase::Fencing { to } => *to,
             _ => self.best_standby(&group)?,
         };
-        let (node, is_unconfirmed) = (node_name(&self.state, to), matches!(group.phase, Phase::Unconfirmed { .. }));
-        let owner = group.owner.map_or_else(|| "its former node".into(), |owner| node_name(&self.state, owner));
+        let (node, is_unconfirmed) = (self.state.node_name(to), matches!(group.phase, Phase::Unconfirmed { .. }));
+        let owner = group.owner.map_or_else(|| "its former node".into(), |owner| self.state.node_name(owner));
         let is_fencing = matches!(group.phase, Phase::Fencing { .. });
         if !is_unconfirmed && !is_fencing && group.owner.is_some_and(|owner| self.is_up(owner)) {
             self.note(format!("nothing will be lost: {owner} is up, so volume {name} moves to {node}"));
@@ -496,7 +500,8 @@ impl Planner<'_> {
             time(copy.wall),
             age(copy.at, self.wish.call.now)
         );
-        let is_safe = wanted.is_owner_off || group.has_lease || is_unconfirmed || group.owner.is_none();
+        let has_stopped = group.owner.is_none_or(|owner| group.answer(owner).is_some());
+        let is_safe = wanted.is_owner_off || group.has_lease || has_stopped;
         let advice =
             format!("rswarm cannot stop the tasks on {owner}: switch that host off, and then add --owner-is-off");
         if !is_safe && !self.wish.request.is_dry_run {
@@ -558,20 +563,21 @@ impl Planner<'_> {
         Ok(step(&group, Step::Release { removes_data: false }))
     }
 
-    fn remove(&self, named: &[String]) -> Result<VolumeChange, Refusal> {
+    fn remove(&mut self, named: &[String]) -> Result<VolumeChange, Refusal> {
         let group = self.managed()?;
-        let refuse = |why: String| Err(self.cannot("remove", &why));
-        if let Some(service) = usage::services(&self.state, &group.volumes).first() {
-            return refuse(format!("service {} uses it", service.spec.name));
-        }
-        if let Some(task) = group.volumes.iter().flat_map(|name| usage::users(&self.state, name)).next() {
-            return refuse(format!("task {} has not stopped yet", task.short_name()));
-        }
         if group.volumes.iter().any(|name| !named.contains(name)) {
             let all = group.volumes.join(" ");
-            return refuse(format!(
-                "it is managed together with others\n       remove them all: rswarm volume rm --cluster {all}"
-            ));
+            let why = format!("it is managed together with others\n       remove them all: rswarm volume rm --cluster {all}");
+            return Err(self.cannot("remove", &why));
+        }
+        let service = usage::services(&self.state, &group.volumes).first().map(|service| service.spec.name.clone());
+        let task = group.volumes.iter().flat_map(|name| usage::users(&self.state, name)).next().map(|task| task.short_name());
+        match (group.owner, service, task) {
+            // This is how a user gives up data that is lost.
+            (None, Some(service), _) => self.note(format!("service {service} will start with an empty volume")),
+            (_, Some(service), _) => return Err(self.cannot("remove", &format!("service {service} uses it"))),
+            (Some(_), _, Some(task)) => return Err(self.cannot("remove", &format!("task {task} has not stopped yet"))),
+            _ => {}
         }
         self.check_owner("remove", &group)?;
         Ok(step(&group, Step::Release { removes_data: true }))

@@ -8,7 +8,7 @@ use rswarm_types::parse::format_duration;
 use rswarm_types::volume::{Phase, Purpose, StandbySettings, VolumeGroup};
 
 use super::requests::{age, time};
-use super::usage::{Survey, node_name};
+use super::usage::Survey;
 use super::{backups, steps};
 use crate::diagnose::{Check, Finding};
 
@@ -72,24 +72,19 @@ fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Timestam
     let (settings, inspect) = (state.volume_settings(group), format!("rswarm volume inspect {name}"));
     let mut found = Vec::new();
     let mut add = |code, is_fault, problem: String, advice: String| {
-        let nodes = group.owner.map(|owner| node_name(state, owner)).into_iter().collect();
+        let nodes = group.owner.map(|owner| state.node_name(owner)).into_iter().collect();
         let problem = format!("volume {}: {problem}", group.volumes.join(", "));
         found.push(Finding { nodes, ..finding(code, is_fault, problem, advice) });
     };
-    let is_ready = group.phase == Phase::Ready;
-    let lost = group.owner.filter(|owner| is_ready && state.node(*owner).is_none_or(|node| node.is_lost()));
-    match (steps::obstacle(state, group), lost) {
-        (Some(why), _) => add("volume-unavailable", true, why, inspect.clone()),
-        (None, Some(owner)) => {
-            let advice =
-                format!("start the node, or see what a failover loses: rswarm volume failover --dry-run {name}");
-            add("volume-unavailable", true, format!("its node {} is down", node_name(state, owner)), advice);
-        }
-        (None, None) if is_ready && group.owner.is_none() => {
-            add("volume-unavailable", true, "no node has its data".into(), format!("rswarm volume restore {name}"));
-        }
-        (None, None) if !group.problem.is_empty() => add("volume-error", true, group.problem.clone(), inspect.clone()),
-        (None, None) => {}
+    let is_up = group.owner.and_then(|owner| state.node(owner)).is_some_and(|node| !node.is_lost());
+    if let Some(why) = steps::obstacle(state, group) {
+        let (code, is_fault) = match group.phase {
+            Phase::Releasing { .. } => ("volume-releasing", false),
+            _ if !is_up || !group.may_start() => ("volume-unavailable", true),
+            _ if !group.problem.is_empty() => ("volume-error", true),
+            _ => ("standby-missing", false),
+        };
+        add(code, is_fault, why, inspect.clone());
     }
     let again = format!("remove the cause, and try again: rswarm volume backup {name}");
     if let Some(last) = group.backup.last.as_ref().filter(|last| !last.error.is_empty() && settings.backup.is_some()) {
@@ -100,10 +95,10 @@ fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Timestam
     if let Some(why) = backups::overdue(state, group, wall) {
         add("backup-overdue", true, why, again);
     }
-    let is_settled = is_ready && lost.is_none() && group.owner.is_some();
+    let is_settled = is_up && group.phase == Phase::Ready;
     if let Some(wanted) = settings.standby.as_ref().filter(|_| is_settled) {
-        for (code, problem) in of_standbys(state, group, wanted, now) {
-            add(code, false, problem, inspect.clone());
+        for problem in outdated(state, group, wanted, now) {
+            add("standby-outdated", false, problem, inspect.clone());
         }
     }
     if settings.failover.is_some() && is_settled && !group.has_lease && now.since(group.since) > GRACE {
@@ -111,7 +106,7 @@ fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Timestam
         add("failover-inactive", false, problem, inspect);
     }
     for kept in group.kept.iter().filter(|kept| !kept.is_removing) {
-        let (id, node) = (kept.id.short(), node_name(state, kept.node));
+        let (id, node) = (kept.id.short(), state.node_name(kept.node));
         let problem = format!("{node} has the kept copy {id} of {} ({}): {}", time(kept.wall), kept.size, kept.reason);
         let advice = format!(
             "read it: rswarm volume restore --kept {id} --as NAME {name}; delete it: rswarm volume rm --kept {id}"
@@ -121,21 +116,10 @@ fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Timestam
     found
 }
 
-/// Returns the standbys of a group that are missing, failing or outdated.
-fn of_standbys(
-    state: &State,
-    group: &VolumeGroup,
-    wanted: &StandbySettings,
-    now: TimestampMs,
-) -> Vec<(&'static str, String)> {
-    let standbys: Vec<_> = group.replicas.iter().filter(|replica| replica.purpose == Purpose::Standby).collect();
+/// Describes the standbys of a group that are outdated, or whose last copy has failed.
+fn outdated(state: &State, group: &VolumeGroup, wanted: &StandbySettings, now: TimestampMs) -> Vec<String> {
     let mut found = Vec::new();
-    if standbys.len() < wanted.copies as usize {
-        let text =
-            format!("it has {} of {} standby copies, because no other node is suitable", standbys.len(), wanted.copies);
-        found.push(("standby-missing", text));
-    }
-    for replica in standbys {
+    for replica in group.replicas.iter().filter(|replica| replica.purpose == Purpose::Standby) {
         let copy = group.usable_copy(replica.node);
         let is_old = copy.is_some_and(|copy| now.since(copy.at) > wanted.every.saturating_mul(2).saturating_add(GRACE));
         if is_old || !replica.problem.is_empty() {
@@ -144,7 +128,7 @@ fn of_standbys(
                 "" => format!("its interval is {}", format_duration(wanted.every)),
                 problem => format!("the last copy failed: {problem}"),
             };
-            found.push(("standby-outdated", format!("the standby on {} {has}; {why}", node_name(state, replica.node))));
+            found.push(format!("the standby on {} {has}; {why}", state.node_name(replica.node)));
         }
     }
     found
@@ -159,14 +143,12 @@ mod tests {
     use crate::orchestrate::harness::Lab;
 
     #[test]
-    fn a_standby_is_reported_if_it_is_missing_or_older_than_two_intervals() {
+    fn a_standby_is_reported_a_minute_after_two_intervals() {
         let lab = Lab::new(2);
         let replica = Replica { node: NodeId(3), copy: Some(CopyLabel::default()), ..Replica::default() };
         let group = VolumeGroup { owner: Some(NodeId(2)), replicas: vec![replica], ..VolumeGroup::default() };
-        let told = |copies, now| of_standbys(&lab.state, &group, &StandbySettings::new(copies), TimestampMs(now));
-        assert!(told(1, 180_000).is_empty());
-        let outdated = "the standby on n3 is 3m1s old; its interval is 1m0s".to_owned();
-        assert_eq!(told(1, 181_000), [("standby-outdated", outdated)]);
-        assert_eq!(told(2, 0)[0].0, "standby-missing");
+        let told = |now| outdated(&lab.state, &group, &StandbySettings::new(1), TimestampMs(now));
+        assert!(told(180_000).is_empty());
+        assert_eq!(told(181_000), ["the standby on n3 is 3m1s old; its interval is 1m0s"]);
     }
 }

@@ -11,7 +11,7 @@ use rswarm_types::volume::VolumeGroup;
 use rswarm_types::{NodeId, TimestampMs};
 
 use super::drain::{Outlook, What};
-use super::usage::{self, Survey, node_name};
+use super::usage::{self, Survey};
 use super::{backups, steps};
 
 /// What nodes have said about their volumes.
@@ -41,7 +41,7 @@ impl Seen {
     /// Returns a line for each node that has not answered.
     pub fn warnings(&self, state: &State) -> Vec<String> {
         let line = |(node, why): (&NodeId, &String)| {
-            format!("cannot ask node {} for its volumes: {why}", node_name(state, *node))
+            format!("cannot ask node {} for its volumes: {why}", state.node_name(*node))
         };
         self.silent.iter().map(line).collect()
     }
@@ -76,7 +76,7 @@ pub(crate) fn all(state: &State, seen: &Seen, call: Call) -> Vec<pb::VolumeView>
         }
         let left = folders.iter().filter(|(node, _)| !rows.contains(*node));
         let mut leftovers: Vec<pb::LeftoverVolume> = left
-            .map(|(node, folder)| pb::LeftoverVolume { node: node_name(state, *node), size: folder.size })
+            .map(|(node, folder)| pb::LeftoverVolume { node: state.node_name(*node), size: folder.size })
             .collect();
         for node in rows.iter().copied().map(Some).chain(rows.is_empty().then_some(None)) {
             let mut view = view(state, name, node, call);
@@ -106,7 +106,7 @@ fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::Volu
         name: name.to_owned(),
         settings: own.clone(),
         own_settings: own,
-        node: node.map(|node| node_name(state, node)).unwrap_or_default(),
+        node: node.map(|node| state.node_name(node)).unwrap_or_default(),
         is_node_down: node.is_some_and(|id| state.node(id).is_none_or(|node| node.is_lost())),
         is_here: node == Some(call.node),
         users: usage::services(state, &[name.to_owned()]).iter().map(|service| service.spec.name.clone()).collect(),
@@ -123,18 +123,13 @@ fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::Volu
         node_names: group
             .nodes()
             .into_iter()
-            .chain(others(group))
-            .map(|id| (id.to_string(), node_name(state, id)))
+            .chain(group.target())
+            .map(|id| (id.to_string(), state.node_name(id)))
             .collect(),
         overdue: backups::overdue(state, group, call.wall).unwrap_or_default(),
         obstacle: steps::obstacle(state, group).unwrap_or_default(),
         ..view
     }
-}
-
-/// Returns the nodes that work for a group, and may not have a copy yet.
-fn others(group: &VolumeGroup) -> impl Iterator<Item = NodeId> + use<> {
-    super::target::destination(group).into_iter().chain(group.backup.running.as_ref().map(|run| run.node))
 }
 
 /// Describes a slot with the group's volumes that should run but does not, and the failure of its task, if any.
@@ -180,7 +175,7 @@ pub(crate) fn drained(state: &State, outlook: Outlook, node: NodeId, seen: &Seen
     let measured: Option<u64> = volumes.iter().map(|name| seen.folder(name, node)?.size).sum();
     pb::DrainedVolumes {
         fate: fate.into(),
-        to: to.map(|to| node_name(state, to)).unwrap_or_default(),
+        to: to.map(|to| state.node_name(to)).unwrap_or_default(),
         why,
         size: measured.or(group.filter(|group| group.is_marked).map(|group| group.size.0)),
         is_managed: group.is_some(),
