@@ -200,6 +200,7 @@ impl Worker {
                 };
             }
             Some(What::ListVolumes(order)) => return self.answer_volumes(order, caller).await,
+            Some(What::ReceiveVolumes(order)) => return self.inner.host.offer_volumes(order, caller).await,
             Some(what @ (What::Build(_) | What::ReadBuildCache(_))) => {
                 return self.inner.host.order_build(BuildOrder { what, caller }).await;
             }
