@@ -522,16 +522,16 @@ impl Host for RealHost {
         let _ = self.builds.send(order).await;
     }
 
-    async fn list_volumes(&self, order: pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
-        crate::volume_list::folders(&self.volumes, order).await
-    }
-
     fn volumes(self: Arc<Self>) -> Option<Arc<dyn VolumeHost>> {
         self.credentials.is_some().then_some(self as _)
     }
 
     async fn offer_volumes(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
         self.managed.offer(order, caller).await;
+    }
+
+    async fn list_volumes(&self, order: pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
+        crate::volume_list::folders(&self.volumes, order).await
     }
 
     async fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) {
