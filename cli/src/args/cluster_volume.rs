@@ -75,7 +75,7 @@ pub struct SettingFlags {
     #[arg(long, value_name = "DURATION")]
     pub max_pause: Option<String>,
     /// Back up the volume to this backup target
-    #[arg(long, value_name = "TARGET")]
+    #[arg(long, value_name = "BACKUP_TARGET")]
     pub backup: Option<String>,
     /// Turn backups off; existing backups stay
     #[arg(long, conflicts_with = "backup")]
@@ -155,10 +155,10 @@ pub struct Restore {
     #[arg(long = "as", value_name = "NAME")]
     pub new_name: Option<String>,
     /// Use this backup target [default: the one in the volume's settings]
-    #[arg(long, value_name = "TARGET")]
-    pub from: Option<String>,
+    #[arg(long, value_name = "BACKUP_TARGET")]
+    pub target: Option<String>,
     /// Use the kept copy with this ID instead of a backup
-    #[arg(long, value_name = "ID", conflicts_with_all = ["at", "from", "node"])]
+    #[arg(long, value_name = "ID", conflicts_with_all = ["at", "target", "node"])]
     pub kept: Option<String>,
     /// Restore on this node [default: the volume's node, or one that suits its tasks]
     #[arg(long, value_name = "NODE")]

@@ -146,14 +146,14 @@ pub async fn backup(client: &Client, args: Backup) -> Result<()> {
 
 pub async fn restore(client: &Client, args: Restore) -> Result<()> {
     let at = args.at.as_deref().map(|text| logs::moment("--at", text, Timestamp::now())).transpose()?;
-    let given = [("--as", &args.new_name), ("--from", &args.from), ("--kept", &args.kept), ("--node", &args.node)];
+    let given = [("--as", &args.new_name), ("--target", &args.target), ("--kept", &args.kept), ("--node", &args.node)];
     // An unset variable in a script must not turn a trial into a restore of the original.
     if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
         return Err(Error::Usage(format!("invalid {flag} \"\": a value is required")));
     }
     let wanted = request::Restore {
         at: at.map(|at| at / NS_PER_MS),
-        target: args.from.unwrap_or_default(),
+        target: args.target.unwrap_or_default(),
         kept: args.kept.unwrap_or_default(),
         new_name: args.new_name.clone().unwrap_or_default(),
         node: args.node.unwrap_or_default(),

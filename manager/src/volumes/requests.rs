@@ -408,7 +408,7 @@ impl Planner<'_> {
 
     fn restore(&mut self, wanted: &asked::Restore) -> Result<VolumeChange, Refusal> {
         let is_new = !wanted.new_name.is_empty();
-        let (source, kept_on) = self.source(wanted, is_new.then(|| self.name.to_owned()))?;
+        let (source, source_node) = self.source(wanted, is_new.then(|| self.name.to_owned()))?;
         let name = if is_new { wanted.new_name.as_str() } else { self.name };
         if let Some(problem) = validate::volume_name(name) {
             return Err(Refusal::invalid("volume", problem));
@@ -430,8 +430,12 @@ impl Planner<'_> {
         }
         let given =
             Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
+        if let Some(node) = source_node.filter(|node| given.is_some_and(|given| given != *node)) {
+            let why = format!("only node {} can read that data; restore it there, and then move it", self.state.node_name(node));
+            return Err(self.cannot("restore", &why));
+        }
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
-        let to = match kept_on.or(given).or(owner) {
+        let to = match given.or(source_node).or(owner) {
             Some(node) if Some(node) == owner => Ok(node),
             Some(node) => fits(node),
             // A container that examines the new volume most likely runs where the user is.
@@ -440,13 +444,16 @@ impl Planner<'_> {
         };
         let to = to.map_err(|why| self.cannot("restore", &why))?;
         self.note_others(&group, "are restored");
+        if owner != Some(to) {
+            self.note(format!("volume {name} will be on {}", self.state.node_name(to)));
+        }
         if owner.is_some() {
             self.note(format!("the present data of volume {name} will stay as a kept copy"));
         }
         Ok(step(&group, Step::BeginRestore { to, source }))
     }
 
-    /// Returns the data to restore, and the node that has it if it is a kept copy.
+    /// Returns the data to restore, and its node if no other one can read it.
     fn source(
         &self,
         wanted: &asked::Restore,
@@ -470,12 +477,12 @@ impl Planner<'_> {
         };
         let given = Some(wanted.target.clone()).filter(|target| !target.is_empty());
         let target = given.or(settings.map(|backup| backup.target)).ok_or_else(|| {
-            self.cannot("restore", "it has no backup target; name the one with its backups: --from TARGET")
+            self.cannot("restore", "it has no backup target; name the one with its backups: --target NAME")
         })?;
-        if state.backup_target(&target).is_none() {
-            return Err(Refusal::invalid(format!("--from \"{target}\""), no_target(state)));
-        }
-        Ok((RestoreSource::Backup { target, repository, at: wanted.at.map(TimestampMs), volume }, None))
+        let Some(record) = state.backup_target(&target) else {
+            return Err(Refusal::invalid(format!("--target \"{target}\""), no_target(state)));
+        };
+        Ok((RestoreSource::Backup { target, repository, at: wanted.at.map(TimestampMs), volume }, record.node))
     }
 
     fn failover(&mut self, wanted: &asked::Failover) -> Result<Option<VolumeChange>, Refusal> {

@@ -93,7 +93,7 @@ fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Timestam
         add("backup-failed", last.snapshot.is_empty(), problem, again.clone());
     }
     if let Some(why) = backups::overdue(state, group, wall) {
-        add("backup-overdue", true, why, again);
+        add("backup-overdue", true, format!("its backup is overdue: {why}"), again);
     }
     let is_settled = is_up && group.phase == Phase::Ready;
     if let Some(wanted) = settings.standby.as_ref().filter(|_| is_settled) {
