@@ -431,7 +431,10 @@ impl Planner<'_> {
         let given =
             Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
         if let Some(node) = source_node.filter(|node| given.is_some_and(|given| given != *node)) {
-            let why = format!("only node {} can read that data; restore it there, and then move it", self.state.node_name(node));
+            let why = format!(
+                "only node {} can read that data; restore it there, and then move it",
+                self.state.node_name(node)
+            );
             return Err(self.cannot("restore", &why));
         }
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
@@ -574,11 +577,13 @@ impl Planner<'_> {
         let group = self.managed()?;
         if group.volumes.iter().any(|name| !named.contains(name)) {
             let all = group.volumes.join(" ");
-            let why = format!("it is managed together with others\n       remove them all: rswarm volume rm --cluster {all}");
+            let why =
+                format!("it is managed together with others\n       remove them all: rswarm volume rm --cluster {all}");
             return Err(self.cannot("remove", &why));
         }
         let service = usage::services(&self.state, &group.volumes).first().map(|service| service.spec.name.clone());
-        let task = group.volumes.iter().flat_map(|name| usage::users(&self.state, name)).next().map(|task| task.short_name());
+        let task =
+            group.volumes.iter().flat_map(|name| usage::users(&self.state, name)).next().map(|task| task.short_name());
         match (group.owner, service, task) {
             // This is how a user gives up data that is lost.
             (None, Some(service), _) => self.note(format!("service {service} will start with an empty volume")),

@@ -75,9 +75,8 @@ pub(crate) fn all(state: &State, seen: &Seen, call: Call) -> Vec<pb::VolumeView>
             rows.extend(folders.iter().filter(|(_, folder)| is_own(folder)).map(|(node, _)| *node));
         }
         let left = folders.iter().filter(|(node, _)| !rows.contains(*node));
-        let mut leftovers: Vec<pb::LeftoverVolume> = left
-            .map(|(node, folder)| pb::LeftoverVolume { node: state.node_name(*node), size: folder.size })
-            .collect();
+        let mut leftovers: Vec<pb::LeftoverVolume> =
+            left.map(|(node, folder)| pb::LeftoverVolume { node: state.node_name(*node), size: folder.size }).collect();
         for node in rows.iter().copied().map(Some).chain(rows.is_empty().then_some(None)) {
             let mut view = view(state, name, node, call);
             if node.is_some_and(|node| !homes.is_empty() && !homes.contains(&node)) {
