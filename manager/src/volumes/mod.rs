@@ -9,3 +9,8 @@ pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
 pub(crate) mod usage;
+
+pub(crate) mod events;
+pub(crate) mod requests;
+pub(crate) mod troubles;
+pub(crate) mod views;
