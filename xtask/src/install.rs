@@ -60,6 +60,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("pebble", "pebble"),
     package("prometheus", "prometheus"),
     package("python3-docker", "/var/lib/dpkg/info/python3-docker.list"),
+    package("python3-pip", "pip3"),
     package("rpm", "rpmbuild"),
     package("runc", "runc"),
     package("strace", "strace"),

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
 mod advisories;
+mod backup;
 mod bench;
 mod ci;
 mod demo;

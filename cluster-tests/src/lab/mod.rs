@@ -4,6 +4,7 @@
 //! parent, and a link to a switch. Rules on the switch can cut links. Everything that a lab creates can be found by its
 //! name, so other processes can remove it later.
 
+pub mod backup;
 mod cgroup;
 pub mod cluster;
 mod command;

@@ -43,6 +43,7 @@ pub fn run() -> Result<ExitCode> {
 
 /// Builds all archives whose recipe or packages have changed.
 pub fn build() -> Result<()> {
+    crate::backup::unpack_restic()?;
     let stale = stale()?;
     if stale.is_empty() {
         return Ok(());

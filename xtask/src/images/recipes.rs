@@ -30,13 +30,23 @@ pub struct Layer {
     pub below: &'static [&'static str],
     /// Additional files: path, mode and content.
     pub files: &'static [(&'static str, u32, &'static str)],
+    /// Programs that Debian 12 lacks: the path in the layer, and the path below the folder of unpacked packages.
+    pub programs: &'static [(&'static str, &'static str)],
     pub links: &'static [(&'static str, &'static str)],
     pub folders: &'static [(&'static str, u32)],
     pub has_busybox_links: bool,
 }
 
-const EMPTY: Layer =
-    Layer { name: "", packages: &[], below: &[], files: &[], links: &[], folders: &[], has_busybox_links: false };
+const EMPTY: Layer = Layer {
+    name: "",
+    packages: &[],
+    below: &[],
+    files: &[],
+    programs: &[],
+    links: &[],
+    folders: &[],
+    has_busybox_links: false,
+};
 
 /// Image configuration. It contains only the fields that these images need.
 #[derive(Debug, Default)]
@@ -91,7 +101,14 @@ const ACCOUNTS: &[(&str, u32, &str)] = &[
 
 /// Returns all images, in the order in which they are built.
 pub fn all() -> Vec<Image> {
-    vec![busybox("busybox", None), busybox("busybox-health", Some(IS_HEALTHY)), nginx(), redis(), counter_web()]
+    vec![
+        busybox("busybox", None),
+        busybox("busybox-health", Some(IS_HEALTHY)),
+        nginx(),
+        redis(),
+        counter_web(),
+        restic(),
+    ]
 }
 
 /// Health check that fails as soon as the file /tmp/sick exists.
@@ -186,6 +203,18 @@ fn redis() -> Image {
             ..Config::default()
         },
         verify: &["/usr/bin/redis-server", "--version"],
+    }
+}
+
+/// Returns an image for `backup-target create --image`.
+fn restic() -> Image {
+    let layer = Layer { name: "restic", programs: &[("usr/bin/restic", crate::backup::RESTIC)], ..EMPTY };
+    Image {
+        name: "restic",
+        tag: "0.18",
+        layers: vec![base(), layer],
+        config: Config { entrypoint: &["restic"], env: &[PATH], ..Config::default() },
+        verify: &["/usr/bin/restic", "version"],
     }
 }
 

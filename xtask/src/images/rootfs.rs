@@ -52,6 +52,11 @@ pub fn fill(work: &Path, root: &Path, layer: &Layer) -> Result<()> {
         std::fs::write(&path, text)?;
         chmod(&path, *mode)?;
     }
+    for (path, source) in layer.programs {
+        let path = root.join(path);
+        std::fs::create_dir_all(path.parent().unwrap_or(root))?;
+        std::fs::copy(sh::target_dir().join("unpacked").join(source), path)?;
+    }
     for (path, target) in layer.links {
         let path = root.join(path);
         let _ = std::fs::remove_file(&path);

@@ -41,6 +41,7 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
     if !is_quick && rights == Rights::Hosts {
         images::build()?;
         docker::unpack_clients()?;
+        crate::backup::unpack_s3()?;
     }
     sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
     let skipped = Skipped::new(rights, reason, is_quick)?;
