@@ -222,7 +222,7 @@ pub async fn newest_for_node(
     Ok(holdings.for_node(&request, asker))
 }
 
-/// Sends an order about its images to a node, and returns the node's output or the reason for the failure.
+/// Sends an order that names no container to a node, and returns the node's output or the reason for the failure.
 pub async fn order_node(core: &Core, peers: &GrpcPeers, node: NodeId, what: What) -> Result<Vec<u8>, String> {
     let lost = || "the connection was lost".to_owned();
     let mut entry = call(core, peers, node).await?;

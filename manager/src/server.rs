@@ -297,6 +297,18 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
             .map(Response::new)
     }
 
+    async fn get_repository_access(
+        &self,
+        request: Request<pb::RepositoryAccessRequest>,
+    ) -> Answer<pb::RepositoryAccess> {
+        let node = node_of(&self.core, &request)?.node;
+        let pb::RepositoryAccessRequest { group, is_restore } = request.into_inner();
+        let group = Wire::from_pb(group).map_err(status::from_wire)?;
+        let state = self.core.consensus.read().await.map_err(Status::from)?.state;
+        let access = crate::volumes::repositories::access_for_node(&state, node, group, is_restore);
+        access.map(Response::new).map_err(Status::failed_precondition)
+    }
+
     async fn needed_images(&self, request: Request<pb::NeededImagesRequest>) -> Answer<pb::NeededImagesReply> {
         node_of(&self.core, &request)?;
         let snapshot = self.core.consensus.read().await.map_err(Status::from)?;

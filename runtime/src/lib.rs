@@ -26,6 +26,7 @@ mod oci;
 mod seccomp;
 mod state;
 mod sys;
+mod tied;
 mod user;
 mod user_map;
 mod user_namespace;
@@ -43,12 +44,13 @@ pub use plan::{
 };
 pub use rswarm_image::{Blocking, blocking, blocking_in};
 pub use runtime::{
-    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, OpenError, OperateError, Outcome,
-    OutwardHalf, Runtime, RuntimeConfig, StartError, StartErrorKind, Started, States,
+    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, OpenError, OperateError,
+    Outcome, OutwardHalf, Runtime, RuntimeConfig, StartError, StartErrorKind, Started, States,
 };
 pub use shim::shim_main;
 pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, container_plan, stop_signal};
 pub use state::Backend;
+pub use tied::tied_main;
 pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;

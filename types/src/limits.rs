@@ -214,6 +214,8 @@ pub const STANDBY_EVERY_MS: u64 = 60_000;
 pub const TRANSFERS_MAX: usize = 2;
 /// Default time for which a copy may freeze tasks, in milliseconds.
 pub const MAX_PAUSE_MS: u64 = 5_000;
+/// Maximum duration of a backup, and of each restic command, in milliseconds.
+pub const BACKUP_RUN_MS: u64 = 48 * 3_600_000;
 /// Default timeout of a backup's hook, in milliseconds.
 pub const HOOK_TIMEOUT_MS: u64 = 60_000;
 /// Default age up to which automatic failover accepts a standby copy, in milliseconds.

@@ -192,6 +192,7 @@ impl Worker {
             Some(What::ReadBlob(part) | What::ReadBaseImage(part)) => {
                 return self.inner.host.give_part(part, caller).await;
             }
+            Some(What::Repository(order)) => return self.inner.host.use_repository(order, caller).await,
             Some(what @ (What::FindImage(_) | What::KeepImage(_))) => {
                 return match (self.inner.host.cluster_images(), what) {
                     (Some(images), What::FindImage(order)) => images.answer_find(order, caller).await,
@@ -349,6 +350,7 @@ fn question_of(what: What) -> Result<Question, String> {
         What::Ports(_) | What::Event(_) | What::Pause(_) | What::Rename(_) | What::Update(_) | What::NewUpdate(_) => {
             return Err("this order does not concern the processes or files in a container".to_owned());
         }
+        What::Repository(_) => return Err("a request about backups must not name a container".to_owned()),
         What::Processes(pb::ProcessesOrder { ps_args }) => return Ok(Question::Processes(ps_args)),
         What::Usage(pb::UsageOrder {}) => return Ok(Question::Usage),
         What::ReadBlob(_) | What::FindImage(_) | What::KeepImage(_) => {

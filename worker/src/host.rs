@@ -257,6 +257,11 @@ pub trait Host: Send + Sync + 'static {
         Err("this host does not build images".to_owned())
     }
 
+    /// Runs restic for a manager, which tests a backup target or lists its backups.
+    async fn use_repository(&self, _order: pb::RepositoryOrder, caller: Caller) {
+        caller.refuse(pb::EnterFailure::Other, "this host cannot run restic".to_owned()).await;
+    }
+
     /// Passes a request from the build of another node on to this node's builder.
     async fn order_build(&self, order: BuildOrder) {
         order.caller.refuse(pb::EnterFailure::Other, "this host does not build images".to_owned()).await;

@@ -10,6 +10,7 @@
 
 mod worker;
 
+pub mod backup;
 pub mod host;
 pub mod link;
 pub mod local;

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::agent::{Agent, Event, Standalones};
+use crate::backup::Restic;
 use crate::edge::Edge;
 use crate::enter::BuildOrder;
 use crate::examine::Disk;
@@ -46,6 +47,8 @@ use crate::tunnel_keys::KeyKeeper;
 use crate::worker::{Inner, Worker};
 
 const LEDGER: &str = "ledger";
+/// Folder for restic's cache, below the data folder.
+const RESTIC: &str = "restic";
 /// Folder for records of standalone containers, below the data folder.
 const STANDALONE: &str = "standalone";
 /// Folder for the containers' secrets and configs, below the run folder.
@@ -168,6 +171,12 @@ impl WorkerConfig {
         RealHost {
             node,
             runtime: self.runtime.clone(),
+            restic: Restic::new(
+                self.exe.clone(),
+                self.data_dir.join(RESTIC),
+                self.runtime.clone(),
+                self.images.clone(),
+            ),
             seen: Mutex::default(),
             images: self.images.clone(),
             volumes: self.volumes.clone(),
@@ -228,6 +237,7 @@ impl Worker {
         let is_alone = config.place.is_none() && config.shut_out.is_none();
         let managed = Managed::open(&config.runtime, &config.volumes, config.exe.clone(), is_alone).await;
         let host = config.host(overlay.clone(), managed.map_err(WorkerError::Marks)?, netd_cgroups);
+        host.restic.clean().await;
         let running = host.containers().into_iter().filter(|(_, container)| container.is_running());
         host.payloads.keep_only(&running.map(|(id, _)| id).collect());
         let (node, cluster) = config.identity();

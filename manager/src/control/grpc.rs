@@ -53,6 +53,10 @@ forward! {
     list_payloads(pb::PayloadRef) -> pb::PayloadList = payloads;
     get_payload(pb::PayloadRef) -> pb::Payload = payload;
     remove_payload(pb::PayloadRef) -> pb::Empty = drop_payload;
+    set_backup_target(pb::SetBackupTargetRequest) -> pb::Empty = change_backup_target;
+    list_backup_targets(pb::Empty) -> pb::BackupTargetList = backup_targets;
+    remove_backup_target(pb::Ref) -> pb::Empty = drop_backup_target;
+    list_backups(pb::ListBackupsRequest) -> pb::StoredBackupList = backups;
     create_service(pb::CreateServiceRequest) -> pb::ServiceAnswer = make_service;
     update_service(pb::UpdateServiceRequest) -> pb::ServiceAnswer = change_service;
     remove_service(pb::Ref) -> pb::Empty = drop_service;

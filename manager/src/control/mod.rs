@@ -2,6 +2,7 @@
 
 mod authorize;
 mod autolock;
+mod backups;
 mod census;
 mod cluster;
 mod doctor;

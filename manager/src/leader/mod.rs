@@ -254,7 +254,9 @@ async fn go_round(consensus: &Consensus, term: u64) {
     while reigns(consensus, term) {
         raise_level(consensus).await;
         change_root(consensus).await;
-        let changes = schedule::due(&consensus.local().state, consensus.environment().wall());
+        let wall = consensus.environment().wall();
+        let mut changes = schedule::due(&consensus.local().state, wall);
+        changes.extend(crate::volumes::backups::due(&consensus.local().state, wall));
         if !changes.is_empty() {
             commit(consensus, changes).await;
         }

@@ -189,7 +189,14 @@ impl Runtime {
         drop(rules);
         let is_frozen = |id: &String| inner.hierarchies.is_frozen(&inner.cgroup(id));
         let (others, held): (Vec<_>, Vec<_>) = inner.running_with(volumes).into_iter().partition(is_frozen);
-        let mut frozen = Frozen { inner: Arc::clone(inner), volumes: volumes.to_vec(), held, others, watchdog: None, since: uptime() };
+        let mut frozen = Frozen {
+            inner: Arc::clone(inner),
+            volumes: volumes.to_vec(),
+            held,
+            others,
+            watchdog: None,
+            since: uptime(),
+        };
         if frozen.held.is_empty() {
             return Ok(frozen);
         }

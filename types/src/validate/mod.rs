@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::parse::ParseError;
 
+mod backup_target;
 mod cluster;
 mod container;
 mod edge;
@@ -16,6 +17,7 @@ mod standalone;
 mod task;
 mod volume;
 
+pub use backup_target::{backup_credentials, backup_target};
 pub use cluster::{cluster_spec, node_spec};
 pub use container::CAPABILITIES;
 pub use mount::{container_path, volume_name};

@@ -5,6 +5,13 @@ use crate::id::NodeId;
 use crate::payload::Content;
 use crate::units::{Bytes, TimestampMs};
 
+/// Number of hexadecimal digits in a recovery key.
+pub const RECOVERY_KEY_DIGITS: usize = 64;
+/// Path of the empty repository that `backup-target create` makes in a target.
+pub const CHECK_REPOSITORY: &str = "check";
+/// A node's answer if a target has no such repository.
+pub const NO_REPOSITORY: &str = "the repository does not exist";
+
 /// A place for backups. Each group has its own restic repository there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupTarget {
@@ -23,6 +30,13 @@ pub struct BackupTarget {
     pub is_paused: bool,
     /// Backups of the cluster's own state.
     pub cluster: BackupStatus,
+}
+
+impl BackupTarget {
+    /// Returns whether the target is a folder, and not a bucket.
+    pub fn is_folder(&self) -> bool {
+        self.url.starts_with('/')
+    }
 }
 
 /// State of the backups of a group or of the cluster.

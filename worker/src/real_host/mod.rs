@@ -56,6 +56,7 @@ use crate::plan::Container;
 use crate::view::{labels, task_name};
 use crate::volumes::VolumeHost;
 
+mod backups;
 mod cgroups;
 mod images;
 mod logs;
@@ -80,6 +81,7 @@ pub struct RealHost {
     /// The last states from the runtime, and the same states in the agent's format.
     pub seen: Mutex<(States, Containers)>,
     pub images: ImageStore,
+    pub restic: crate::backup::Restic,
     pub volumes: Volumes,
     pub managed: Managed,
     /// Mounted volumes of containers that are about to start.
@@ -472,7 +474,9 @@ impl Host for RealHost {
             let outcome = self.runtime.exec(&id, argv.to_vec(), Vec::new(), None, timeout).await;
             // A check does not count if it failed because a copy or a lease froze the container.
             let has_passed = outcome.as_ref().is_ok_and(|outcome| outcome.code == Some(0));
-            if has_passed || !self.runtime.is_paused(&id) && self.runtime.frozen_for(&id).saturating_sub(frozen) <= timeout / 2 {
+            if has_passed
+                || !self.runtime.is_paused(&id) && self.runtime.frozen_for(&id).saturating_sub(frozen) <= timeout / 2
+            {
                 break outcome;
             }
         };
@@ -528,6 +532,10 @@ impl Host for RealHost {
 
     async fn offer_volumes(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
         self.managed.offer(order, caller).await;
+    }
+
+    async fn use_repository(&self, order: pb::RepositoryOrder, caller: Caller) {
+        self.answer_repository(order, caller).await;
     }
 
     async fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) {

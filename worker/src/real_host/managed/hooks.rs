@@ -72,7 +72,8 @@ impl Hooks {
         }
         let due = Due { hooks: self.clone(), group };
         self.run_left(group).await;
-        let (file, stored) = (self.folders.hook(group), pb::StoredHook { task: task.to_pb(), hook: Some(hook.to_pb()) });
+        let (file, stored) =
+            (self.folders.hook(group), pb::StoredHook { task: task.to_pb(), hook: Some(hook.to_pb()) });
         blocking(move || folders::write(&file, &stored.encode_to_vec())).await?;
         Ok(due)
     }

@@ -250,7 +250,8 @@ impl Managed {
         };
         let lacks_quotas = order.needs_quota.then(|| check_quotas(&self.folders.0).err()).flatten();
         let (folder, exe) = (self.folders.copy_folder(group), self.exe.clone());
-        let offer = Incoming { group, from, copy, caller, folder, exe, lacks_quotas: lacks_quotas.map(|e| e.to_string()) };
+        let offer =
+            Incoming { group, from, copy, caller, folder, exe, lacks_quotas: lacks_quotas.map(|e| e.to_string()) };
         // If the queue is full, the connection closes and the sender tries again.
         let _ = self.offers.0.try_send(offer);
     }

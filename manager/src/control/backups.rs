@@ -1,0 +1,177 @@
+//! API calls for backup targets and the backups in them. No call returns a recovery key or credentials.
+
+use prost::Message as _;
+use rswarm_api::pb;
+use rswarm_api::pb::enter_order::What;
+use rswarm_api::pb::repository_order::Action;
+use rswarm_store::State;
+use rswarm_types::command::Body;
+use rswarm_types::payload::{Content, PayloadKind};
+use rswarm_types::volume::{BackupTarget, NO_REPOSITORY, VolumeChange};
+use rswarm_types::{NodeId, Refusal, level, validate};
+use tonic::{Request, Status};
+
+use super::authorize::Need;
+use super::{ControlService, found, node_named, refuse};
+use crate::image_names::order_node;
+use crate::volumes::repositories::{Repository, access};
+
+impl ControlService {
+    pub(super) async fn backup_targets(&self, request: Request<pb::Empty>) -> Result<pb::BackupTargetList, Status> {
+        self.permit(&request, Need::Read)?;
+        let state = self.read().await?.state;
+        let node_name = |id: NodeId| state.node(id).map_or_else(|| id.to_string(), |node| node.display_name());
+        let targets = state.backup_targets().map(|target| pb::BackupTargetView {
+            name: target.name.clone(),
+            url: target.url.clone(),
+            node: target.node.map(node_name).unwrap_or_default(),
+            credentials: target.credentials.clone(),
+            image: target.image.clone(),
+            is_paused: target.is_paused,
+            volumes: users(&state, &target.name),
+        });
+        Ok(pb::BackupTargetList { targets: targets.collect() })
+    }
+
+    /// Tests a target with restic, and then stores it. Pausing and resuming also work while it is unreachable.
+    pub(super) async fn change_backup_target(
+        &self,
+        request: Request<pb::SetBackupTargetRequest>,
+    ) -> Result<pb::Empty, Status> {
+        let ask = self.ask("SetBackupTarget", &request)?;
+        let (wanted, caller) = (request.into_inner(), ask.permit.node);
+        let state = self.read().await?.state;
+        if let Some(refusal) = level::lacking(level::VOLUMES_LEVEL, state.nodes().map(AsRef::as_ref)) {
+            return Err(refuse(refusal));
+        }
+        let target = changed(&state, &wanted, caller)?;
+        if [&wanted.url, &wanted.node, &wanted.credentials, &wanted.image].iter().any(|field| field.is_some()) {
+            let action = if wanted.is_new { Action::OpenOrCreate } else { Action::Open };
+            self.run_restic(&state, &target, Repository::Check, action, None).await?;
+        }
+        drop(state);
+        let set = |target| Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))));
+        self.change(ask, |state| changed(state, &wanted, caller).map(set)).await?;
+        Ok(pb::Empty {})
+    }
+
+    pub(super) async fn drop_backup_target(&self, request: Request<pb::Ref>) -> Result<pb::Empty, Status> {
+        let ask = self.ask("RemoveBackupTarget", &request)?;
+        let name = request.into_inner().name;
+        let removed = self.change(ask, |state| {
+            target_named(state, &name)?;
+            if let Some(volume) = users(state, &name).first() {
+                let why = format!("backup target \"{name}\" is in use by volume \"{volume}\"");
+                return Err(refuse(Refusal::Conflict(why)));
+            }
+            Ok(Body::Volume(Box::new(VolumeChange::RemoveTarget { name: name.clone() })))
+        });
+        removed.await.map(|_| pb::Empty {})
+    }
+
+    pub(super) async fn backups(
+        &self,
+        request: Request<pb::ListBackupsRequest>,
+    ) -> Result<pb::StoredBackupList, Status> {
+        // A verification locks the repository and downloads all of it.
+        self.permit(&request, if request.get_ref().verifies { Need::Write } else { Need::Read })?;
+        let pb::ListBackupsRequest { volume, target, verifies } = request.into_inner();
+        if let Some(problem) = validate::volume_name(&volume) {
+            return Err(refuse(Refusal::invalid("volume", problem)));
+        }
+        let state = self.read().await?.state;
+        let group = state.group_of_volume(&volume);
+        let own = group.and_then(|group| state.volume_settings(group).backup).map(|settings| settings.target);
+        let Some(target) = Some(target).filter(|name| !name.is_empty()).or(own) else {
+            let why = format!("volume \"{volume}\" has no backup target; to see earlier backups, add --target");
+            return Err(Status::invalid_argument(why));
+        };
+        let target = target_named(&state, &target)?;
+        let repository = Repository::Volumes(group.map_or(volume.as_str(), |group| group.name.as_str()));
+        let action = if verifies { Action::Verify } else { Action::List };
+        // A volume whose first backup is still to come has no repository, which is not an error.
+        let is_unused = group.is_some_and(|group| !group.backup.repositories.contains(&target.name));
+        match self.run_restic(&state, target, repository, action, group.and_then(|group| group.owner)).await {
+            Err(status) if is_unused && !verifies && status.message().ends_with(NO_REPOSITORY) => {
+                Ok(pb::StoredBackupList::default())
+            }
+            list => list,
+        }
+    }
+
+    /// Runs restic on the target's node, or else on `owner` or this manager's node.
+    async fn run_restic(
+        &self,
+        state: &State,
+        target: &BackupTarget,
+        repository: Repository<'_>,
+        action: Action,
+        owner: Option<NodeId>,
+    ) -> Result<pb::StoredBackupList, Status> {
+        let is_up = |id: &NodeId| state.node(*id).is_some_and(|node| !node.is_lost());
+        let node = target.node.or(owner.filter(is_up)).unwrap_or(self.node);
+        let name = state.node(node).map_or_else(|| node.short(), |node| node.display_name());
+        let failed = |why: String| Status::unknown(format!("cannot use {} on node {name}: {why}", target.url));
+        if !is_up(&node) {
+            return Err(failed("the node is down".to_owned()));
+        }
+        let access = Some(access(state, target, repository).map_err(Status::unknown)?);
+        let order = pb::RepositoryOrder { access, action: action.into(), is_read_only: target.is_paused };
+        let answer = order_node(&self.core, &self.peers, node, What::Repository(order)).await.map_err(failed)?;
+        pb::StoredBackupList::decode(answer.as_slice()).map_err(|error| failed(error.to_string()))
+    }
+}
+
+fn target_named<'a>(state: &'a State, name: &str) -> Result<&'a BackupTarget, Status> {
+    state.backup_target(name).map(|target| &**target).ok_or_else(|| refuse(Refusal::not_found("backup target", name)))
+}
+
+/// Returns the names of the volumes whose settings name a target.
+fn users(state: &State, target: &str) -> Vec<String> {
+    let policies = state.volume_policies();
+    let using = policies.filter(|policy| policy.settings.backup.as_ref().is_some_and(|backup| backup.target == target));
+    using.map(|policy| policy.name.clone()).collect()
+}
+
+/// Returns the target as the request wants it. `caller` is the node that the name `self` means.
+fn changed(state: &State, wanted: &pb::SetBackupTargetRequest, caller: NodeId) -> Result<BackupTarget, Status> {
+    let name = &wanted.name;
+    let mut target = match wanted.is_new {
+        true => {
+            let recovery_key = Content { bytes: wanted.recovery_key.as_bytes().into(), is_template: false };
+            BackupTarget { name: name.clone(), recovery_key, ..BackupTarget::default() }
+        }
+        false => target_named(state, name)?.clone(),
+    };
+    if let Some(url) = &wanted.url {
+        url.trim_end_matches('/').clone_into(&mut target.url);
+    }
+    match wanted.node.as_deref() {
+        None => {}
+        Some("") => target.node = None,
+        Some(node) => target.node = Some(node_named(state, node, caller)?.id),
+    }
+    match wanted.credentials.as_deref() {
+        None => {}
+        Some("") => target.credentials.clear(),
+        Some(secret) => {
+            target.credentials.clone_from(&found(state, state.find_payload(PayloadKind::Secret, secret))?.spec.name)
+        }
+    }
+    if let Some(image) = &wanted.image {
+        target.image.clone_from(image);
+    }
+    target.is_paused = wanted.is_paused.unwrap_or(target.is_paused);
+    let violations = validate::backup_target(&target);
+    if !violations.is_empty() {
+        return Err(refuse(Refusal::Invalid(violations)));
+    }
+    // A repeated request finds its own target, which has the same key.
+    let is_other = |old: &BackupTarget| BackupTarget { cluster: old.cluster.clone(), ..target.clone() } != *old;
+    if wanted.is_new && state.backup_target(name).is_some_and(|old| is_other(old)) {
+        let why =
+            format!("backup target \"{name}\" already exists; change it with: rswarm backup-target update {name}");
+        return Err(refuse(Refusal::Conflict(why)));
+    }
+    Ok(target)
+}

@@ -1,0 +1,184 @@
+//! Decides when and where backups run.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rswarm_store::State;
+use rswarm_types::command::Change;
+use rswarm_types::limits::{BACKUP_RUN_MS, TRANSFERS_MAX};
+use rswarm_types::node::NodeState;
+use rswarm_types::spec::Schedule;
+use rswarm_types::volume::{BackupRun, BackupStatus, Consistency, Phase, Purpose, Step, VolumeChange, VolumeGroup};
+use rswarm_types::{NodeId, TimestampMs};
+
+use crate::schedule;
+
+/// Time after which a failed backup is retried, if the schedule has no earlier run. Each attempt freezes the tasks.
+const RETRY_AFTER: Duration = Duration::from_secs(3_600);
+/// Time by which a backup may be late. It may have to wait for a move or for other backups.
+const GRACE: Duration = Duration::from_secs(3_600);
+/// Time between two runs that prune and check a repository. It is a little less than a week, so that a daily backup
+/// does this on the same weekday.
+const MAINTAIN_EVERY: Duration = Duration::from_secs(7 * 24 * 3_600 - 3_600);
+
+/// Returns the steps that start due backups, and that end those which cannot finish.
+pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
+    let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for run in state.volume_groups().filter_map(|group| group.backup.running.as_ref()) {
+        *busy.entry(run.node).or_default() += 1;
+    }
+    // The groups that have waited longest go first.
+    let mut groups: Vec<_> = state.volume_groups().collect();
+    groups.sort_by_key(|group| group.backup.scheduled_from);
+    let mut changes = Vec::new();
+    for group in groups {
+        let step = match &group.backup.running {
+            Some(run) => obstacle(state, group, run).map(|reason| Step::FailBackup { reason }),
+            None => start(state, group, wall, &mut busy),
+        };
+        let change = |step| Change::Volume(Box::new(VolumeChange::Step { group: group.id, after: group.entry, step }));
+        changes.extend(step.map(change));
+    }
+    changes
+}
+
+fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTreeMap<NodeId, usize>) -> Option<Step> {
+    let settings = state.volume_settings(group).backup?;
+    let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(state, group.owner?);
+    if !is_idle || next_run(&settings.schedule, &group.backup)? > wall {
+        return None;
+    }
+    let node = runner(state, group)?;
+    let running = busy.entry(node).or_default();
+    *running += 1;
+    let maintains = wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
+    (*running <= TRANSFERS_MAX).then_some(Step::StartBackup { node, maintains })
+}
+
+fn next_run(schedule: &Schedule, status: &BackupStatus) -> Option<TimestampMs> {
+    let retry = has_failed(status).then(|| status.scheduled_from.after(RETRY_AFTER));
+    schedule::next(schedule, status.scheduled_from).into_iter().chain(retry).min()
+}
+
+fn has_failed(status: &BackupStatus) -> bool {
+    status.last.as_ref().is_some_and(|last| last.snapshot.is_empty())
+}
+
+/// Returns why a running backup must end without a result.
+fn obstacle(state: &State, group: &VolumeGroup, run: &BackupRun) -> Option<String> {
+    let lost = |id: NodeId| match state.node(id) {
+        Some(node) => node.is_lost().then(|| format!("node {} is down", node.display_name())),
+        None => Some(format!("node {} was removed", id.short())),
+    };
+    let target = &run.target;
+    if state.volume_settings(group).backup.is_none_or(|settings| settings.target != *target) {
+        return Some(format!("the volume is no longer backed up to \"{target}\""));
+    }
+    if state.backup_target(target).is_none_or(|target| target.is_paused) {
+        return Some(format!("backup target \"{target}\" was paused or removed"));
+    }
+    if state.now().since(run.since) > Duration::from_millis(BACKUP_RUN_MS) {
+        return Some(format!("the backup took longer than {} hours", BACKUP_RUN_MS / 3_600_000));
+    }
+    let has_copy =
+        group.replica(run.node).and_then(|replica| replica.copy).is_some_and(|c| c.backup == Some(run.entry));
+    lost(run.node).or_else(|| group.owner.filter(|_| !has_copy).and_then(lost))
+}
+
+fn is_ready(state: &State, node: NodeId) -> bool {
+    state.node(node).is_some_and(|node| node.status.state == NodeState::Ready)
+}
+
+/// Returns the node that runs restic for a group: the one with the target's folder, a standby, or the owner. Returns
+/// `None` if the target is missing or paused, or if no such node is ready.
+pub fn runner(state: &State, group: &VolumeGroup) -> Option<NodeId> {
+    let settings = state.volume_settings(group).backup?;
+    let target = state.backup_target(&settings.target).filter(|target| !target.is_paused)?;
+    // A standby has a copy anyway, which saves the owner's space. Its copy must show one instant.
+    let standbys = group.replicas.iter().filter(|replica| {
+        replica.purpose == Purpose::Standby && replica.problem.is_empty() && settings.consistency == Consistency::Pause
+    });
+    let nodes: Vec<NodeId> = match target.node {
+        Some(node) => vec![node],
+        None => standbys.map(|replica| replica.node).chain(group.owner).collect(),
+    };
+    nodes.into_iter().find(|node| is_ready(state, *node))
+}
+
+/// Returns why a group lacks a backup that it should have by now.
+pub fn overdue(state: &State, group: &VolumeGroup, wall: TimestampMs) -> Option<String> {
+    let settings = state.volume_settings(group).backup?;
+    if !is_late(&settings.schedule, &group.backup, wall) {
+        return None;
+    }
+    let what = match &group.backup.last_success {
+        Some(success) => format!("the last backup is {} h old", wall.since(success.wall).as_secs() / 3_600),
+        None => "no backup has succeeded yet".to_owned(),
+    };
+    let name = &settings.target;
+    let down = |node: Option<NodeId>| node.filter(|node| !is_ready(state, *node));
+    let why = match state.backup_target(name) {
+        None => format!("backup target \"{name}\" does not exist"),
+        Some(target) if target.is_paused => format!("the target is paused: rswarm backup-target resume {name}"),
+        Some(target) => match (down(target.node).or(down(group.owner)), &group.backup.last) {
+            (Some(id), _) => {
+                format!("node {} is not ready", state.node(id).map_or_else(|| id.short(), |node| node.display_name()))
+            }
+            (None, Some(last)) if last.snapshot.is_empty() => format!("the last attempt failed: {}", last.error),
+            (None, _) => return Some(what),
+        },
+    };
+    Some(format!("{what}; {why}"))
+}
+
+fn is_late(schedule: &Schedule, status: &BackupStatus, wall: TimestampMs) -> bool {
+    let since = match (has_failed(status), &status.last_success) {
+        (false, _) => status.scheduled_from,
+        (true, Some(success)) => success.wall,
+        (true, None) => return true,
+    };
+    let is_working = status.running.is_some() && !has_failed(status);
+    !is_working && schedule::next(schedule, since).is_some_and(|at| at.after(GRACE) < wall)
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::volume::BackupResult;
+
+    use super::*;
+
+    fn hour(hour: u64) -> TimestampMs {
+        TimestampMs(hour * 3_600_000)
+    }
+
+    fn daily() -> Schedule {
+        Schedule { cron: "@daily".into(), ..Schedule::default() }
+    }
+
+    /// Returns the status after a success at hour 24, and then a failure.
+    fn status(failed_at: Option<u64>) -> BackupStatus {
+        let success = BackupResult { wall: hour(24), snapshot: "a".into(), ..BackupResult::default() };
+        let failure = failed_at.map(|at| BackupResult { wall: hour(at), ..BackupResult::default() });
+        BackupStatus {
+            last: failure.or(Some(success.clone())),
+            last_success: Some(success),
+            scheduled_from: hour(failed_at.unwrap_or(24)),
+            ..BackupStatus::default()
+        }
+    }
+
+    #[test]
+    fn a_failed_backup_is_retried_before_the_next_scheduled_one() {
+        assert_eq!(next_run(&daily(), &status(None)), Some(hour(48)));
+        assert_eq!(next_run(&daily(), &status(Some(48))), Some(hour(49)));
+    }
+
+    #[test]
+    fn failed_attempts_do_not_postpone_the_warning() {
+        assert!(!is_late(&daily(), &status(None), hour(49)));
+        assert!(is_late(&daily(), &status(None), hour(50)));
+        assert!(is_late(&daily(), &status(Some(50)), hour(50)));
+        assert!(!is_late(&daily(), &status(Some(30)), hour(31)));
+        assert!(is_late(&daily(), &BackupStatus { last_success: None, ..status(Some(30)) }, hour(30)));
+    }
+}

@@ -1,0 +1,100 @@
+//! The restic repositories in a backup target, their passwords, and which node may have them.
+
+use ring::hmac;
+use rswarm_api::pb;
+use rswarm_store::State;
+use rswarm_types::id::GroupId;
+use rswarm_types::payload::PayloadKind;
+use rswarm_types::volume::{BackupTarget, CHECK_REPOSITORY, Phase, Restore, RestoreSource};
+use rswarm_types::{NodeId, validate};
+
+/// A repository in a backup target.
+#[derive(Clone, Copy, Debug)]
+pub enum Repository<'a> {
+    /// An empty repository, which shows whether an address and a recovery key belong together.
+    Check,
+    /// The backups of the group with this name.
+    Volumes(&'a str),
+}
+
+/// Returns what restic needs for a repository.
+///
+/// # Errors
+/// Returns a message for the user if the target's credentials are missing or invalid.
+pub fn access(
+    state: &State,
+    target: &BackupTarget,
+    repository: Repository<'_>,
+) -> Result<pb::RepositoryAccess, String> {
+    let (path, name) = match repository {
+        // No volume has a slash in its name, so none has this password.
+        Repository::Check => (CHECK_REPOSITORY.to_owned(), format!("/{CHECK_REPOSITORY}")),
+        Repository::Volumes(name) => (format!("volumes/{name}"), name.to_owned()),
+    };
+    Ok(pb::RepositoryAccess {
+        target_url: target.url.clone(),
+        path,
+        password: password(&target.recovery_key.bytes, &name),
+        credentials: credentials(state, &target.credentials)?,
+        image: target.image.clone(),
+    })
+}
+
+/// Returns the access for a group's running backup or restore, if the record names this node for it.
+///
+/// # Errors
+/// Returns a message for the user.
+pub fn access_for_node(
+    state: &State,
+    node: NodeId,
+    group: GroupId,
+    is_restore: bool,
+) -> Result<pb::RepositoryAccess, String> {
+    let not_asked = || "the cluster has no such backup or restore on this node".to_owned();
+    let group = state.volume_group(group).ok_or_else(not_asked)?;
+    let (target, name) = match (&group.phase, &group.backup.running) {
+        (Phase::Restoring(Restore { to, source: RestoreSource::Backup { target, repository, .. }, .. }), _)
+            if is_restore && *to == node =>
+        {
+            (target, repository)
+        }
+        (_, Some(run)) if !is_restore && run.node == node => (&run.target, &group.name),
+        _ => return Err(not_asked()),
+    };
+    let target = state.backup_target(target).ok_or_else(|| format!("backup target \"{target}\" does not exist"))?;
+    if let Some(holder) = target.node.filter(|holder| *holder != node) {
+        let holder = state.node(holder).map_or_else(|| holder.short(), |node| node.display_name());
+        return Err(format!(
+            "the backups are on node {holder}; restore with --node {holder}, and then move the volume"
+        ));
+    }
+    access(state, target, Repository::Volumes(name))
+}
+
+fn credentials(state: &State, name: &str) -> Result<Vec<String>, String> {
+    if name.is_empty() {
+        return Ok(Vec::new());
+    }
+    let secret = state.payloads().find(|payload| payload.spec.kind == PayloadKind::Secret && payload.spec.name == name);
+    let version = secret.and_then(|secret| secret.versions.last());
+    let version = version.ok_or_else(|| format!("secret \"{name}\" does not exist"))?;
+    validate::backup_credentials(&version.content.bytes).map_err(|why| format!("secret \"{name}\": {why}"))
+}
+
+/// Returns the hexadecimal HMAC-SHA256 of a name. The key is the text of the recovery key, as `openssl dgst -hmac`
+/// takes it.
+fn password(recovery_key: &[u8], name: &str) -> String {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, recovery_key), name.as_bytes());
+    tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_password_is_what_the_manual_computes_with_openssl() {
+        // printf %s db_data | openssl dgst -sha256 -hmac 0123
+        assert_eq!(password(b"0123", "db_data"), "01925c1960c63b887303408217710f67009e4a2202d4987ea19c419d4d238ac4");
+    }
+}

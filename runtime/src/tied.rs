@@ -1,0 +1,35 @@
+//! Runs a program of the host in the background, so that the kernel kills it when the daemon dies.
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+
+use rustix::process::{Signal, nice, set_parent_process_death_signal};
+
+/// Increase of the program's nice value, so that containers get the processor first.
+const NICE: i32 = 10;
+
+/// Runs `rswarm tied PARENT_PID PROGRAM [ARGUMENT…]`, which becomes the program. Returns only after an error.
+///
+/// The kernel watches the thread that has started this process, so that thread must live as long as the daemon.
+#[must_use]
+pub fn tied_main(line: &[OsString]) -> ExitCode {
+    let Err(error) = run(line);
+    // Ignore errors: the daemon may be gone.
+    let _ = writeln!(io::stderr(), "{error}");
+    ExitCode::FAILURE
+}
+
+fn run(line: &[OsString]) -> io::Result<std::convert::Infallible> {
+    let [parent, program, arguments @ ..] = line else {
+        return Err(io::Error::other("only the daemon uses this command"));
+    };
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    if parent.to_str() != Some(std::os::unix::process::parent_id().to_string().as_str()) {
+        return Err(io::Error::other("the daemon has ended"));
+    }
+    nice(NICE)?;
+    let error = Command::new(program).args(arguments).exec();
+    Err(io::Error::other(format!("cannot run {}: {error}", program.display())))
+}

@@ -1,0 +1,241 @@
+//! The restic commands for one repository.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rswarm_api::pb;
+use rswarm_types::limits::BACKUP_RUN_MS;
+use rswarm_types::volume::Retention;
+use rswarm_types::{Bytes, TimestampMs};
+
+use super::output::{self, Output, ResticError, VOLUME_TAG};
+use super::program::{Call, Runner, Watch};
+
+/// Host name in all snapshots. restic groups them by this name alone, so that a move does not split the history.
+const HOST: &str = "--host=rswarm";
+const GROUP_BY: &str = "--group-by=host";
+/// Lets a command wait for a check or another command that has locked the repository.
+const RETRY_LOCK: &str = "--retry-lock=5m";
+/// Maximum time for the first contact with a repository.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of failed requests that end the first contact. restic itself retries for 15 minutes, even after a refusal.
+const CONTACT_RETRIES: usize = 3;
+/// Number of parts of the data, of which each maintenance reads one.
+const CHECK_PARTS: u64 = 10;
+const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+
+/// Receives the bytes that are done, and the bytes in total.
+pub type OnProgress<'a> = &'a (dyn Fn(Bytes, Bytes) + Send + Sync);
+
+/// A restic repository, which may not exist yet. If the future of a method is dropped, restic is killed.
+pub struct Repository {
+    runner: Runner,
+    env: Vec<String>,
+    dir: PathBuf,
+}
+
+/// A complete snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    pub id: String,
+    pub size: Bytes,
+}
+
+impl Repository {
+    pub(super) fn new(runner: Runner, env: Vec<String>, dir: PathBuf) -> Self {
+        Self { runner, env, dir }
+    }
+
+    /// Checks that the repository exists and the password fits. Call this first: only it fails quickly.
+    ///
+    /// # Errors
+    /// Returns [`ResticError::Missing`] only if the target has answered.
+    pub async fn contact(&self) -> Result<(), ResticError> {
+        self.briefly(&["cat", "config", "--no-lock"]).await
+    }
+
+    /// Creates the repository.
+    ///
+    /// # Errors
+    /// Returns an error if it exists, or if the target cannot be written.
+    pub async fn create(&self) -> Result<(), ResticError> {
+        self.briefly(&["init"]).await
+    }
+
+    /// Stores a snapshot of paths that are relative to the folder of [`super::Files`]. The caller must check that they
+    /// exist, because restic skips missing ones and succeeds.
+    ///
+    /// # Errors
+    /// Returns an error unless restic has read every file. An incomplete snapshot is removed.
+    pub async fn store(
+        &self,
+        paths: &[String],
+        volumes: &[String],
+        at: TimestampMs,
+        progress: OnProgress<'_>,
+    ) -> Result<Stored, ResticError> {
+        self.remove_stale_locks().await?;
+        let at = jiff::Timestamp::from_millisecond(i64::try_from(at.0).unwrap_or(i64::MAX));
+        let at = at.map_err(|error| ResticError::Failed(error.to_string()))?;
+        let mut arguments = words(&["backup", "--json", "--cleanup-cache", HOST, GROUP_BY, RETRY_LOCK]);
+        arguments.push(format!("--time={}", at.strftime("%Y-%m-%d %H:%M:%S")));
+        arguments.extend(volumes.iter().map(|name| format!("--tag={VOLUME_TAG}{name}")));
+        arguments.push("--".to_owned());
+        arguments.extend_from_slice(paths);
+        let mut output = Output::default();
+        let ended = self.run(arguments, &mut output, progress).await;
+        match (ended, output::summary(&output.answer)) {
+            (Ok(()), Some((id, size))) => Ok(Stored { id, size: Bytes(size) }),
+            (Ok(()), None) => Err(ResticError::Failed("restic did not report a snapshot".to_owned())),
+            (Err(error), None) => Err(error),
+            (Err(error), Some((id, _))) => match self.quietly(words(&["forget", RETRY_LOCK, &id])).await {
+                Ok(_) => Err(error),
+                Err(more) => Err(ResticError::Failed(format!("{error}; the incomplete snapshot {id} remains: {more}"))),
+            },
+        }
+    }
+
+    /// Removes the snapshots that the retention does not keep. Without any rule, all are kept.
+    ///
+    /// # Errors
+    /// Returns restic's error.
+    pub async fn forget(&self, keep: Retention) -> Result<(), ResticError> {
+        match forget_arguments(keep) {
+            Some(arguments) => self.quietly(arguments).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the repository and a part of its data that changes each week, and then deletes unused data.
+    ///
+    /// # Errors
+    /// Returns restic's error. Nothing is deleted from a damaged repository.
+    pub async fn maintain(&self, wall: TimestampMs) -> Result<(), ResticError> {
+        let part = format!("--read-data-subset={}/{CHECK_PARTS}", wall.0 / WEEK_MS % CHECK_PARTS + 1);
+        self.quietly(words(&["check", RETRY_LOCK, &part])).await?;
+        self.quietly(words(&["prune", RETRY_LOCK])).await.map(drop)
+    }
+
+    /// Reads and checks all data. With `is_read_only`, it takes no lock.
+    ///
+    /// # Errors
+    /// Returns an error if the repository is damaged or cannot be read.
+    pub async fn verify(&self, is_read_only: bool) -> Result<(), ResticError> {
+        if !is_read_only {
+            self.remove_stale_locks().await?;
+        }
+        let lock = if is_read_only { "--no-lock" } else { RETRY_LOCK };
+        self.quietly(words(&["check", "--read-data", lock])).await.map(drop)
+    }
+
+    /// Returns rswarm's snapshots, the oldest first.
+    ///
+    /// # Errors
+    /// Returns restic's error.
+    pub async fn list(&self) -> Result<Vec<pb::StoredBackup>, ResticError> {
+        let output = self.quietly(words(&["snapshots", "--json", "--no-lock", HOST])).await?;
+        // restic skips a snapshot that it cannot read, and succeeds. A restore would then take an older one.
+        if output.messages().contains("Ignoring") {
+            return Err(ResticError::Failed(format!("restic cannot read all snapshots: {}", output.messages())));
+        }
+        output::snapshots(&output.answer)
+            .ok_or_else(|| ResticError::Failed("restic's list of snapshots is invalid".into()))
+    }
+
+    /// Restores paths of a snapshot into the folder of [`super::Files`]; none = all. Writes nothing to the repository.
+    ///
+    /// # Errors
+    /// Returns an error unless every file was restored.
+    pub async fn restore(&self, id: &str, paths: &[String], progress: OnProgress<'_>) -> Result<(), ResticError> {
+        let mut arguments = words(&["restore", "--json", "--no-lock", "--sparse", "--target=.", id]);
+        arguments.extend(paths.iter().map(|path| format!("--include=/{path}")));
+        self.run(arguments, &mut Output::default(), progress).await
+    }
+
+    /// Removes restic's container, if there is one.
+    pub async fn close(self) {
+        if let Runner::Container(container) = self.runner {
+            container.remove().await;
+        }
+    }
+
+    async fn remove_stale_locks(&self) -> Result<(), ResticError> {
+        self.quietly(words(&["unlock"])).await.map(drop)
+    }
+
+    async fn briefly(&self, arguments: &[&str]) -> Result<(), ResticError> {
+        let watch = |output: &Output| match output.retries {
+            CONTACT_RETRIES.. => Err(ResticError::Unreachable(output.messages())),
+            _ => Ok(()),
+        };
+        self.run_within(CONTACT_TIMEOUT, words(arguments), &mut Output::default(), &watch).await
+    }
+
+    async fn quietly(&self, arguments: Vec<String>) -> Result<Output, ResticError> {
+        let mut output = Output::default();
+        self.run(arguments, &mut output, &|_, _| {}).await?;
+        Ok(output)
+    }
+
+    async fn run(
+        &self,
+        arguments: Vec<String>,
+        output: &mut Output,
+        progress: OnProgress<'_>,
+    ) -> Result<(), ResticError> {
+        let watch = |output: &Output| -> Result<(), ResticError> {
+            if let Some((done, total)) = output.progress {
+                progress(Bytes(done), Bytes(total));
+            }
+            Ok(())
+        };
+        self.run_within(Duration::from_millis(BACKUP_RUN_MS), arguments, output, &watch).await
+    }
+
+    async fn run_within(
+        &self,
+        limit: Duration,
+        arguments: Vec<String>,
+        output: &mut Output,
+        watch: Watch<'_>,
+    ) -> Result<(), ResticError> {
+        let call = Call { arguments, env: &self.env, dir: &self.dir };
+        let ended = tokio::time::timeout(limit, self.runner.run(call, output, watch)).await;
+        let Ok(code) = ended else {
+            let text = format!("restic did not finish within {} s; {}", limit.as_secs(), output.messages());
+            return Err(ResticError::Unreachable(text.trim_end_matches("; ").to_owned()));
+        };
+        output.end(code?)
+    }
+}
+
+fn words(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+fn forget_arguments(keep: Retention) -> Option<Vec<String>> {
+    let Retention { last, hourly, daily, weekly, monthly, yearly } = keep;
+    let rules = [
+        ("last", last),
+        ("hourly", hourly),
+        ("daily", daily),
+        ("weekly", weekly),
+        ("monthly", monthly),
+        ("yearly", yearly),
+    ];
+    let rules = rules.into_iter().filter(|(_, count)| *count > 0);
+    let rules: Vec<String> = rules.map(|(name, count)| format!("--keep-{name}={count}")).collect();
+    (!rules.is_empty()).then(|| [words(&["forget", HOST, GROUP_BY, "--retry-lock=30s"]), rules].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_without_rules_removes_nothing() {
+        assert_eq!(forget_arguments(Retention::default()), None);
+        let arguments = forget_arguments(Retention { last: 2, monthly: 6, ..Retention::default() }).unwrap();
+        assert!(arguments.ends_with(&words(&["--keep-last=2", "--keep-monthly=6"])), "{arguments:?}");
+    }
+}

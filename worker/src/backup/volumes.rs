@@ -1,0 +1,214 @@
+//! Backs up and restores a group of volumes. A snapshot has the files in `volumes/NAME/`, and the labels and options of
+//! the volume in `metadata/NAME`.
+
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+use rswarm_api::pb;
+use rswarm_runtime::blocking;
+use rswarm_types::TimestampMs;
+use rswarm_types::volume::{BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, VolumeGroup};
+
+use super::{OnProgress, Repository, ResticError};
+
+/// One backup of a group.
+pub struct Job<'a> {
+    pub group: &'a VolumeGroup,
+    pub run: &'a BackupRun,
+    pub settings: &'a BackupSettings,
+    pub access: &'a pb::RepositoryAccess,
+    /// The copy that restic reads. Nothing changes it meanwhile.
+    pub folder: &'a Path,
+}
+
+/// Stores a snapshot for the instant `result.wall`, and then applies the retention. `result` shows how far it got.
+pub async fn back_up(
+    repository: &Repository,
+    job: &Job<'_>,
+    result: &mut BackupResult,
+    progress: OnProgress<'_>,
+) -> Result<(), String> {
+    let (folder, volumes, wanted) = (job.folder.to_owned(), job.group.volumes.clone(), job.settings.paths.clone());
+    let paths = on_disk(move || selected(&folder, &volumes, &wanted)).await?;
+    match repository.contact().await {
+        Err(ResticError::Missing) => create(repository, job).await?,
+        contact => contact.map_err(|error| error.to_string())?,
+    }
+    result.has_repository = true;
+    let stored = repository.store(&paths, &job.group.volumes, result.wall, progress).await;
+    let stored = stored.map_err(|error| error.to_string())?;
+    (result.snapshot, result.size) = (stored.id, stored.size);
+    let forgotten = repository.forget(job.settings.keep).await;
+    forgotten.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;
+    if job.run.maintains {
+        let maintained = repository.maintain(result.wall).await;
+        maintained.map_err(|error| format!("the backup is stored, but checking or pruning failed: {error}"))?;
+    }
+    Ok(())
+}
+
+async fn create(repository: &Repository, job: &Job<'_>) -> Result<(), String> {
+    let pb::RepositoryAccess { target_url, path, .. } = job.access;
+    if job.group.backup.repositories.contains(&job.run.target) {
+        return Err(format!(
+            "the earlier backups in {target_url}/{path} are gone; put them back, or start again with another backup target"
+        ));
+    }
+    let check = Path::new(target_url).join(CHECK_REPOSITORY);
+    if check.is_absolute() && !on_disk(move || check.try_exists()).await? {
+        return Err(format!(
+            "{target_url} on this node is not the target's folder; mount it, or give the target a --node"
+        ));
+    }
+    repository.create().await.map_err(|error| error.to_string())
+}
+
+/// Restores the latest backup up to `at` into the empty folders of `volumes` in `into`. With `source`, that volume of
+/// the backup becomes the only volume.
+pub async fn restore(
+    repository: &Repository,
+    into: &Path,
+    volumes: &[String],
+    (source, at): (Option<&str>, Option<TimestampMs>),
+    progress: OnProgress<'_>,
+) -> Result<(), String> {
+    let (sources, renamed) = match (source, volumes) {
+        (None, _) => (volumes.to_vec(), None),
+        (Some(old), [new]) => (vec![old.to_owned()], Some((old.to_owned(), new.clone()))),
+        (Some(old), _) => return Err(format!("volume \"{old}\" can only be restored as one volume")),
+    };
+    repository.contact().await.map_err(|error| error.to_string())?;
+    let all = repository.list().await.map_err(|error| error.to_string())?;
+    let backup = choose(&all, &sources, at)?;
+    // restic restores a folder's own owner and mode only under its old name. The empty folder may be a subvolume, so
+    // it is renamed and not replaced.
+    if let Some((old, new)) = renamed.clone() {
+        let root = into.to_owned();
+        on_disk(move || rename(&root, &new, &old)).await?;
+    }
+    let paths = sources.iter().flat_map(|name| [format!("volumes/{name}"), format!("metadata/{name}")]);
+    let paths: Vec<String> = paths.collect();
+    repository.restore(&backup.id, &paths, progress).await.map_err(|error| error.to_string())?;
+    if let Some((old, new)) = renamed {
+        let root = into.to_owned();
+        on_disk(move || rename(&root, &old, &new)).await?;
+    }
+    Ok(())
+}
+
+async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {
+    blocking(work).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+fn rename(root: &Path, from: &str, to: &str) -> io::Result<()> {
+    fs::rename(root.join("volumes").join(from), root.join("volumes").join(to))?;
+    match fs::rename(root.join("metadata").join(from), root.join("metadata").join(to)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        renamed => renamed,
+    }
+}
+
+/// Returns the latest backup up to `at`. `all` has the oldest first.
+fn choose<'a>(
+    all: &'a [pb::StoredBackup],
+    volumes: &[String],
+    at: Option<TimestampMs>,
+) -> Result<&'a pb::StoredBackup, String> {
+    let Some(backup) = all.iter().rfind(|backup| at.is_none_or(|at| backup.at <= at.0)) else {
+        let why = if all.is_empty() { "the repository has no backup" } else { "all backups are newer than --at" };
+        return Err(why.to_owned());
+    };
+    match volumes.iter().find(|name| !backup.volumes.contains(name)) {
+        Some(name) => Err(format!(
+            "the backup does not contain volume \"{name}\", only {}; restore these one by one with --as",
+            backup.volumes.join(", ")
+        )),
+        None => Ok(backup),
+    }
+}
+
+/// Returns the paths that restic must store, relative to `root`. A volume that has none of the wanted paths is stored
+/// as a whole, because the paths are then meant for another volume of the group.
+fn selected(root: &Path, volumes: &[String], wanted: &[String]) -> io::Result<Vec<String>> {
+    let (mut paths, mut unused): (Vec<String>, Vec<&String>) = (Vec::new(), wanted.iter().collect());
+    for name in volumes {
+        let (volume, before) = (format!("volumes/{name}"), paths.len());
+        if !root.join(&volume).is_dir() {
+            return Err(io::Error::other(format!("the copy for the backup lacks volume \"{name}\"")));
+        }
+        for path in wanted {
+            if let Some(found) = find(root, &volume, path)? {
+                paths.push(found.display().to_string());
+                unused.retain(|other| *other != path);
+            }
+        }
+        if paths.len() == before {
+            paths.push(volume);
+        }
+    }
+    if let Some(path) = unused.first() {
+        return Err(io::Error::other(format!("the backup's path \"{path}\" does not exist in the volume")));
+    }
+    if root.join("metadata").try_exists()? {
+        paths.push("metadata".to_owned());
+    }
+    Ok(paths)
+}
+
+/// Looks up a path in a volume. restic follows links in the paths that it is given, so a link is an error.
+fn find(root: &Path, volume: &str, path: &str) -> io::Result<Option<PathBuf>> {
+    let refused = |why: &str| Err(io::Error::other(format!("the backup's path \"{path}\" {why}")));
+    let mut found = PathBuf::from(volume);
+    for part in Path::new(path).components() {
+        match part {
+            Component::CurDir => continue,
+            Component::Normal(name) => found.push(name),
+            _ => return refused("leaves the volume"),
+        }
+        match fs::symlink_metadata(root.join(&found)) {
+            Ok(entry) if entry.is_symlink() => return refused("contains a symbolic link; name its target instead"),
+            Ok(_) => {}
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Some(found))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(names: &[&str]) -> Vec<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn a_missing_path_or_a_link_fails_the_backup() {
+        let root = tempfile::tempdir().unwrap();
+        for folder in ["volumes/db/dump", "volumes/files", "metadata"] {
+            fs::create_dir_all(root.path().join(folder)).unwrap();
+        }
+        std::os::unix::fs::symlink("../files", root.path().join("volumes/db/out")).unwrap();
+        let select = |wanted: &[&str]| selected(root.path(), &names(&["db", "files"]), &names(wanted));
+        assert_eq!(select(&[]).unwrap(), ["volumes/db", "volumes/files", "metadata"]);
+        assert_eq!(select(&["."]).unwrap(), select(&[]).unwrap());
+        assert_eq!(select(&["./dump/"]).unwrap(), ["volumes/db/dump", "volumes/files", "metadata"]);
+        for (path, expected) in [("gone", "does not exist"), ("out/a", "symbolic link"), ("../files", "leaves")] {
+            let error = select(&["dump", path]).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_restore_takes_the_latest_backup_up_to_its_time_and_needs_every_volume() {
+        let backup = |at, volumes: &[&str]| pb::StoredBackup { at, volumes: names(volumes), ..Default::default() };
+        let all = [backup(10, &["db"]), backup(20, &["db", "files"])];
+        let at = |volumes: &[&str], at: Option<u64>| choose(&all, &names(volumes), at.map(TimestampMs)).map(|b| b.at);
+        assert_eq!([at(&["db"], None), at(&["db"], Some(20)), at(&["db"], Some(19))], [Ok(20), Ok(20), Ok(10)]);
+        assert!(at(&["db"], Some(9)).unwrap_err().contains("newer than --at"));
+        assert!(at(&["db", "files"], Some(19)).unwrap_err().contains("does not contain volume \"files\""));
+    }
+}
