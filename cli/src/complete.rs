@@ -129,6 +129,7 @@ fn choices(arg: &Arg) -> Option<&'static [&'static str]> {
 /// The kind of object that an argument names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
+    BackupTarget,
     Config,
     Container,
     Context,
@@ -147,6 +148,7 @@ impl Kind {
     /// Returns the kind of object for an argument's placeholder in the help, such as `SERVICE`.
     fn of(value_name: &str) -> Option<Self> {
         Some(match value_name {
+            "BACKUP_TARGET" => Self::BackupTarget,
             "CONFIG" => Self::Config,
             "CONTAINER" => Self::Container,
             "CONTEXT" => Self::Context,
@@ -194,6 +196,9 @@ impl Kind {
         let client = Client::connect(&host_in(typed)?).await?;
         Ok(match self {
             Self::Context => Vec::new(),
+            Self::BackupTarget => {
+                crate::commands::backup_targets(&client).await?.into_iter().map(|target| target.name).collect()
+            }
             Self::Config => payloads(&client, pb::PayloadKind::Config).await?,
             Self::Secret => payloads(&client, pb::PayloadKind::Secret).await?,
             Self::Container => {

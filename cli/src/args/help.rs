@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "network",
             "swarm",
             "backup",
+            "backup-target",
             "ca",
             "unlock",
             "unlock-key",

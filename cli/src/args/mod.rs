@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, Command as Tree, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub mod backup;
+pub mod backup_target;
 pub mod build;
 pub mod cluster;
 pub mod completion;
@@ -122,6 +123,9 @@ pub enum Command {
     /// Back up and restore the cluster's state
     #[command(subcommand)]
     Backup(backup::Backup),
+    /// Manage the buckets and folders for backups of volumes
+    #[command(subcommand)]
+    BackupTarget(backup_target::BackupTarget),
     /// Manage nodes
     #[command(subcommand)]
     Node(node::Node),

@@ -7,6 +7,7 @@ use crate::listing::ListArgs;
 
 #[derive(Subcommand, Debug)]
 pub enum Volume {
+    Backups(super::backup_target::Backups),
     Create(Create),
     #[command(visible_alias = "list")]
     Ls(Ls),

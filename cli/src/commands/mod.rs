@@ -23,6 +23,7 @@ use crate::view::{NodeNames, NodeView, ServiceView, node_names};
 
 mod autolock;
 mod backup;
+mod backup_target;
 mod build;
 mod cluster;
 mod container;
@@ -105,6 +106,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::UnlockKey(args) => on_swarm(client, Swarm::UnlockKey(args)).await,
         Command::Ca(args) => on_swarm(client, Swarm::Ca(args)).await,
         Command::Backup(args) => on_backups(client, args).await,
+        Command::BackupTarget(args) => backup_target::run(client, args).await,
         Command::Node(args) => node::run(client, args).await,
         Command::Service(args) => service::run(client, *args).await,
         Command::Stack(args) => stack::run(client, args).await,
@@ -225,6 +227,7 @@ async fn on_system(client: &Client, command: System) -> Result<()> {
     }
 }
 
+pub use backup_target::targets as backup_targets;
 pub use copy::failed as copy_error;
 pub use image_store::store_archive;
 pub use local_networks::is_in_swarm;

@@ -16,6 +16,7 @@ use crate::{docker_json, inspect, render};
 
 pub async fn run(client: &Client, command: Volume) -> Result<()> {
     match command {
+        Volume::Backups(args) => super::backup_target::backups(client, args).await,
         Volume::Create(args) => create(client, args).await,
         Volume::Ls(args) => ls(client, args).await,
         Volume::Inspect(args) => inspect(client, args).await,

@@ -1,5 +1,6 @@
 //! Formats objects as rows of listings, and as text for people. Pure functions.
 
+pub mod backup_target;
 pub mod build_cache;
 pub mod container;
 pub mod df;

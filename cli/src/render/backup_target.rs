@@ -1,0 +1,66 @@
+//! `backup-target ls`, `backup-target inspect` and `volume backups`.
+
+use rswarm_api::pb;
+use rswarm_types::TimestampMs;
+
+use crate::human::{ago, listed_second, size};
+use crate::json::{Json, Object, list};
+use crate::listing::Listing;
+
+/// Number of digits of a snapshot's id that restic shows.
+const ID_DIGITS: usize = 8;
+
+fn target(target: &pb::BackupTargetView) -> Object {
+    Object::new()
+        .with("Name", &target.name)
+        .with("URL", &target.url)
+        .with("Node", &target.node)
+        .with("Credentials", &target.credentials)
+        .with("Image", &target.image)
+        .with("State", if target.is_paused { "Paused" } else { "Active" })
+}
+
+pub fn details(view: &pb::BackupTargetView) -> Json {
+    target(view).with("Volumes", list(&view.volumes, String::clone)).into()
+}
+
+pub fn targets(all: &[pb::BackupTargetView]) -> Listing {
+    Listing {
+        headers: &[
+            ("Name", "NAME"),
+            ("URL", "URL"),
+            ("Node", "NODE"),
+            ("Credentials", "CREDENTIALS"),
+            ("Image", "IMAGE"),
+            ("State", "STATE"),
+            ("Volumes", "VOLUMES"),
+        ],
+        table: "{{.Name}}\t{{.URL}}\t{{.Node}}\t{{.State}}\t{{.Volumes}}",
+        quiet: "Name",
+        records: all.iter().map(|view| target(view).with("Volumes", view.volumes.join(","))).collect(),
+    }
+}
+
+/// Returns the backups, the newest first. `all` has the oldest first.
+pub fn backups(all: &[pb::StoredBackup], now: TimestampMs) -> Listing {
+    let record = |backup: &pb::StoredBackup| {
+        Object::new()
+            .with("ID", backup.id.get(..ID_DIGITS).unwrap_or(&backup.id))
+            .with("CreatedAt", listed_second(TimestampMs(backup.at)))
+            .with("CreatedSince", ago(TimestampMs(backup.at), now))
+            .with("Size", size(backup.size))
+            .with("Volumes", backup.volumes.join(","))
+    };
+    Listing {
+        headers: &[
+            ("ID", "ID"),
+            ("CreatedAt", "CREATED AT"),
+            ("CreatedSince", "CREATED"),
+            ("Size", "SIZE"),
+            ("Volumes", "VOLUMES"),
+        ],
+        table: "{{.ID}}\t{{.CreatedAt}}\t{{.CreatedSince}}\t{{.Size}}\t{{.Volumes}}",
+        quiet: "ID",
+        records: all.iter().rev().map(record).collect(),
+    }
+}
