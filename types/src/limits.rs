@@ -216,12 +216,27 @@ pub const STANDBY_EVERY_MS: u64 = 60_000;
 pub const TRANSFERS_MAX: usize = 2;
 /// Default time for which a copy may freeze tasks, in milliseconds.
 pub const MAX_PAUSE_MS: u64 = 5_000;
+/// Range of that time, in milliseconds. Freezing and thawing alone can take longer than a shorter limit.
+pub const MAX_PAUSE_RANGE_MS: (u64, u64) = (100, 600_000);
+/// Range of the timeout of a backup's hook, in milliseconds. A dump of a large database takes hours.
+pub const HOOK_TIMEOUT_RANGE_MS: (u64, u64) = (1_000, 12 * 3_600_000);
+/// Maximum time between two standby copies, and maximum loss of an automatic failover, in milliseconds.
+pub const STANDBY_AGE_MAX_MS: u64 = 7 * 24 * 3_600_000;
+/// Maximum number of backups that one rule of the retention keeps.
+pub const BACKUPS_KEPT_MAX: u32 = 10_000;
+/// Maximum size of the paths, commands and constraints in the settings of a volume, in bytes. Nodes get the settings
+/// with each change of a group.
+pub const VOLUME_SETTINGS_BYTES_MAX: usize = 16 << 10;
 /// Default timeout of a backup's hook, in milliseconds.
 pub const HOOK_TIMEOUT_MS: u64 = 60_000;
 /// Default age up to which automatic failover accepts a standby copy, in milliseconds.
 pub const MAX_LOSS_MS: u64 = 300_000;
 /// Time without progress after which a move with stopped tasks is cancelled, in milliseconds.
 pub const LAST_PASS_SILENCE_MS: u64 = 30_000;
+/// Time after which a drain tries a failed move again, in milliseconds. Each attempt may stop the tasks.
+pub const DRAIN_RETRY_MS: u64 = 60_000;
+/// Time after which a drain reports that a node has not marked the volumes that it must hand over, in milliseconds.
+pub const MARK_WAIT_MS: u64 = 30_000;
 /// Time for which a move, a restore or a standby waits for a node that is unreachable, in milliseconds. It allows for a
 /// reboot.
 pub const TRANSFER_PATIENCE_MS: u64 = 600_000;

@@ -19,7 +19,6 @@ use super::proposal::Proposal;
 use super::{drain, health};
 use crate::volumes::adopt::{self, Adoptions};
 use crate::volumes::drain::{What, outlook, policy};
-use crate::volumes::usage::node_name;
 
 /// Start of each reason for stopping a task because of its volumes.
 const FOR_VOLUME: &str = "its volume ";
@@ -28,7 +27,7 @@ const FOR_VOLUME: &str = "its volume ";
 pub(super) struct Tie<'a> {
     state: &'a State,
     slot: Slot,
-    /// The group of the first managed volume, and the name of that volume.
+    /// The group and one of its volumes. A slot has several groups only until they are joined; a busy one then decides.
     group: &'a VolumeGroup,
     name: String,
     /// The only node on which a task may start, or what tasks wait for.
@@ -39,7 +38,8 @@ impl<'a> Tie<'a> {
     /// Returns `None` if the spec mounts no managed volume in this slot.
     pub fn new(state: &'a State, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<Self> {
         let groups = state.groups_of(service, slot, spec);
-        let (name, group) = groups.first().cloned()?;
+        let busy = groups.iter().find(|(_, group)| group.phase != Phase::Ready);
+        let (name, group) = busy.or(groups.first()).cloned()?;
         let waits = groups.iter().find_map(|(name, group)| waits_for(state, name, group));
         let apart = groups.iter().find(|(_, other)| other.owner != group.owner);
         let owner = match (waits, apart, group.owner) {
@@ -77,15 +77,15 @@ impl<'a> Tie<'a> {
     pub fn reason(&self, task: &Task) -> Option<String> {
         let node = task.node.filter(|_| task.status.state >= TaskState::Assigned)?;
         let what = match (&self.group.phase, self.group.owner) {
+            (Phase::Restoring(restore), _) if restore.is_filled => "is being restored".to_owned(),
             // The record may be wrong, so it is no reason to stop a task.
             (Phase::Unconfirmed { .. }, _) | (_, None) => return None,
-            (_, Some(owner)) if owner != node => format!("is now on node {}", node_name(self.state, owner)),
+            (_, Some(owner)) if owner != node => format!("is now on node {}", self.state.node_name(owner)),
             (Phase::Stopping(moving), _) => {
                 let drained = self.state.node(node).and_then(|node| drain::reason(node));
                 let because = drained.map(|reason| format!(", because {reason}")).unwrap_or_default();
-                format!("moves to node {}{because}", node_name(self.state, moving.to))
+                format!("moves to node {}{because}", self.state.node_name(moving.to))
             }
-            (Phase::Restoring(restore), _) if restore.is_filled => "is being restored".to_owned(),
             _ => return None,
         };
         Some(format!("{FOR_VOLUME}{} {what}", self.name))
@@ -104,7 +104,7 @@ impl<'a> Tie<'a> {
             Ok(owner) => *owner,
             Err(why) => return waits(why.clone()),
         };
-        let (name, host) = (&self.name, node_name(self.state, owner));
+        let (name, host) = (&self.name, self.state.node_name(owner));
         if node.is_some_and(|node| node != owner) {
             return waits(format!("waits for its volume {name}, which is on node {host}"));
         }
@@ -121,8 +121,8 @@ impl<'a> Tie<'a> {
 /// Returns what tasks wait for, if the state of this group lets none start.
 fn waits_for(state: &State, name: &str, group: &VolumeGroup) -> Option<String> {
     let until = match &group.phase {
-        Phase::Stopping(moving) => format!("has moved to node {}", node_name(state, moving.to)),
-        Phase::Fencing { to } => format!("has failed over to node {}", node_name(state, *to)),
+        Phase::Stopping(moving) => format!("has moved to node {}", state.node_name(moving.to)),
+        Phase::Fencing { to } => format!("has failed over to node {}", state.node_name(*to)),
         Phase::Unconfirmed { reason, .. } => format!("has a confirmed owner: {reason}"),
         Phase::Restoring(_) if !group.may_start() => "is restored".to_owned(),
         Phase::Releasing { removes_data: true } => "has been removed".to_owned(),
@@ -216,7 +216,7 @@ pub(crate) fn explanation(state: &State, task: &Task) -> Option<(String, Vec<Str
     if task.has_run() && tie.stays_on(node) {
         let what = outlook(state, node.id).into_iter().find(|one| one.volumes.contains(name))?.what;
         let what = match what {
-            What::Moving { to } => format!("is being copied to node {}", node_name(state, to)),
+            What::Moving { to } => format!("is being copied to node {}", state.node_name(to)),
             What::Moves { .. } => "has not begun to move yet".to_owned(),
             What::Impossible { why } => format!("cannot move: {why}"),
             What::Waits | What::Leaves { .. } => "is being released".to_owned(),

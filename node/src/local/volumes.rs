@@ -1,10 +1,9 @@
 //! Volumes of this node.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rswarm_api::pb;
-use rswarm_runtime::volume::{PluginError, Volume, VolumeError, VolumeWish};
+use rswarm_runtime::volume::{PluginError, Volume, VolumeError, VolumeWish, disk_usage};
 use rswarm_types::parse::mount::{LOCAL_DRIVER, driver_name};
 use rswarm_types::spec::{ANONYMOUS_LABEL, Mount};
 use rswarm_types::validate;
@@ -20,7 +19,7 @@ fn refused(error: &VolumeError) -> Status {
     match error {
         VolumeError::BadName(_) => Status::invalid_argument(text),
         VolumeError::NotFound(_) | VolumeError::Plugin(PluginError::Missing { .. }) => Status::not_found(text),
-        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } | VolumeError::Mounted { .. } => {
+        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } | VolumeError::Mounted { .. } | VolumeError::Managed(_) => {
             Status::already_exists(text)
         }
         VolumeError::Quota(_) | VolumeError::Plugin(_) | VolumeError::Mount { .. } | VolumeError::Io { .. } => {
@@ -42,18 +41,6 @@ fn shown(volume: Volume) -> pb::Volume {
         status: volume.status,
         size: None,
     }
-}
-
-/// Returns the disk usage of a folder in bytes. Ignores files that disappear at the same time.
-fn disk_usage(folder: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
-    let size = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
-        // Divide the size of a file among its hard links.
-        Ok(metadata) => metadata.blocks() * 512 / metadata.nlink().max(1),
-        Err(_) => 0,
-    };
-    entries.flatten().map(size).sum()
 }
 
 impl LocalApi {
@@ -103,7 +90,7 @@ impl LocalApi {
         let measure = move || {
             for volume in &mut list.volumes {
                 if volume.driver == LOCAL_DRIVER && !volume.options.contains_key("device") {
-                    volume.size = Some(disk_usage(Path::new(&volume.mountpoint)));
+                    volume.size = disk_usage(Path::new(&volume.mountpoint), None);
                 }
             }
             list
@@ -117,13 +104,19 @@ impl LocalApi {
             let view = self.daemon.membership.view();
             (view.member.as_ref().map(|member| member.worker.clone()), view.state.clone())
         };
+        let (mut managed, others): (Vec<_>, Vec<_>) =
+            request.names.into_iter().partition(|name| self.daemon.volumes.is_managed(name));
         let names = match (worker, state) {
             (_, State::NoCluster | State::Removed(_)) => Ok(Vec::new()),
-            (Some(worker), _) => worker.needed_volumes(request.names).await,
+            (Some(worker), _) => worker.needed_volumes(others).await,
             (None, State::Locked) => Err("this manager is locked".to_owned()),
             (None, _) => Err("this node is not connected to its cluster".to_owned()),
         };
-        names.map(|names| pb::VolumeNames { names }).map_err(|why| {
+        let names = names.map(|names| {
+            managed.extend(names);
+            pb::VolumeNames { names: managed }
+        });
+        names.map_err(|why| {
             Status::failed_precondition(format!(
                 "cannot tell which volumes services need: {why}\n       \
                  try again when a manager answers, or remove volumes by name: rswarm volume rm VOLUME"

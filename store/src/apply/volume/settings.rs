@@ -13,7 +13,7 @@ impl Draft {
 
     /// Replaces the settings from a stack's file. Settings from `volume update` stay, unless the file has the same name.
     pub(in crate::apply) fn deploy_policies(&mut self, stack: &str, policies: &[VolumePolicy]) -> Result<(), Refusal> {
-        let own = self.state.volume_policies().filter(|policy| policy.stack == stack);
+        let own = self.state.volume_policies().filter(|policy| policy.stack == stack && !stack.is_empty());
         let old: Vec<String> = own.map(|policy| policy.name.clone()).collect();
         let of_stack = |policy: &VolumePolicy| VolumePolicy { stack: stack.to_owned(), ..policy.clone() };
         self.replace_policies(&old, &policies.iter().map(of_stack).collect::<Vec<_>>())

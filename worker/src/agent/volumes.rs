@@ -1,0 +1,25 @@
+//! Holds tasks back until this node has their managed volumes.
+
+use std::collections::BTreeSet;
+
+use super::Agent;
+
+impl Agent {
+    /// Notes which tasks mount a group that the keeper has not opened for the current orders.
+    pub(super) fn hold_tasks(&mut self) {
+        let Some(orders) = self.orders.clone() else { return };
+        let open = self.shared.volumes.open.borrow().clone();
+        let groups = orders.volumes.iter().map(|volume| &volume.group);
+        let closed: BTreeSet<&String> =
+            groups.filter(|group| open.get(&group.id) != Some(&group.entry)).flat_map(|group| &group.volumes).collect();
+        if !std::mem::replace(&mut self.holds_tasks, !closed.is_empty()) && closed.is_empty() {
+            return;
+        }
+        for task in orders.tasks.iter().filter(|task| !task.is_standalone()) {
+            let is_held = task.spec.volume_names(task.service, task.slot).iter().any(|name| closed.contains(name));
+            if self.tasks.get(task.id).is_some_and(|local| local.is_held) != is_held {
+                self.tasks.entry(task.id).is_held = is_held;
+            }
+        }
+    }
+}

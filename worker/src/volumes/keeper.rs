@@ -1,0 +1,539 @@
+//! The loop that carries out the plans for all groups of a node.
+//!
+//! The loop itself never waits for the host, so that a slow disk cannot delay a lease.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use rswarm_types::limits::{LEASE_MS, LEASE_RENEWAL_MS, TRANSFERS_MAX};
+use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Lease, Mark, Progress, VolumeGroup, VolumeReport};
+use rswarm_types::{GroupId, NodeId};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::channels::{Orders, Reports, publish};
+use super::group::{Group, facts};
+use super::jobs::{self, Achieved, Attempt, Ending, Run, Start};
+use super::plan::{self, Change, Job, LeaseWish, Plan};
+use super::{Holding, Offer, TransferError, VolumeHost};
+use crate::host::Host;
+use crate::limits::{DISK_PERIOD, PROGRESS_PERIOD, STOP_TIMEOUT, USERS_PERIOD, VOLUME_RETRY};
+use crate::shared::Shared;
+
+/// The end of a call of the host.
+enum Ended {
+    Read(Result<BTreeMap<GroupId, Holding>, String>),
+    /// The flag tells whether the change wrote a new copy number.
+    Changed(GroupId, Result<bool, String>),
+    Leased(GroupId, LeaseWish, Result<Option<Duration>, String>),
+    /// `None` = the job was cancelled.
+    Job(GroupId, Job, Option<Ending>),
+    Refused,
+}
+
+pub(crate) struct Keeper {
+    node: NodeId,
+    host: Arc<dyn VolumeHost>,
+    /// Provides the wall time.
+    clock: Arc<dyn Host>,
+    shared: Arc<Shared>,
+    orders: Option<Orders>,
+    holdings: BTreeMap<GroupId, Holding>,
+    /// Why the last reading of the disk failed.
+    unreadable: Option<String>,
+    /// Numbers of the last reading that has begun, and of the last one that has ended.
+    readings: (u64, u64),
+    read_at: Instant,
+    groups: BTreeMap<GroupId, Group>,
+    reports: Reports,
+    open: BTreeMap<GroupId, EntryId>,
+    calls: JoinSet<Ended>,
+    ask_at: Instant,
+    look_at: Instant,
+    /// Time of the next round, unless something happens earlier.
+    wake_at: Instant,
+    awaits_users: bool,
+}
+
+impl Keeper {
+    pub fn new(host: Arc<dyn VolumeHost>, clock: Arc<dyn Host>, shared: Arc<Shared>) -> Self {
+        let now = Instant::now();
+        Self {
+            node: shared.node,
+            host,
+            clock,
+            shared,
+            orders: None,
+            holdings: BTreeMap::new(),
+            unreadable: None,
+            readings: (0, 0),
+            read_at: now,
+            groups: BTreeMap::new(),
+            reports: Reports::new(),
+            open: BTreeMap::new(),
+            calls: JoinSet::new(),
+            ask_at: now,
+            look_at: now,
+            wake_at: now,
+            awaits_users: false,
+        }
+    }
+
+    /// Runs until `stop` is cancelled. Leases then run out, unless the next daemon renews them.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let (host, shared) = (Arc::clone(&self.host), Arc::clone(&self.shared));
+        let channels = &shared.volumes;
+        let (mut orders, mut leases) = (channels.orders.subscribe(), channels.leases.subscribe());
+        let mut clock = channels.clock.subscribe();
+        loop {
+            self.orders.clone_from(&orders.borrow_and_update());
+            self.act();
+            // Every branch is cancel-safe: channels, a join set, a timer and `next_offer`.
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                Ok(()) = orders.changed() => {}
+                Some(Ok(ended)) = self.calls.join_next() => {
+                    self.take(ended);
+                    while let Some(Ok(ended)) = self.calls.try_join_next() {
+                        self.take(ended);
+                    }
+                }
+                Ok(()) = leases.changed() => {}
+                Ok(()) = clock.changed() => {}
+                () = channels.containers.notified(), if self.awaits_users => {}
+                offer = host.next_offer() => self.answer(offer),
+                () = sleep_until(self.wake_at) => {}
+            }
+        }
+        let runs = self.groups.values().flat_map(|group| group.runs.values());
+        runs.filter_map(|run| run.attempt.as_ref()).for_each(|attempt| attempt.cancel.cancel());
+        if timeout(STOP_TIMEOUT, async { while self.calls.join_next().await.is_some() {} }).await.is_err() {
+            tracing::warn!(left = self.calls.len(), "work on volumes did not end in time");
+        }
+    }
+
+    fn act(&mut self) {
+        let now = Instant::now();
+        (self.wake_at, self.awaits_users) = (now + DISK_PERIOD, false);
+        if now >= self.look_at {
+            self.look_at = now + PROGRESS_PERIOD;
+            self.groups.values_mut().flat_map(|group| group.runs.values_mut()).for_each(Run::look);
+        }
+        if let Some(orders) = self.orders.clone() {
+            let mut ids: BTreeSet<GroupId> = orders.volumes.iter().map(|volume| volume.group.id).collect();
+            ids.extend(self.holdings.keys().chain(self.groups.keys()).copied());
+            let mut due = Vec::new();
+            for id in ids {
+                // A group that is new in the orders may have been on the disk only since the last reading.
+                let new = || Group { needs_reading: self.readings.0 + 1, ..Group::default() };
+                let mut group = self.groups.remove(&id).unwrap_or_else(new);
+                let is_wanted = self.tend(&orders, id, &mut group, &mut due);
+                self.keep_lease(id, &mut group);
+                if is_wanted || group.lease.is_busy {
+                    self.groups.insert(id, group);
+                }
+            }
+            self.start_jobs(&orders, due);
+        }
+        self.ask_for_leases(now);
+        self.read_disk(now);
+        if self.groups.values().any(Group::is_working) {
+            self.wake(self.look_at);
+        }
+        publish(&self.shared.volumes.open, self.open.clone());
+        if *self.shared.volumes.reports.borrow() != self.reports {
+            self.shared.volumes.reports.send_replace(self.reports.clone());
+        }
+    }
+
+    fn wake(&mut self, at: Instant) {
+        self.wake_at = self.wake_at.min(at);
+    }
+
+    /// Returns whether the last reading of the disk shows the group as it is.
+    fn is_known(&self, group: &Group) -> bool {
+        !group.is_changing && group.needs_reading <= self.readings.1
+    }
+
+    /// Takes the next steps for a group, and adds its due jobs to `due`. Returns whether to remember the group.
+    fn tend(&mut self, orders: &Orders, id: GroupId, state: &mut Group, due: &mut Vec<(Instant, GroupId, Job)>) -> bool {
+        if !self.is_known(state) {
+            return true;
+        }
+        let (record, now) = (orders.volumes.get(id).map(|volume| &volume.group), Instant::now());
+        let holding = self.holdings.get(&id).cloned().unwrap_or_default();
+        let plan = match record {
+            _ if self.unreadable.is_some() => Plan { lease: state.lease.wish, ..Plan::default() },
+            Some(record) => plan::plan(self.node, record, &holding),
+            None => {
+                let names = holding.mark.as_ref().map_or(&[][..], |mark| &mark.volumes[..]);
+                let shares = |other: &VolumeGroup| other.volumes.iter().any(|name| names.contains(name));
+                plan::plan_unknown(&holding, orders.era, orders.volumes.iter().any(|other| shares(&other.group)))
+            }
+        };
+        if state.lease.wish != plan.lease && matches!(plan.lease, LeaseWish::Renew(_)) {
+            self.ask_at = now;
+        }
+        state.lease.set_wish(plan.lease);
+        let is_open = plan.may_start && state.lease.allows_start(self.host.uptime());
+        if state.is_allowed.replace(is_open) != Some(is_open) {
+            self.host.allow_starts(id, is_open);
+        }
+        self.open.remove(&id);
+        self.open.extend(record.filter(|_| is_open).map(|record| (id, record.entry)));
+
+        state.runs.retain(|job, run| {
+            let unwanted = run.attempt.as_ref().filter(|_| !plan.jobs.contains(job));
+            unwanted.into_iter().for_each(|attempt| attempt.cancel.cancel());
+            run.attempt.is_some() || plan.jobs.contains(job)
+        });
+        let problem = match self.change(id, state, &plan, record) {
+            Progression::Working => return true,
+            Progression::Stuck(problem) => problem,
+            Progression::Complete => {
+                let outdated = "it has seen newer orders, from a cluster that was recreated later; let it join that one";
+                self.unreadable.clone().unwrap_or_else(|| if plan.is_outdated { outdated.into() } else { String::new() })
+            }
+        };
+        // Jobs that are ending may still use the same folders.
+        if problem.is_empty() && state.runs.keys().all(|job| plan.jobs.contains(job)) {
+            for job in &plan.jobs {
+                let run = state.runs.entry(*job).or_insert_with(|| Run::new(*job, now));
+                let is_needed = record.is_some_and(|record| jobs::is_needed(*job, record, &holding));
+                match run.due.filter(|_| is_needed && run.attempt.is_none()) {
+                    Some(at) if at <= now => due.push((at, id, *job)),
+                    Some(at) => self.wake(at),
+                    None => {}
+                }
+            }
+        }
+        let is_named = record.is_some_and(|record| record.nodes().contains(&self.node));
+        if is_named || holding != Holding::default() {
+            let report = match record.filter(|_| problem.is_empty()) {
+                Some(record) => state.report(record, &holding, &plan),
+                None => VolumeReport { group: id, problem, ..facts(&holding) },
+            };
+            self.reports.insert(id, report);
+        } else {
+            self.reports.remove(&id);
+        }
+        record.is_some() || self.holdings.contains_key(&id) || state.is_working()
+    }
+
+    /// Kills containers and changes the disk, as the plan says.
+    fn change(&mut self, id: GroupId, state: &mut Group, plan: &Plan, record: Option<&VolumeGroup>) -> Progression {
+        let now = Instant::now();
+        let must_kill = !plan.kills.is_empty() && !self.host.users(&plan.kills).is_empty();
+        if !must_kill && plan.change.is_none() {
+            state.waits_since = None;
+            // Only transfers need to write the mark now.
+            state.failure.take_if(|_| plan.jobs.iter().all(|job| job.receiver().is_none()));
+            if let Some((_, retry_at)) = state.failure.as_ref().filter(|(_, retry_at)| now < *retry_at) {
+                self.wake(*retry_at);
+            }
+            return Progression::Complete;
+        }
+        if let Some((why, retry_at)) = state.failure.clone().filter(|(_, retry_at)| now < *retry_at) {
+            self.wake(retry_at);
+            return Progression::Stuck(why);
+        }
+        if must_kill {
+            let (host, volumes) = (Arc::clone(&self.host), plan.kills.clone());
+            tracing::warn!(group = %id, ?volumes, "killing containers whose volumes are outdated");
+            let killing = async move {
+                host.kill_users(&volumes).await?;
+                // A container that is just starting can only be killed a moment later.
+                if !host.users(&volumes).is_empty() {
+                    tokio::time::sleep(USERS_PERIOD).await;
+                }
+                Ok(false)
+            };
+            self.begin_change(id, state, killing.boxed());
+            return Progression::Working;
+        }
+        let Some(change) = plan.change.clone().filter(|_| !state.is_working()) else { return Progression::Working };
+        let volumes = record.map_or(&[][..], |record| &record.volumes[..]);
+        if let Some(user) = change.needs_rest().then(|| self.host.users(volumes)).and_then(|all| all.first().copied()) {
+            self.awaits_users = true;
+            self.wake(now + USERS_PERIOD);
+            // Tasks need a moment to stop, which is not worth a report.
+            let is_long = now >= *state.waits_since.get_or_insert(now) + VOLUME_RETRY;
+            let problem = format!("waiting for container {} to stop", user.short());
+            return if is_long { Progression::Stuck(problem) } else { Progression::Working };
+        }
+        tracing::info!(group = %id, ?change, "changing the role for a group of volumes");
+        (state.waits_since, state.size) = (None, None);
+        let host = Arc::clone(&self.host);
+        let changing = async move {
+            match &change {
+                Change::Mark(mark) | Change::Seal(mark) => host.write_mark(mark).await?,
+                Change::TakeOver(mark, source) => host.take_over(mark, *source).await?,
+                Change::StepDown(mark, leftover) => host.step_down(mark, leftover.clone()).await?,
+                Change::Release { removes_data } => {
+                    // Without the mark, the host would no longer know the volumes of the lease.
+                    host.set_lease(id, None).await?;
+                    host.release(id, *removes_data).await?;
+                }
+            }
+            Ok(matches!(change, Change::Seal(_)))
+        };
+        self.begin_change(id, state, changing.boxed());
+        Progression::Working
+    }
+
+    fn begin_change(&mut self, id: GroupId, state: &mut Group, call: BoxFuture<'static, Result<bool, String>>) {
+        state.is_changing = true;
+        self.calls.spawn(async move { Ended::Changed(id, caught(call).await.and_then(|result| result)) }.boxed());
+    }
+
+    /// Starts jobs, those that have waited longest first, as far as the limit of transfers allows.
+    fn start_jobs(&mut self, orders: &Orders, mut due: Vec<(Instant, GroupId, Job)>) {
+        due.sort();
+        for (_, id, job) in due {
+            if job.receiver().is_some() && !self.has_room(id, job) {
+                continue;
+            }
+            let Some(mut state) = self.groups.remove(&id) else { continue };
+            self.start_job(orders, id, &mut state, job);
+            self.groups.insert(id, state);
+        }
+    }
+
+    fn has_room(&self, id: GroupId, job: Job) -> bool {
+        let sends = || {
+            let runs = self.groups.iter().flat_map(|(id, group)| group.runs.iter().map(move |run| (*id, run)));
+            runs.filter(|(_, (job, run))| job.receiver().is_some() && run.attempt.is_some())
+                .map(|(id, (job, _))| (id, *job))
+        };
+        if sends().any(|(other, sent)| other == id && sent.receiver() == job.receiver()) {
+            return false;
+        }
+        let drafts = || sends().filter(|(_, job)| matches!(job, Job::Draft { .. })).count();
+        match job {
+            Job::LastPass { .. } => true,
+            // Drafts may take hours, and must not hold up all standbys.
+            Job::Draft { .. } if drafts() + 1 >= TRANSFERS_MAX => false,
+            _ => sends().count() < TRANSFERS_MAX,
+        }
+    }
+
+    fn start_job(&mut self, orders: &Orders, id: GroupId, state: &mut Group, job: Job) {
+        let Some(volume) = orders.volumes.get(id).filter(|_| !state.is_changing) else { return };
+        let mut label = CopyLabel::default();
+        if job.receiver().is_some() {
+            let clock = *self.shared.volumes.clock.borrow();
+            let mark = self.holdings.get(&id).and_then(|holding| holding.mark.clone());
+            let Some(((at, heard), mark)) = clock.zip(mark) else { return };
+            // The number is on the disk before a copy has it, so that a disk that was rolled back shows a lower one.
+            if !std::mem::take(&mut state.has_number) {
+                if state.failure.as_ref().is_none_or(|(_, retry_at)| *retry_at <= Instant::now()) {
+                    let host = Arc::clone(&self.host);
+                    let next = Mark { sent: CopyId { number: mark.sent.number + 1, ..mark.sent }, ..mark };
+                    self.begin_change(id, state, async move { host.write_mark(&next).await.map(|()| true) }.boxed());
+                }
+                return;
+            }
+            label = CopyLabel { id: mark.sent, at: at.after(heard.elapsed()), wall: self.clock.wall(), ..label };
+        }
+        let (sender, progress) = watch::channel(Progress::default());
+        let attempt = Start { host: &self.host, orders: volume, tasks: &orders.tasks, label }.attempt(job, sender);
+        self.run_job(id, state, job, attempt, progress);
+    }
+
+    fn run_job(
+        &mut self,
+        id: GroupId,
+        state: &mut Group,
+        job: Job,
+        call: BoxFuture<'static, Ending>,
+        progress: watch::Receiver<Progress>,
+    ) {
+        let (cancel, began) = (CancellationToken::new(), Instant::now());
+        let run = state.runs.entry(job).or_insert_with(|| Run::new(job, began));
+        run.attempt = Some(Attempt { cancel: cancel.clone(), progress, began });
+        // A call that changes the disk must not be dropped.
+        let cancel = if job.is_removal() { CancellationToken::new() } else { cancel };
+        let running = async move {
+            let ending = cancel.run_until_cancelled_owned(caught(call)).await;
+            Ended::Job(id, job, ending.map(|ending| ending.unwrap_or_else(|why| Err(TransferError::Failed(why)))))
+        };
+        self.calls.spawn(running.boxed());
+    }
+
+    /// Accepts or refuses a transfer to this node.
+    fn answer(&mut self, offer: Box<dyn Offer>) {
+        let id = offer.group();
+        match (self.receiving(&*offer), self.groups.remove(&id)) {
+            (Ok(job), Some(mut state)) => {
+                let call = async move { offer.accept().await.map(|()| Achieved::Done) };
+                self.run_job(id, &mut state, job, call.boxed(), watch::channel(Progress::default()).1);
+                self.groups.insert(id, state);
+            }
+            (verdict, state) => {
+                self.groups.extend(state.map(|state| (id, state)));
+                let reason = verdict.err().unwrap_or_default().to_owned();
+                let refusing = async move {
+                    // The sender tries again, whether or not it hears the reason.
+                    let _ = timeout(VOLUME_RETRY, offer.refuse(reason)).await;
+                    Ended::Refused
+                };
+                self.calls.spawn(refusing.boxed());
+            }
+        }
+    }
+
+    /// Returns the job that receives an offer, or why this node refuses it.
+    fn receiving(&self, offer: &dyn Offer) -> Result<Job, &'static str> {
+        let (id, not_yet) = (offer.group(), "the receiver does not expect a copy yet");
+        let group = &self.orders.as_ref().and_then(|orders| orders.volumes.get(id)).ok_or(not_yet)?.group;
+        let state = self.groups.get(&id).filter(|state| self.is_known(state)).ok_or("the receiver is busy")?;
+        let holding = self.holdings.get(&id).filter(|_| self.unreadable.is_none()).ok_or(not_yet)?;
+        let job = Job::Receive { owned_since: group.owned_since };
+        if !plan::plan(self.node, group, holding).jobs.contains(&job) {
+            return Err(not_yet);
+        }
+        if let Some(reason) = plan::refusal(group, holding, offer.from(), offer.copy()) {
+            return Err(reason);
+        }
+        for (other, attempt) in state.runs.iter().filter_map(|(job, run)| Some((job, run.attempt.as_ref()?))) {
+            match other {
+                Job::Receive { .. } => {
+                    // The owner sends one copy at a time, so it has given up that one.
+                    attempt.cancel.cancel();
+                    return Err("the receiver is ending an earlier transfer");
+                }
+                Job::BackUp { .. } if attempt.progress.borrow().pass == 0 => return Err("a backup is starting"),
+                Job::RemoveCopy => return Err("the receiver is deleting an earlier copy"),
+                _ => {}
+            }
+        }
+        Ok(job)
+    }
+
+    /// Passes a new lease to the host, or ends the lease.
+    fn keep_lease(&mut self, id: GroupId, state: &mut Group) {
+        let (wish, lease) = (state.lease.wish, &mut state.lease);
+        let until = match wish {
+            LeaseWish::Leave => return,
+            LeaseWish::End => None,
+            LeaseWish::Renew(owned_since) => {
+                let (asked, leases) = &*self.shared.volumes.leases.borrow();
+                let until = *asked + Duration::from_millis(LEASE_MS);
+                if !leases.contains(&Lease { group: id, owned_since }) || until <= self.host.uptime() {
+                    return;
+                }
+                Some(until)
+            }
+        };
+        let retries = lease.retry_at.is_some_and(|at| at <= Instant::now());
+        if lease.is_busy || (lease.given == Some(until) && !retries) {
+            return;
+        }
+        (lease.is_busy, lease.given, lease.retry_at) = (true, Some(until), None);
+        let host = Arc::clone(&self.host);
+        let setting = async move {
+            match host.set_lease(id, until).await? {
+                false if until.is_some() => Err("a container does not enforce it; restart the tasks".to_owned()),
+                _ => Ok(until),
+            }
+        };
+        let setting = caught(setting.boxed());
+        self.calls.spawn(async move { Ended::Leased(id, wish, setting.await.and_then(|result| result)) }.boxed());
+    }
+
+    fn ask_for_leases(&mut self, now: Instant) {
+        if !self.groups.values().any(|group| matches!(group.lease.wish, LeaseWish::Renew(_))) {
+            return publish(&self.shared.volumes.asks, None);
+        }
+        if now >= self.ask_at {
+            self.ask_at = now + Duration::from_millis(LEASE_RENEWAL_MS);
+            self.shared.volumes.asks.send_replace(Some(self.host.uptime()));
+        }
+        self.wake(self.ask_at);
+    }
+
+    /// Reads the disk after each change, and from time to time, because a disk can disappear.
+    fn read_disk(&mut self, now: Instant) {
+        let (begun, ended) = self.readings;
+        if begun > ended {
+            return;
+        }
+        if now < self.read_at && self.groups.values().all(|group| group.needs_reading <= ended) {
+            return self.wake(self.read_at);
+        }
+        (self.readings.0, self.read_at) = (begun + 1, now + DISK_PERIOD);
+        let host = Arc::clone(&self.host);
+        let reading = caught(async move { host.holdings().await }.boxed());
+        self.calls.spawn(async move { Ended::Read(reading.await.and_then(|result| result)) }.boxed());
+    }
+
+    fn take(&mut self, ended: Ended) {
+        let (now, next_reading) = (Instant::now(), self.readings.0 + 1);
+        match ended {
+            Ended::Read(result) => {
+                self.readings.1 = self.readings.0;
+                self.unreadable = result.as_ref().err().map(|why| format!("cannot read the marks of volumes: {why}"));
+                if let Ok(holdings) = result {
+                    self.holdings = holdings;
+                }
+            }
+            Ended::Changed(id, result) => {
+                let Some(state) = self.groups.get_mut(&id) else { return };
+                if let Err(error) = &result {
+                    tracing::warn!(group = %id, error, "cannot change a group of volumes; retrying");
+                }
+                (state.is_changing, state.needs_reading) = (false, next_reading);
+                state.has_number = result == Ok(true);
+                state.failure = result.err().map(|why| (why, now + VOLUME_RETRY));
+            }
+            Ended::Leased(id, wish, answer) => {
+                let Some(lease) = self.groups.get_mut(&id).map(|state| &mut state.lease) else { return };
+                lease.is_busy = false;
+                if lease.wish == wish && lease.given.is_some() {
+                    lease.retry_at = answer.is_err().then_some(now + VOLUME_RETRY);
+                    lease.answer = Some(answer);
+                }
+            }
+            Ended::Job(id, job, ending) => {
+                let every = jobs::interval(self.orders.as_ref().and_then(|orders| orders.volumes.get(id)));
+                let Some(state) = self.groups.get_mut(&id) else { return };
+                if job.is_removal() || matches!(job, Job::Receive { .. } | Job::Restore { .. }) {
+                    state.needs_reading = next_reading;
+                }
+                match (job, &ending) {
+                    (_, Some(Ok(Achieved::Measured(size)))) => state.note_size(*size),
+                    (Job::BackupCopy { run, .. }, Some(Ok(Achieved::HookFailed(why)))) => {
+                        state.hook_error = Some((run, why.clone()));
+                    }
+                    (_, Some(Err(error))) => tracing::debug!(group = %id, ?job, %error, "work on volumes failed"),
+                    _ => {}
+                }
+                match ending.zip(state.runs.get_mut(&job)) {
+                    Some((ending, run)) => run.end(job, ending, every, now),
+                    None => drop(state.runs.remove(&job)),
+                }
+            }
+            Ended::Refused => {}
+        }
+    }
+}
+
+/// How far a node is with the changes that its plan asks for.
+enum Progression {
+    Complete,
+    Working,
+    /// The node cannot go on, for this reason.
+    Stuck(String),
+}
+
+/// Turns a panic into an error, so that the group does not wait for the call forever.
+async fn caught<T>(call: BoxFuture<'static, T>) -> Result<T, String> {
+    AssertUnwindSafe(call).catch_unwind().await.map_err(|_| "internal error; see the node's log".to_owned())
+}
