@@ -204,6 +204,8 @@ pub const LOG_FILES: u32 = 3;
 
 /// Maximum number of groups of managed volumes. Each standby copy costs a log entry.
 pub const VOLUME_GROUPS_MAX: usize = 1_000;
+/// Maximum number of volume names with settings.
+pub const VOLUME_POLICIES_MAX: usize = 4 * VOLUME_GROUPS_MAX;
 /// Maximum number of standby copies per group.
 pub const STANDBYS_MAX: u32 = 2;
 /// Minimum time between two standby copies, in milliseconds. Each copy freezes the tasks.
@@ -216,12 +218,37 @@ pub const TRANSFERS_MAX: usize = 2;
 pub const MAX_PAUSE_MS: u64 = 5_000;
 /// Maximum duration of a backup, and of each restic command, in milliseconds.
 pub const BACKUP_RUN_MS: u64 = 48 * 3_600_000;
+/// Range of that time, in milliseconds. Freezing and thawing alone can take longer than a shorter limit.
+pub const MAX_PAUSE_RANGE_MS: (u64, u64) = (100, 600_000);
+/// Range of the timeout of a backup's hook, in milliseconds. A dump of a large database takes hours.
+pub const HOOK_TIMEOUT_RANGE_MS: (u64, u64) = (1_000, 12 * 3_600_000);
+/// Maximum time between two standby copies, and maximum loss of an automatic failover, in milliseconds.
+pub const STANDBY_AGE_MAX_MS: u64 = 7 * 24 * 3_600_000;
+/// Maximum number of backups that one rule of the retention keeps.
+pub const BACKUPS_KEPT_MAX: u32 = 10_000;
+/// Maximum size of the paths, commands and constraints in the settings of a volume, in bytes. Nodes get the settings
+/// with each change of a group.
+pub const VOLUME_SETTINGS_BYTES_MAX: usize = 16 << 10;
 /// Default timeout of a backup's hook, in milliseconds.
 pub const HOOK_TIMEOUT_MS: u64 = 60_000;
 /// Default age up to which automatic failover accepts a standby copy, in milliseconds.
 pub const MAX_LOSS_MS: u64 = 300_000;
 /// Time without progress after which a move with stopped tasks is cancelled, in milliseconds.
 pub const LAST_PASS_SILENCE_MS: u64 = 30_000;
+/// Time after which a drain tries a failed move again, in milliseconds. Each attempt may stop the tasks.
+pub const DRAIN_RETRY_MS: u64 = 60_000;
+/// Time after which a drain reports that a node has not marked the volumes that it must hand over, in milliseconds.
+pub const MARK_WAIT_MS: u64 = 30_000;
+/// Time for which a move, a restore or a standby waits for a node that is unreachable, in milliseconds. It allows for a
+/// reboot.
+pub const TRANSFER_PATIENCE_MS: u64 = 600_000;
+/// Time in a new era after which the newest mark is confirmed, in milliseconds. Nodes that the record does not name
+/// report their marks until then.
+pub const CONFIRM_AFTER_MS: u64 = 10_000;
+/// Time after which a drain tries a failed move again, in milliseconds. Each attempt may stop the tasks.
+pub const DRAIN_RETRY_MS: u64 = 60_000;
+/// Time after which a drain reports that a node has not marked the volumes that it must hand over, in milliseconds.
+pub const MARK_WAIT_MS: u64 = 30_000;
 /// Time for which the source of a move keeps its copy, in milliseconds.
 pub const FORMER_COPY_MS: u64 = 24 * 3_600_000;
 /// Duration of an owner's lease, from the moment when the owner asked for it, in milliseconds.

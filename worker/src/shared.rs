@@ -16,6 +16,7 @@ use crate::health::Checks;
 use crate::local::standing::Board;
 use crate::news::News;
 use crate::reports::Reports;
+use crate::volumes::Channels;
 
 #[derive(Debug)]
 pub struct Shared {
@@ -44,6 +45,7 @@ pub struct Shared {
     pub board: Arc<Board>,
     /// Written by the health checks.
     pub checks: Checks,
+    pub(crate) volumes: Channels,
     /// Set when the worker stops; written by the caller that stops it.
     pub leaving: watch::Sender<Option<Leaving>>,
 }
@@ -71,6 +73,7 @@ impl Shared {
             news: watch::Sender::new(News::default()),
             board: Arc::default(),
             checks: Checks::default(),
+            volumes: Channels::default(),
             leaving: watch::Sender::new(None),
         }
     }

@@ -10,6 +10,7 @@ pub mod backup;
 pub mod backup_target;
 pub mod build;
 pub mod cluster;
+pub mod cluster_volume;
 pub mod completion;
 pub mod container;
 pub mod container_flags;
@@ -147,7 +148,7 @@ pub enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(network::Network),
-    /// Manage this node's volumes
+    /// Manage volumes: list, move, back up and restore them
     #[command(subcommand)]
     Volume(volume::Volume),
     /// Manage this node's images

@@ -2,9 +2,11 @@
 
 pub mod backup_target;
 pub mod build_cache;
+pub mod cluster_volume;
 pub mod container;
 pub mod df;
 pub mod doctor;
+pub mod drain;
 pub mod edge;
 pub mod events;
 pub mod history;

@@ -7,6 +7,7 @@ mod managed;
 mod plugin;
 pub(crate) mod quota;
 mod sys;
+mod usage;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ pub use local::MountError;
 pub use managed::{VolumeFolder, check_quotas, is_plain_folder, size_limit};
 pub use plugin::{PluginError, Plugins};
 pub use quota::QuotaError;
+pub use usage::disk_usage;
 pub use volumes::{Held, Volumes};
 
 const DATA: &str = "_data";
@@ -46,7 +48,8 @@ pub struct VolumeWish {
 
 impl VolumeWish {
     /// Returns whether the volume is a plain folder on this node, without a mount.
-    fn is_folder(&self) -> bool {
+    #[must_use]
+    pub fn is_folder(&self) -> bool {
         self.driver.is_empty() && !self.options.contains_key("device")
     }
 }

@@ -1,0 +1,139 @@
+use rswarm_types::GroupId;
+use rswarm_types::volume::{Move, Replica};
+
+use super::*;
+
+const A: NodeId = NodeId(1);
+const B: NodeId = NodeId(2);
+
+fn entry(index: u64) -> EntryId {
+    EntryId { era: 0, index }
+}
+
+fn id(since: u64, number: u64) -> CopyId {
+    CopyId { owned_since: entry(since), number }
+}
+
+/// Returns a group that `A` owns since entry 10, with `B` as its standby.
+fn group() -> VolumeGroup {
+    VolumeGroup {
+        id: GroupId(1),
+        name: "db".into(),
+        volumes: vec!["db".into()],
+        owner: Some(A),
+        owned_since: entry(10),
+        entry: entry(10),
+        is_marked: true,
+        sent: id(10, 3),
+        replicas: vec![Replica { node: B, ..Replica::default() }],
+        holders: vec![A, B],
+        ..VolumeGroup::default()
+    }
+}
+
+/// Returns the group after entry 30 has given it to `B`.
+fn handed(origin: Origin) -> VolumeGroup {
+    let (owned_since, replicas) = (entry(30), Vec::new());
+    VolumeGroup { owner: Some(B), owned_since, entry: owned_since, origin, is_marked: false, replicas, ..group() }
+}
+
+fn holding(role: MarkRole, at: u64, number: u64) -> Holding {
+    Holding { mark: Some(Mark { entry: entry(at), ..new_mark(&group(), role, id(10, number)) }), ..Holding::default() }
+}
+
+fn sealed(stop: u64) -> CopyLabel {
+    CopyLabel { id: id(10, 4), seal: Some(entry(stop)), ..CopyLabel::default() }
+}
+
+#[test]
+fn a_new_volume_starts_only_after_managers_know_its_mark() {
+    let new = VolumeGroup { is_marked: false, sent: CopyId::default(), ..group() };
+    let marked = holding(MarkRole::Owner, 10, 0);
+    assert_eq!(plan(A, &new, &Holding::default()).change, marked.mark.clone().map(Change::Mark));
+    assert!(!plan(A, &new, &marked).may_start);
+    assert!(plan(A, &VolumeGroup { is_marked: true, ..new }, &marked).may_start);
+}
+
+#[test]
+fn an_owner_seals_before_the_last_pass_and_ignores_earlier_orders_then() {
+    let stopping = VolumeGroup { phase: Phase::Stopping(Move { to: B, ..Move::default() }), entry: entry(20), ..group() };
+    let (open, closed) = (holding(MarkRole::Owner, 10, 3), holding(MarkRole::Sealed, 20, 4));
+    let first = plan(A, &stopping, &open);
+    assert_eq!((first.change, first.jobs, first.may_start), (closed.mark.clone().map(Change::Seal), vec![], false));
+    assert_eq!(plan(A, &stopping, &closed).jobs, [Job::LastPass { to: B, seal: entry(20) }]);
+    assert_eq!(plan(A, &group(), &closed), Plan { is_outdated: true, ..Plan::default() });
+    let cancelled = VolumeGroup { entry: entry(21), ..group() };
+    assert_eq!(plan(A, &cancelled, &closed).change, holding(MarkRole::Owner, 21, 4).mark.map(Change::Mark));
+}
+
+#[test]
+fn an_empty_or_rolled_back_owner_starts_and_sends_nothing() {
+    for disk in [Holding::default(), holding(MarkRole::Owner, 10, 2), holding(MarkRole::Standby, 5, 0)] {
+        let plan = plan(A, &group(), &disk);
+        assert!(!plan.doubt.is_empty() && !plan.may_start && plan.change.is_none() && plan.jobs.is_empty(), "{disk:?}");
+        assert_eq!(plan.kills, ["db"]);
+    }
+}
+
+#[test]
+fn a_new_owner_takes_over_only_the_copy_that_the_record_names_and_only_once() {
+    let moved = handed(Origin::Moved { copy: sealed(20) });
+    let with = |copy| Holding { copy: Some(copy), ..holding(MarkRole::Standby, 10, 0) };
+    assert!(matches!(plan(B, &moved, &with(sealed(20))).change, Some(Change::TakeOver(_, Source::Copy))));
+    assert!(!plan(B, &moved, &with(sealed(15))).doubt.is_empty());
+    // The disk has returned to the time before the node took over and wrote.
+    assert!(!plan(B, &VolumeGroup { is_marked: true, ..moved }, &with(sealed(20))).doubt.is_empty());
+}
+
+#[test]
+fn a_former_owner_keeps_its_folders_unless_its_seal_was_confirmed() {
+    let moved = Origin::Moved { copy: sealed(20) };
+    for (origin, disk, is_kept) in [
+        (moved, holding(MarkRole::Sealed, 20, 4), false),
+        (moved, holding(MarkRole::Sealed, 15, 4), true),
+        (moved, holding(MarkRole::Owner, 20, 4), true),
+        (Origin::Promoted { copy: id(10, 3) }, holding(MarkRole::Sealed, 20, 4), true),
+    ] {
+        let Some(Change::StepDown(_, leftover)) = plan(A, &handed(origin), &disk).change else { panic!("{disk:?}") };
+        assert_eq!(matches!(leftover, Leftover::Kept(_)), is_kept, "{origin:?} {disk:?}");
+    }
+}
+
+#[test]
+fn a_receiver_takes_only_newer_copies_from_the_owner() {
+    let disk = Holding { copy: Some(sealed(20)), ..holding(MarkRole::Standby, 10, 0) };
+    assert_eq!(refusal(&group(), &disk, A, id(10, 5)), None);
+    for (from, copy) in [(A, id(10, 4)), (A, id(11, 1)), (NodeId(3), id(10, 5))] {
+        assert!(refusal(&group(), &disk, from, copy).is_some(), "{from} {copy:?}");
+    }
+}
+
+#[test]
+fn an_unconfirmed_group_lets_only_the_newest_data_run_on_and_overwrites_nothing() {
+    let phase = Phase::Unconfirmed { reason: String::new(), answers: Vec::new() };
+    let doubted = VolumeGroup { phase, entry: entry(40), ..group() };
+    assert_eq!(plan(A, &doubted, &holding(MarkRole::Owner, 10, 3)), Plan::default());
+    assert_eq!(plan(A, &doubted, &holding(MarkRole::Owner, 10, 2)).kills, ["db"]);
+    assert_eq!(plan(B, &doubted, &holding(MarkRole::Standby, 10, 0)), Plan::default());
+}
+
+#[test]
+fn a_fenced_owner_neither_renews_nor_ends_its_lease() {
+    let leased = VolumeGroup { needs_lease: true, ..group() };
+    let disk = Holding { mark: Some(new_mark(&leased, MarkRole::Owner, id(10, 3))), ..Holding::default() };
+    assert_eq!(plan(A, &leased, &disk).lease, LeaseWish::Renew(entry(10)));
+    let fenced = VolumeGroup { phase: Phase::Fencing { to: B }, entry: entry(20), ..leased };
+    assert_eq!(plan(A, &fenced, &disk).lease, LeaseWish::Leave);
+    let superseded = plan(A, &handed(Origin::Promoted { copy: id(10, 3) }), &disk);
+    assert_eq!((superseded.lease, superseded.kills), (LeaseWish::Leave, vec!["db".to_owned()]));
+}
+
+#[test]
+fn an_unknown_group_loses_no_data_and_waits_for_its_record_in_a_new_era() {
+    let owner = holding(MarkRole::Owner, 10, 3);
+    assert!(plan_unknown(&owner, 0, false).may_start);
+    assert_eq!(plan_unknown(&owner, 7, false), Plan::default());
+    assert_eq!(plan_unknown(&owner, 0, true), Plan::default());
+    let standby = Holding { copy: Some(sealed(20)), ..holding(MarkRole::Standby, 10, 0) };
+    assert_eq!(plan_unknown(&standby, 0, false), Plan::default());
+}
