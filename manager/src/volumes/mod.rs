@@ -12,5 +12,3 @@ pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
 pub(crate) mod usage;
-mod standbys;
-pub mod steps;
