@@ -7,7 +7,7 @@ use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
 use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::parse::parse_bytes;
-use rswarm_types::volume::{Phase, VolumeGroup};
+use rswarm_types::volume::{Phase, VolumeGroup, VolumeSettings};
 
 use super::check_nodes;
 use crate::args::cluster_volume::{Backup, Failover, Move, Restore, SettingFlags, Update, Waiting};
@@ -146,14 +146,14 @@ pub async fn backup(client: &Client, args: Backup) -> Result<()> {
 
 pub async fn restore(client: &Client, args: Restore) -> Result<()> {
     let at = args.at.as_deref().map(|text| logs::moment("--at", text, Timestamp::now())).transpose()?;
-    let given = [("--as", &args.new_name), ("--from", &args.from), ("--kept", &args.kept), ("--node", &args.node)];
+    let given = [("--as", &args.new_name), ("--target", &args.target), ("--kept", &args.kept), ("--node", &args.node)];
     // An unset variable in a script must not turn a trial into a restore of the original.
     if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
         return Err(Error::Usage(format!("invalid {flag} \"\": a value is required")));
     }
     let wanted = request::Restore {
         at: at.map(|at| at / NS_PER_MS),
-        target: args.from.unwrap_or_default(),
+        target: args.target.unwrap_or_default(),
         kept: args.kept.unwrap_or_default(),
         new_name: args.new_name.clone().unwrap_or_default(),
         node: args.node.unwrap_or_default(),
@@ -172,8 +172,10 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
         let is_empty = |group: &VolumeGroup| {
             group.owner.is_none() && matches!(group.phase, Phase::Ready | Phase::Unconfirmed { .. })
         };
-        if managed(client, restored).await.and_then(|volume| volume.group).as_ref().is_some_and(is_empty)
-            && let Err(error) = begin(client, restored, Action::Unmanage(Plain {})).await
+        if let Some(volume) = managed(client, restored).await
+            && volume.own_settings == VolumeSettings::default()
+            && volume.group.as_ref().is_some_and(is_empty)
+            && let Err(error) = remove(client, restored, std::slice::from_ref(restored)).await
         {
             note(&format!("warning: volume {restored} stays without data: {error}\n"));
         }
@@ -184,7 +186,10 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
 /// Restores the volumes whose data is on no node. All restores begin before the command waits for the first one.
 async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting) -> Result<()> {
     let groups = all(client, true).await?.into_iter().filter_map(|volume| {
-        volume.group.filter(|group| group.owner.is_none() && group.volumes.first() == Some(&volume.view.name))
+        let group = volume.group.filter(|group| group.volumes.first() == Some(&volume.view.name))?;
+        // A cluster that was restored on new machines still names the old ones as owners.
+        let is_orphan = matches!(group.phase, Phase::Unconfirmed { .. }) && volume.view.is_node_down;
+        (group.owner.is_none() || is_orphan).then_some(group)
     });
     let (mut begun, mut failed) = (Vec::new(), Vec::new());
     for group in groups.filter(|group| !matches!(group.phase, Phase::Releasing { .. })) {
