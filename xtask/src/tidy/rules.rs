@@ -38,6 +38,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("node/src/life", &[]),
     ("worker/src/plan", &[]),
     ("worker/src/volumes/plan", &[]),
+    ("manager/src/volumes/backups", &[]),
     ("manager/src/volumes/steps", &[]),
     ("worker/src/local/merge", &[]),
     ("worker/src/local/address_pool", &[]),
