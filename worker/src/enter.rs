@@ -360,7 +360,9 @@ fn question_of(what: What) -> Result<Question, String> {
         What::Build(_) | What::ReadBuildCache(_) | What::ReadBaseImage(_) => {
             return Err("a request about builds must name a node, not a container".to_owned());
         }
-        What::ListVolumes(_) => return Err("a request about volumes must not name a container".to_owned()),
+        What::ListVolumes(_) | What::ReceiveVolumes(_) => {
+            return Err("a request about volumes must not name a container".to_owned());
+        }
         What::Exec(exec) => {
             if exec.argv.first().is_none_or(String::is_empty) {
                 return Err("no command specified".to_owned());
