@@ -216,6 +216,8 @@ pub const STANDBY_EVERY_MS: u64 = 60_000;
 pub const TRANSFERS_MAX: usize = 2;
 /// Default time for which a copy may freeze tasks, in milliseconds.
 pub const MAX_PAUSE_MS: u64 = 5_000;
+/// Maximum duration of a backup, and of each restic command, in milliseconds.
+pub const BACKUP_RUN_MS: u64 = 48 * 3_600_000;
 /// Range of that time, in milliseconds. Freezing and thawing alone can take longer than a shorter limit.
 pub const MAX_PAUSE_RANGE_MS: (u64, u64) = (100, 600_000);
 /// Range of the timeout of a backup's hook, in milliseconds. A dump of a large database takes hours.

@@ -93,6 +93,8 @@ pub struct Local {
     pub status: TaskStatus,
     /// Set if the image and the volumes are ready.
     pub prepared: bool,
+    /// Set while this node may not use one of the task's managed volumes.
+    pub is_held: bool,
     pub work: Option<Work>,
     pub container: Option<Container>,
     pub sandbox: SandboxState,
@@ -302,6 +304,10 @@ fn not_started(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: Mo
     let state = local.status.state;
     if task.desired >= DesiredState::Shutdown {
         outlook.steps.push(Step::Report(task.id, Box::new(shut_down(local))));
+        return;
+    }
+    if local.is_held {
+        // Preparing would create an empty volume.
         return;
     }
     if !local.prepared {

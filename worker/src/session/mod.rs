@@ -28,6 +28,7 @@ use crate::limits::{
 };
 use crate::link::{Connection, Link};
 use crate::shared::Shared;
+use crate::volumes::{Outbox, Reports};
 use crate::worker::Worker;
 
 mod retry;
@@ -173,6 +174,9 @@ struct Session<'a> {
     leaving: watch::Receiver<Option<Leaving>>,
     applied: watch::Receiver<LogId>,
     description: watch::Receiver<NodeDescription>,
+    volumes: watch::Receiver<Reports>,
+    outbox: Outbox,
+    lease_asks: watch::Receiver<Option<Duration>>,
     began: Instant,
     /// Whether the manager has accepted the session.
     is_open: bool,
@@ -202,6 +206,9 @@ impl<'a> Session<'a> {
             leaving,
             applied: client.shared.applied.subscribe(),
             description: client.shared.description.subscribe(),
+            volumes: client.shared.volumes.reports.subscribe(),
+            outbox: Outbox::default(),
+            lease_asks: client.shared.volumes.asks.subscribe(),
             began: now,
             is_open: false,
             heartbeat: every(Duration::from_millis(HEARTBEAT_PERIOD_MS)),
@@ -273,10 +280,16 @@ impl<'a> Session<'a> {
                 self.send(Up::Describe(Box::new(description)))
             }
             () = reports.changed(), if self.is_open => self.report(),
+            Ok(()) = self.volumes.changed(), if self.is_open => self.report_volumes(),
+            Ok(()) = self.lease_asks.changed(), if self.is_open => {
+                let uptime = *self.lease_asks.borrow_and_update();
+                uptime.map_or(Ok(()), |uptime| self.send(Up::AskLeases { uptime }))
+            }
             Some(_) = self.streams.join_next() => Ok(()),
             Some(_) = self.examinations.join_next() => Ok(()),
             _ = self.heartbeat.tick(), if self.is_open => {
                 self.send(Up::Heartbeat)?;
+                self.report_volumes()?;
                 // Send a batch that remained from before the session.
                 self.report()
             }
@@ -308,6 +321,12 @@ impl<'a> Session<'a> {
         self.send(Up::Statuses { number, statuses })
     }
 
+    /// Sends the reports about volumes that managers lack, unless a batch is under way.
+    fn report_volumes(&mut self) -> Result<(), End> {
+        let message = self.outbox.next(&self.volumes.borrow_and_update(), Instant::now());
+        message.map_or(Ok(()), |message| self.send(message))
+    }
+
     /// Handles a message from the manager.
     async fn receive(&mut self, message: Down) -> Result<(), End> {
         let shared = &self.client.shared;
@@ -332,6 +351,14 @@ impl<'a> Session<'a> {
                 shared.gossip_keys.send_replace(keys);
             }
             Down::Reported { number } => shared.reports.acknowledge(number),
+            Down::VolumesReported { number, at } => {
+                shared.volumes.clock.send_replace(Some((at, Instant::now())));
+                self.outbox.confirm(number);
+                return self.report_volumes();
+            }
+            Down::Leases { uptime, leases } => {
+                shared.volumes.leases.send_replace((uptime, leases));
+            }
             Down::Examine(request) => self.examine(*request),
             Down::Stream(request) if request.is_entry => self.connect_client(request),
             Down::Stream(request) => self.send_logs(request),
@@ -341,6 +368,8 @@ impl<'a> Session<'a> {
 
     fn opened(&mut self, epoch: u64) {
         self.is_open = true;
+        self.volumes.mark_changed();
+        self.lease_asks.mark_changed();
         let manager = self.manager;
         tracing::info!(%manager, epoch, "session open");
         self.client.shared.news.send_modify(|news| {

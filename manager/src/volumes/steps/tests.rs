@@ -1,0 +1,247 @@
+//! Tests of the leader's steps together with the store's rules. The tests play the nodes.
+
+use rswarm_types::command::Body;
+use rswarm_types::volume::{
+    CopyId, CopyLabel, FailoverSettings, Mark, Progress, StandbySettings, VolumePolicy, VolumeReport, VolumeSettings,
+    Work,
+};
+use rswarm_types::{Bytes, Refusal};
+
+use super::*;
+use crate::orchestrate::harness::Lab;
+
+const GROUP: GroupId = GroupId(1);
+const A: NodeId = NodeId(2);
+const B: NodeId = NodeId(3);
+
+/// A cluster in which `A` owns the volume "db".
+struct World {
+    lab: Lab,
+    memory: Memory,
+}
+
+impl World {
+    fn new(settings: VolumeSettings) -> Self {
+        let mut world = Self { lab: Lab::new(2), memory: Memory::default() };
+        let policy = VolumePolicy { name: "db".into(), stack: String::new(), settings };
+        world.change(VolumeChange::SetPolicy(Box::new(policy))).unwrap();
+        world.change(VolumeChange::Adopt { id: GROUP, volumes: vec!["db".into()], owner: Some(A) }).unwrap();
+        world.report(A, world.marked(1));
+        world
+    }
+
+    /// Returns a world with automatic failover, in which `B` has a fresh copy.
+    fn leased() -> Self {
+        let constraints = vec!["node.hostname==n3".into()];
+        let standby = Some(StandbySettings { copies: 1, every: Duration::from_secs(10), constraints });
+        let failover = Some(FailoverSettings { max_loss: Duration::from_secs(60) });
+        let mut world = Self::new(VolumeSettings { standby, failover, ..VolumeSettings::default() });
+        world.report(A, VolumeReport { has_lease: true, ..world.marked(1) });
+        world.report(B, world.copied(1, None));
+        world
+    }
+
+    fn group(&self) -> VolumeGroup {
+        VolumeGroup::clone(self.lab.state.volume_group(GROUP).unwrap())
+    }
+
+    fn change(&mut self, change: VolumeChange) -> Result<(), Refusal> {
+        let result = self.lab.run(Body::Volume(Box::new(change))).map(drop);
+        self.pass(0);
+        result
+    }
+
+    fn step(&mut self, step: Step) -> Result<(), Refusal> {
+        self.change(VolumeChange::Step { group: GROUP, after: self.group().entry, step })
+    }
+
+    /// Lets time pass, and then the leader decide.
+    fn pass(&mut self, ms: u64) {
+        self.lab.now += ms;
+        for _ in 0..5 {
+            let changed = std::mem::take(&mut self.lab.dirty);
+            let changes = self.memory.decide(&self.lab.state, &changed, TimestampMs(self.lab.now));
+            if changes.is_empty() {
+                return assert_eq!(self.lab.state.audit(), Vec::<String>::new());
+            }
+            self.lab.run(Body::Reconcile(changes)).unwrap();
+        }
+        panic!("the steps do not end: {:?}", self.group());
+    }
+
+    fn report(&mut self, node: NodeId, report: VolumeReport) {
+        let epoch = self.lab.state.node(node).unwrap().session_epoch;
+        self.change(VolumeChange::Report { node, epoch, reports: vec![report] }).unwrap();
+    }
+
+    fn plain(&self) -> VolumeReport {
+        VolumeReport { group: GROUP, seen: self.group().entry, ..VolumeReport::default() }
+    }
+
+    fn marked(&self, number: u64) -> VolumeReport {
+        let sent = CopyId { owned_since: self.group().owned_since, number };
+        VolumeReport { mark: Some(Mark { role: MarkRole::Owner, sent, ..Mark::default() }), ..self.plain() }
+    }
+
+    fn copied(&self, number: u64, seal: Option<EntryId>) -> VolumeReport {
+        let id = CopyId { owned_since: self.group().owned_since, number };
+        let copy = CopyLabel { id, seal, at: TimestampMs(self.lab.now), ..CopyLabel::default() };
+        VolumeReport { mark: Some(Mark::default()), copy: Some(copy), ..self.plain() }
+    }
+
+    /// Moves the group to `B` until its tasks must stop, and returns the `Stop` entry.
+    fn stop(&mut self) -> EntryId {
+        self.step(Step::Begin { to: B, limit: Bytes(0), is_drain: false }).unwrap();
+        let work = Some((self.group().entry, Work::Done(Progress::default())));
+        self.report(A, VolumeReport { work: work.clone(), ..self.marked(2) });
+        assert!(matches!(self.group().phase, Phase::Copying(_)), "the target has no images yet");
+        self.report(B, VolumeReport { work, ..self.plain() });
+        assert!(matches!(self.group().phase, Phase::Stopping(_)));
+        self.group().entry
+    }
+
+    fn lose(&mut self, node: NodeId) {
+        self.lab.lose(node);
+        self.pass(0);
+    }
+
+    fn obstacle(&self) -> String {
+        obstacle(&self.lab.state, &self.group()).unwrap_or_default()
+    }
+}
+
+#[test]
+fn a_move_switches_only_with_the_copy_for_its_own_stop() {
+    let mut world = World::new(VolumeSettings::default());
+    let first = world.stop();
+    world.pass(LAST_PASS_SILENCE_MS);
+    assert_eq!(world.group().outcome.map(|outcome| outcome.is_success), Some(false));
+    let second = world.stop();
+    world.report(B, world.copied(3, Some(first)));
+    assert!(world.step(Step::Switch).is_err());
+    world.report(B, world.copied(4, Some(second)));
+    let group = world.group();
+    assert_eq!((group.owner, &group.phase), (Some(B), &Phase::Ready));
+    assert!(matches!(group.replicas[..], [ref former] if matches!(former.purpose, Purpose::Former { .. })));
+    assert!(world.step(Step::Release { removes_data: false }).is_err(), "the data is still in a copy");
+    assert_eq!(world.memory.wake_at(), None);
+}
+
+#[test]
+fn a_failed_transfer_cancels_the_move_and_says_why() {
+    let mut world = World::new(VolumeSettings::default());
+    world.step(Step::Begin { to: B, limit: Bytes(0), is_drain: false }).unwrap();
+    let work = Some((world.group().entry, Work::Failed("the disk is full".into())));
+    world.report(A, VolumeReport { work, ..world.marked(2) });
+    let group = world.group();
+    assert_eq!((group.owner, group.phase, group.replicas), (Some(A), Phase::Ready, vec![]));
+    assert_eq!(group.outcome.unwrap().message, "node n2: the disk is full");
+}
+
+#[test]
+fn a_failover_waits_for_the_lease_and_a_new_leader_waits_again() {
+    let mut world = World::leased();
+    assert_eq!(leases(&world.lab.state, A).len(), 1);
+    world.lose(A);
+    assert_eq!((world.group().phase, leases(&world.lab.state, A)), (Phase::Fencing { to: B }, vec![]));
+    world.pass(FENCING_MS - 1);
+    assert!(world.step(Step::Promote { to: B, copy: CopyId::default(), is_owner_off: false }).is_err());
+    (world.memory, world.lab.dirty.cluster) = (Memory::default(), true);
+    world.pass(0);
+    world.pass(FENCING_MS - 1);
+    assert_eq!(world.group().owner, Some(A));
+    world.pass(1);
+    assert_eq!((world.group().owner, world.group().has_lease), (Some(B), false));
+}
+
+#[test]
+fn an_owner_that_returns_in_time_keeps_the_volume() {
+    let mut world = World::leased();
+    world.lose(A);
+    world.lab.connect(A);
+    world.pass(FENCING_MS);
+    assert_eq!((world.group().owner, leases(&world.lab.state, A).len()), (Some(A), 1));
+}
+
+#[test]
+fn an_old_copy_waits_for_the_user() {
+    let mut world = World::leased();
+    world.pass(60_000);
+    world.lose(A);
+    assert_eq!(world.group().phase, Phase::Ready);
+    assert!(world.obstacle().contains("newest copy is more than"), "{}", world.obstacle());
+    world.step(Step::Revoke { to: B }).unwrap();
+    world.pass(FENCING_MS);
+    assert_eq!(world.group().owner, Some(B));
+}
+
+#[test]
+fn a_late_report_about_an_earlier_lease_does_not_count() {
+    let mut world = World::leased();
+    let late = VolumeReport { has_lease: true, ..world.marked(1) };
+    let policy = VolumePolicy::clone(world.lab.state.volume_policy("db").unwrap());
+    let mut without = policy.clone();
+    without.settings.failover = None;
+    for policy in [without, policy] {
+        world.change(VolumeChange::SetPolicy(Box::new(policy))).unwrap();
+    }
+    world.report(A, late);
+    assert!(world.step(Step::Revoke { to: B }).is_err());
+}
+
+#[test]
+fn a_lost_disk_waits_for_the_user_or_for_the_disk() {
+    let mut world = World::leased();
+    world.report(A, VolumeReport { doubt: "has no data".into(), ..world.plain() });
+    world.report(A, world.marked(0));
+    world.report(B, world.copied(1, None));
+    assert!(world.obstacle().contains("rswarm volume failover db"), "{}", world.obstacle());
+    world.report(A, world.plain());
+    assert!(world.step(Step::Confirm { owner: A }).is_err(), "an empty owner would overwrite the standby");
+    world.report(A, world.marked(1));
+    assert_eq!((world.group().owner, world.group().phase), (Some(A), Phase::Ready));
+}
+
+#[test]
+fn an_owner_is_removed_only_by_force_and_its_standby_stays() {
+    let mut world = World::leased();
+    world.lose(A);
+    let refusal = world.lab.run(Body::RemoveNode { node: A, force: false }).unwrap_err();
+    assert!(refusal.to_string().contains("has the data of volume \"db\""), "{refusal}");
+    world.lab.run(Body::RemoveNode { node: A, force: true }).unwrap();
+    let promote = Step::Promote { to: B, copy: CopyId::default(), is_owner_off: false };
+    assert!(world.step(promote.clone()).is_err(), "the removed node may still have its lease");
+    world.pass(FENCING_MS);
+    world.step(promote).unwrap();
+}
+
+#[test]
+fn a_copy_from_before_an_extension_is_no_use_for_a_failover() {
+    let mut world = World::leased();
+    world.step(Step::Extend { volumes: vec!["wal".into()] }).unwrap();
+    assert_eq!(world.lab.state.group_of_volume("wal").map(|group| group.id), Some(GROUP));
+    assert!(world.step(Step::Promote { to: B, copy: CopyId::default(), is_owner_off: true }).is_err());
+}
+
+#[test]
+fn a_released_group_ends_after_its_last_node_has_answered() {
+    let mut world = World::leased();
+    world.step(Step::Release { removes_data: false }).unwrap();
+    assert!(world.lab.state.volume_policy("db").is_none());
+    world.report(A, world.plain());
+    world.lose(B);
+    assert!(world.obstacle().starts_with("waiting for n3"), "{}", world.obstacle());
+    world.report(B, world.plain());
+    assert!(world.lab.state.group_of_volume("db").is_none());
+}
+
+#[test]
+fn settings_with_the_slot_template_apply_to_every_number() {
+    let mut world = World::new(VolumeSettings::default());
+    let settings = VolumeSettings { max_pause: Some(Duration::from_secs(1)), ..VolumeSettings::default() };
+    let policy = VolumePolicy { name: "pg15-{{.Task.Slot}}".into(), stack: String::new(), settings };
+    world.change(VolumeChange::SetPolicy(Box::new(policy))).unwrap();
+    for (name, applies) in [("pg15-1", true), ("pg15-204", true), ("pg15-", false), ("pg16-1", false)] {
+        assert_eq!(world.lab.state.volume_policy(name).is_some(), applies, "{name}");
+    }
+}
