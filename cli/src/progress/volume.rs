@@ -1,4 +1,4 @@
-//! Decides from a volume's record whether the work that a command waits for has ended, and describes its progress. Pure.
+//! Decides from a volume's record whether a command's work has ended, and describes its progress. Pure.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `cargo xtask demo`: starts five hosts and two applications, kills the leader, and shows the output of each step.
+//! `cargo xtask demo`: starts five hosts and two applications, moves a database, and kills the leader.
 
 mod cluster;
 mod machine;
@@ -109,6 +109,8 @@ fn show(cluster: &Cluster, pause: Duration) -> Result<()> {
     cluster.show("m1", &["rswarm", "service", "ps", "nginx"])?;
     step("the published ports work on every node");
     answers(cluster)?;
+    step("the counter's database moves to the other worker, with its data");
+    move_database(cluster)?;
     step("management commands on a worker: refused until a manager allows them");
     cluster.show_refused("w1", &["rswarm", "node", "ls"])?;
     cluster.show("m1", &["rswarm", "node", "update", "--control", "full", "w1"])?;
@@ -152,6 +154,36 @@ fn answers(cluster: &Cluster) -> Result<()> {
         cluster.curl(host, NGINX)?;
     }
     println!("nginx answered on port {NGINX} of all {} nodes", HOSTS.len());
+    Ok(())
+}
+
+/// Moves the volume of redis, and checks that the counter continues where it was.
+fn move_database(cluster: &Cluster) -> Result<()> {
+    const VOLUME: &str = "counter_visits";
+    let node = || -> Result<String> {
+        let filter = format!("name=^{VOLUME}$");
+        let list = ["rswarm", "volume", "ls", "--cluster", "--filter", &filter, "--format", "{{.Node}}"];
+        Ok(cluster.ask("m1", &list)?.trim().to_owned())
+    };
+    let from = node()?;
+    let to = if from == "w1" { "w2" } else { "w1" };
+    let mut visits = Visits::default();
+    let mut visit = || -> Result<bool> {
+        let body = cluster.curl("m1", COUNTER)?;
+        print!("client$ curl http://m1:{COUNTER}/\n{body}");
+        visits.see(&body).map(|()| true)
+    };
+    visit()?;
+    cluster.show("m1", &["rswarm", "node", "update", "--availability", "drain", "--dry-run", &from])?;
+    cluster.show("m1", &["rswarm", "volume", "move", VOLUME, to])?;
+    cluster.show("m1", &["rswarm", "volume", "ls", "--cluster"])?;
+    wait("the counter answers again", Duration::from_secs(30), visit)?;
+    visits.check_counts()?;
+    let now_on = node()?;
+    if now_on != to {
+        return Err(format!("{VOLUME} is on {now_on}, and not on {to}").into());
+    }
+    println!("the count continued on {to} where it had been on {from}");
     Ok(())
 }
 

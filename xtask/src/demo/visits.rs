@@ -28,11 +28,17 @@ impl Visits {
         self.servers.len()
     }
 
-    /// Checks that each visit was counted once, and that more than one container answered.
-    pub fn check(&self) -> Result<()> {
+    /// Checks that the count rose with every visit.
+    pub fn check_counts(&self) -> Result<()> {
         if !self.counts.is_sorted_by(|a, b| a < b) {
             return Err(format!("the count did not rise with every visit: {:?}", self.counts).into());
         }
+        Ok(())
+    }
+
+    /// Checks that each visit was counted once, and that more than one container answered.
+    pub fn check(&self) -> Result<()> {
+        self.check_counts()?;
         if self.servers.len() < 2 {
             return Err(format!("all {} visits were served by the same container", self.counts.len()).into());
         }
