@@ -13,6 +13,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rust-criu", 1),
     (FEATURES, 0),
     ("rswarm-types", 0),
+    ("rswarm-copier", 1),
     ("rswarm-dockerfile", 1),
     ("rswarm-api", 2),
     ("rswarm-gossip", 2),
