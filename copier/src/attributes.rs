@@ -105,10 +105,10 @@ fn names(handle: Handle<'_>) -> io::Result<Vec<Vec<u8>>> {
         Handle::Open(file) => fs::flistxattr(file, buffer),
         Handle::Path(file) => fs::listxattr(path_of(file), buffer),
     };
-    match list(&mut []) {
-        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
-        length => length?,
-    };
+    // Most files have none, and need no large buffer.
+    if matches!(list(&mut [0]), Ok(0) | Err(Errno::OPNOTSUPP)) {
+        return Ok(Vec::new());
+    }
     let mut buffer = vec![0; XATTR_MAX_BYTES];
     let length = list(&mut buffer)?;
     let is_copied = |name: &&[u8]| !name.is_empty() && !PRIVATE.iter().any(|start| name.starts_with(start));

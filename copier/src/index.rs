@@ -187,3 +187,38 @@ impl Runs<'_> {
         self.out.put(Record::Hashes(Run { first: self.first, bytes: std::mem::take(&mut self.hashes).into() }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Source for std::vec::IntoIter<Record> {
+        fn next(&mut self) -> Result<Record> {
+            Ok(Iterator::next(self).unwrap_or(Record::End(End::default())))
+        }
+    }
+
+    impl Sink for Vec<Record> {
+        fn put(&mut self, record: Record) -> Result<()> {
+            self.push(record);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_block_that_an_interrupted_pass_cut_short_matches_nothing() {
+        let tree = |size, hashes: &[Hash]| {
+            let volume = Entry { name: b"v".to_vec(), r#type: Type::Folder.into(), ..Entry::default() };
+            let file = Entry { depth: 1, r#type: Type::File.into(), size, ..volume.clone() };
+            let mut records = vec![Record::Entry(volume), Record::Entry(file)];
+            records
+                .extend((!hashes.is_empty()).then(|| Record::Hashes(Run { first: 0, bytes: hashes.concat().into() })));
+            records.push(Record::End(End::default()));
+            records
+        };
+        let (old, changes) = (tree(3 * BLOCK_BYTES, &[[1; 16], [2; 16], [3; 16]]), tree(BLOCK_BYTES + 5, &[]));
+        let mut merged = Vec::new();
+        merge(Cursor::new(old.into_iter()), Cursor::new(changes.into_iter()), &mut merged).unwrap();
+        assert!(merged == tree(BLOCK_BYTES + 5, &[[1; 16], UNKNOWN]));
+    }
+}

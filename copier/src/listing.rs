@@ -21,6 +21,10 @@ pub struct Listing {
 
 impl Listing {
     pub fn new(folder: &File, scratch: &Path) -> io::Result<Listing> {
+        Listing::in_runs(folder, scratch, SORTED_NAMES_MAX)
+    }
+
+    fn in_runs(folder: &File, scratch: &Path, run_names: usize) -> io::Result<Listing> {
         let mut listing = Listing { names: BinaryHeap::new(), runs: Vec::new() };
         let (mut names, mut spill) = (Vec::new(), None);
         for entry in Dir::new(folder.try_clone()?)? {
@@ -28,7 +32,7 @@ impl Listing {
             if !folder::is_dot(&name) {
                 names.push(name);
             }
-            if names.len() == SORTED_NAMES_MAX {
+            if names.len() == run_names {
                 let file = match &spill {
                     Some(file) => file,
                     None => spill.insert(Rc::new(folder::scratch_file(scratch).map_err(io::Error::other)?)),
@@ -91,5 +95,22 @@ impl Read for Part {
         self.file.read_exact_at(&mut buffer[..length], self.at)?;
         self.at += length as u64;
         Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_that_is_sorted_on_disk_is_complete_and_in_order() {
+        let (folder, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut wanted: Vec<Vec<u8>> = (0..1000).map(|number| number.to_string().into_bytes()).collect();
+        wanted.sort();
+        let opened = File::open(folder.path()).unwrap();
+        wanted.iter().for_each(|name| rustix::fs::symlinkat("target", &opened, &**name).unwrap());
+        let mut listing = Listing::in_runs(&opened, scratch.path(), 300).unwrap();
+        assert_eq!(listing.runs.len(), 3);
+        assert_eq!(std::iter::from_fn(|| listing.next().unwrap()).collect::<Vec<_>>(), wanted);
     }
 }

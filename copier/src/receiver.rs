@@ -177,3 +177,111 @@ impl Sink for Hashing<'_> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::unix::fs::MetadataExt as _;
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+    use crate::frames::{Writer, blame};
+    use crate::record::{Entry, Hello, Hole, Type, Xattr};
+
+    fn entry(depth: u32, name: &str, r#type: Type) -> Entry {
+        let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+        Entry {
+            depth,
+            name: name.into(),
+            r#type: r#type.into(),
+            is_new: true,
+            mode: 0o700,
+            uid,
+            gid,
+            ..Entry::default()
+        }
+    }
+
+    /// Encodes a whole transfer of the volume `v`.
+    fn stream(records: Vec<Record>) -> Vec<u8> {
+        let mut out = Writer::new(Vec::new(), blame(String::new()));
+        let start = [
+            Record::Hello(Hello { version: VERSION, key: vec![0; 32], known: Vec::new() }),
+            Record::Entry(entry(0, "v", Type::Folder)),
+        ];
+        let end = Record::End(End { pass: new_pass_id().unwrap(), label: Some(vec![records.len() as u8]) });
+        start.into_iter().chain(records).chain([end]).for_each(|record| out.put(record).unwrap());
+        out.finish().unwrap()
+    }
+
+    fn feed(copy: &Copy, bytes: &[u8]) -> Result<Received> {
+        let (mut near, far) = UnixStream::pair().unwrap();
+        near.write_all(bytes).unwrap();
+        run(copy, &mut Link::start(far, None).unwrap())
+    }
+
+    #[test]
+    fn invalid_streams_are_refused_and_change_no_complete_copy() {
+        let file = |name: &str| Record::Entry(Entry { size: 10, ..entry(1, name, Type::File) });
+        let link = |r#type, target: &str| Record::Entry(Entry { target: target.into(), ..entry(1, "link", r#type) });
+        let data = |first, length| Record::Data(Run { first, bytes: vec![1; length].into() });
+        let mut streams: Vec<_> = [
+            vec![file("..")],
+            vec![file("../../escaped")],
+            vec![file("/escaped")],
+            vec![file("")],
+            vec![file("b"), file("a")],
+            vec![Record::Entry(entry(0, "w", Type::Symlink))],
+            vec![Record::Entry(entry(3, "deep", Type::File))],
+            vec![link(Type::Symlink, ".."), Record::Entry(entry(2, "escaped", Type::File))],
+            vec![link(Type::Symlink, "../escaped"), data(0, 10)],
+            vec![link(Type::HardLink, "../../applied")],
+            vec![data(0, 10)],
+            vec![file("a"), data(0, 11)],
+            vec![file("a"), data(u64::MAX, 10)],
+            vec![file("a"), Record::Hole(Hole { first: 0, count: u64::MAX })],
+            vec![Record::Entry(Entry { size: u64::MAX, ..entry(1, "a", Type::File) })],
+            vec![Record::Entry(Entry { mode: libc::S_IFREG, ..entry(1, "a", Type::Special) })],
+        ]
+        .map(stream)
+        .into();
+        let mut flipped = stream(vec![file("a")]);
+        flipped[20] ^= 1;
+        streams.extend([flipped, vec![0xff; 100]]);
+
+        let folder = tempfile::tempdir().unwrap();
+        let (first, complete) = (Copy::new(folder.path().join("first")), Copy::new(folder.path().join("complete")));
+        feed(&complete, &stream(Vec::new())).unwrap();
+        for (number, bytes) in streams.iter().enumerate() {
+            for copy in [&first, &complete] {
+                assert!(matches!(feed(copy, bytes), Err(Error::Invalid(_))), "stream {number}");
+            }
+        }
+        // The file system decides about this one, but before the journal is committed.
+        let xattrs = vec![Xattr { name: b"unknown.name".to_vec(), value: Vec::new() }];
+        let refused = feed(&complete, &stream(vec![Record::Entry(Entry { xattrs, ..entry(1, "a", Type::File) })]));
+        assert!(matches!(refused, Err(Error::Io { .. })), "{refused:?}");
+
+        assert_eq!((first.label().unwrap(), complete.read().unwrap().label()), (None, &[0][..]));
+        assert!(folder::names(&complete.volume_folder("v")).unwrap().is_empty());
+        assert_eq!(folder::names(&first.volumes_folder()).unwrap(), ["v"]);
+    }
+
+    #[test]
+    fn nothing_is_written_or_linked_through_a_symbolic_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let (copy, outside) = (Copy::new(folder.path().join("copy")), folder.path().join("outside"));
+        std::fs::create_dir(&outside).and_then(|()| std::fs::write(outside.join("file"), "kept")).unwrap();
+        let link = Entry { target: outside.to_str().unwrap().into(), ..entry(1, "a", Type::Symlink) };
+        for entries in [
+            vec![Entry { is_new: false, ..entry(1, "a", Type::Folder) }, entry(2, "file", Type::File)],
+            vec![Entry { is_new: false, ..entry(1, "a", Type::File) }],
+            vec![Entry { target: b"a/file".to_vec(), ..entry(1, "b", Type::HardLink) }],
+        ] {
+            feed(&copy, &stream(vec![Record::Entry(link.clone())])).unwrap();
+            let refused = feed(&copy, &stream(entries.into_iter().map(Record::Entry).collect()));
+            assert!(matches!(refused, Err(Error::Damaged(_))), "{refused:?}");
+            assert_eq!(outside.join("file").metadata().map(|it| (it.len(), it.nlink())).unwrap(), (4, 1));
+        }
+    }
+}

@@ -43,11 +43,13 @@ pub const TESTS: &[Package] = &[
 /// Additional packages for the tests that need the rights for namespaces.
 pub const HOST_TESTS: &[Package] = &[
     package("apparmor", "apparmor_parser"),
+    package("btrfs-progs", "mkfs.btrfs"),
     BUSYBOX,
     package("conntrack", "conntrack"),
     package("dbus", "dbus-daemon"),
     package("dnsutils", "dig"),
     package("docker.io", "dockerd"),
+    package("e2fsprogs", "mkfs.ext4"),
     package("ethtool", "ethtool"),
     package("firewalld", "firewalld"),
     package("git", "git"),
@@ -65,6 +67,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("strace", "strace"),
     package("tcpdump", "tcpdump"),
     package("ufw", "ufw"),
+    package("xfsprogs", "mkfs.xfs"),
 ];
 
 /// Packages for any virtual machine. The emulator and the kernel are only unpacked, not installed.

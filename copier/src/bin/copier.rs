@@ -1,4 +1,4 @@
-//! One end of a transfer, for the copier's tests and for `examples/measure.rs`.
+//! One end of a transfer, for the copier's tests.
 
 fn main() -> std::process::ExitCode {
     rswarm_copier::main()

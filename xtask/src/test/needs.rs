@@ -39,7 +39,7 @@ const GROUPS: &[Group] = &[
     },
     Group {
         rights: Rights::Namespaces,
-        programs: &["kernel", "package", "process", "tunnel"],
+        programs: &["copier_*", "kernel", "package", "process", "tunnel"],
         tests: &[
             "capability::tests::adds_and_drops_combine_as_docker_does",
             "docker_archives_are_loaded_plain_and_packed_and_can_be_mounted",
