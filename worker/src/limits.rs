@@ -118,3 +118,24 @@ pub const PLACE_TRIES: usize = 6;
 pub const CONTAINER_POLL: Duration = Duration::from_millis(50);
 /// Timeout for starting or killing a container. After that, the caller is told that it takes longer.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Time between two readings of the marks of volumes. They find a disk that has disappeared.
+pub const DISK_PERIOD: Duration = Duration::from_secs(10);
+/// Minimum time between two reports about the progress of a transfer. Each report is a log entry.
+pub const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
+/// Time between two checks whether the containers of a volume have ended, in case the agent does not notice it.
+pub const USERS_PERIOD: Duration = Duration::from_millis(100);
+/// Time before a failed change of a volume is tried again.
+pub const VOLUME_RETRY: Duration = Duration::from_secs(3);
+/// Time before an interrupted transfer continues. It doubles with each attempt, up to the maximum.
+pub const TRANSFER_RETRY_MIN: Duration = Duration::from_millis(100);
+pub const TRANSFER_RETRY_MAX: Duration = Duration::from_secs(5);
+/// Number of interrupted attempts after which a last pass, a pull, a restore or the copy for a backup fails. They take
+/// about half a minute.
+pub const TRANSFER_ATTEMPTS: u32 = 12;
+/// Time before an owner sends its first standby copy and measures its volumes.
+pub const FIRST_COPY_AFTER: Duration = Duration::from_secs(3);
+/// Minimum time between two measurements of a volume's size.
+pub const MEASURE_PERIOD: Duration = Duration::from_secs(60);
+/// Maximum number of reports about volumes in one message.
+pub const VOLUME_REPORTS_MAX: usize = 100;

@@ -16,6 +16,7 @@ impl Agent {
             tracing::warn!(known = seen.index, got = orders.log_id.index, "ignored outdated orders");
             return;
         }
+        self.shared.volumes.order(&orders);
         let was_fresh = self.trust == Orders::Fresh;
         // Also flush the ledger if only the managers have changed. Otherwise, the node might not find them after a
         // restart.
@@ -36,6 +37,7 @@ impl Agent {
         self.trust = Orders::Fresh;
         self.host.set_edge_table(&orders.edge);
         self.adopt(orders, was_fresh);
+        self.hold_tasks();
         if is_first {
             self.say_again(was_fresh);
         }

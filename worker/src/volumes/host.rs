@@ -126,8 +126,11 @@ pub trait VolumeHost: Send + Sync + 'static {
     /// Moves the volumes aside and writes a standby's mark. Fails while a container uses one of them.
     async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String>;
 
-    /// Deletes the node's copy and the folder of an unfinished restore. Leaves the mark, volumes and kept copies.
+    /// Deletes the node's copy with its drafts. Leaves the mark, volumes and kept copies.
     async fn remove_copy(&self, group: GroupId) -> Result<(), String>;
+
+    /// Deletes the folder of a restore, whether or not it is complete.
+    async fn remove_restore(&self, group: GroupId) -> Result<(), String>;
 
     /// Deletes the mark and the copy. An owner's volumes become ordinary ones, or are deleted with `removes_data`.
     async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String>;
