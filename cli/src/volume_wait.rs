@@ -124,7 +124,7 @@ pub async fn patiently<T>(
     // Dropping the wait is harmless, because the cluster does the work.
     tokio::select! {
         result = wait => result.map_err(|error| match error {
-            Error::NoManager(why) => Error::OutcomeUnknown(format!("{why}\n       {continues}")),
+            Error::NoManager(why) => Error::NoManager(format!("{why}\n       {continues}")),
             other => other,
         }),
         () = sleep(limit.unwrap_or_default()), if limit.is_some() => {
