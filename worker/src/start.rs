@@ -43,6 +43,7 @@ use crate::real_host::{Managed, RealHost};
 use crate::session::SessionClient;
 use crate::shared::Shared;
 use crate::tunnel_keys::KeyKeeper;
+use crate::volumes::Keeper;
 use crate::worker::{Inner, Worker};
 
 const LEDGER: &str = "ledger";
@@ -323,6 +324,9 @@ impl Worker {
         let (link, host) = (Arc::clone(&parts.link), Arc::clone(&parts.host));
         let placing = Placing { link: Arc::clone(&link), shared: Arc::clone(&shared), host };
         tasks.spawn(agent.run(agent_receiver, stop.clone()).boxed());
+        if let Some(volumes) = Arc::clone(&parts.host).volumes() {
+            tasks.spawn(Keeper::new(volumes, Arc::clone(&parts.host), Arc::clone(&shared)).run(stop.clone()).boxed());
+        }
         let keys = shared.gossip_keys.subscribe();
         tasks.spawn(
             network::keep(Arc::clone(&parts.host), networks_receiver, keys, agent_sender.clone(), stop.clone()).boxed(),

@@ -9,8 +9,5 @@ pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
 pub(crate) mod usage;
-
-pub(crate) mod events;
-pub(crate) mod requests;
-pub(crate) mod troubles;
-pub(crate) mod views;
+mod standbys;
+pub mod steps;

@@ -38,6 +38,7 @@ mod runs;
 mod sandboxes;
 mod standalone;
 mod task_networks;
+mod volumes;
 mod watches;
 
 use build_sandboxes::BuildSandboxes;
@@ -138,6 +139,8 @@ pub struct Agent {
     must_exchange: bool,
     /// Details of each container, as published with its last event.
     told: BTreeMap<TaskId, ContainerFacts>,
+    /// Set if a task may be waiting for a managed volume.
+    holds_tasks: bool,
 }
 
 impl Agent {
@@ -187,6 +190,7 @@ impl Agent {
             outdated: BTreeSet::new(),
             must_exchange: false,
             told: BTreeMap::new(),
+            holds_tasks: false,
         };
         if let Some(orders) = remembered.orders {
             agent.shared.seen.send_replace(orders.log_id);
@@ -201,8 +205,10 @@ impl Agent {
         let mut changes = host.changes();
         let mut settled = self.shared.settled.subscribe();
         let board = Arc::clone(&self.shared.board);
+        let mut open = self.shared.volumes.open.subscribe();
         loop {
             let wake = self.act();
+            self.shared.volumes.containers.notify_one();
             // Every branch is cancel-safe: channels, a join set, a stream and a timer.
             tokio::select! {
                 biased;
@@ -216,6 +222,7 @@ impl Agent {
                 Some(done) = self.work.join_next_with_id() => self.done(done),
                 Some(()) = changes.next() => {}
                 Ok(()) = settled.changed() => { settled.borrow_and_update(); }
+                Ok(()) = open.changed() => self.hold_tasks(),
                 () = board.released.notified() => self.standalones.tend_all(),
                 () = self.ledger.flush_in_time() => {}
                 () = sleep_until(wake) => {}

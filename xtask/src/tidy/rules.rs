@@ -37,6 +37,8 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("manager/src/orchestrate", &[]),
     ("node/src/life", &[]),
     ("worker/src/plan", &[]),
+    ("worker/src/volumes/plan", &[]),
+    ("manager/src/volumes/steps", &[]),
     ("worker/src/local/merge", &[]),
     ("worker/src/local/address_pool", &[]),
     ("worker/src/local/rules", &[]),
