@@ -1,5 +1,8 @@
 //! The managers' decisions about volumes. `docs/design/volumes.md` explains the protocol.
 
+pub mod backups;
+pub mod repositories;
+
 mod needed;
 pub use needed::needed;
 
@@ -11,3 +14,8 @@ pub(crate) mod target;
 pub(crate) mod usage;
 mod standbys;
 pub mod steps;
+
+pub(crate) mod events;
+pub(crate) mod requests;
+pub(crate) mod troubles;
+pub(crate) mod views;
