@@ -12,6 +12,8 @@ pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
 pub(crate) mod usage;
+mod standbys;
+pub mod steps;
 
 pub(crate) mod events;
 pub(crate) mod requests;
