@@ -226,6 +226,10 @@ fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
             let needed = format!("this needs version {} on every node", level::version_of(release.level + 1));
             refused(cluster.host("m1"), newer).says(1, &[&needed, "w2 runs 0."]);
         }
+        for line in ["volume move notes m2", "volume update --standby 1 notes", "backup-target create spare /srv/spare"]
+        {
+            refused(cluster.host("m1"), line).says(1, &["this needs version 0.4.0 on every node", "w2 runs 0."]);
+        }
         let told = must(cluster.host("m2"), "info");
         assert!(
             told.contains(&format!("Feature Level: {}, until all nodes are upgraded: w2 runs 0.", release.level)),
@@ -245,6 +249,10 @@ fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
         assert!(writes.join().unwrap() > 10);
     });
     assert_eq!(cluster.processes("seed"), containers, "no container was restarted");
+
+    // Volumes can be managed now, also one that the release has created.
+    must(cluster.host("m1"), "volume update --drain wait notes");
+    cluster.await_owner("notes", "m1");
 
     // A downgrade is no longer possible: the cluster refuses the old version, and names the version to install. After
     // the upgrade, the node is accepted again.

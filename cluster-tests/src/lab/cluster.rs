@@ -501,6 +501,11 @@ impl Cluster {
         if !services.is_empty() {
             show(&format!("service ps --no-trunc {services}"));
         }
+        let volumes = show("volume ls --cluster");
+        let managed = volumes.lines().skip(1).filter(|line| !line.contains(" unmanaged "));
+        for volume in managed.filter_map(|line| line.split(' ').next()) {
+            show(&["volume inspect --format '{{json .Managed}}'", volume].join(" "));
+        }
         text
     }
 }

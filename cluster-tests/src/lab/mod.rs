@@ -16,6 +16,7 @@ pub mod page;
 mod process;
 mod remove;
 mod switch;
+pub mod volume;
 mod wait;
 
 use std::path::{Path, PathBuf};
