@@ -86,6 +86,12 @@ pub const VM: &[Package] = &[package("wireguard-tools", "wg")];
 /// Additional packages for the benchmark.
 pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
 
+/// Packages for the long tests and the benchmark of volumes. Debian has pgbench only in the server's package.
+pub const DATABASE: &[Package] = &[package("postgresql-15", "/usr/lib/postgresql/15/bin/pgbench")];
+
+/// Additional packages for the benchmark of volumes.
+pub const VOLUME_BENCH: &[Package] = &[package("btrfs-progs", "mkfs.btrfs"), package("time", "/usr/bin/time")];
+
 /// Programs that the benchmark compares rswarm with. Debian has no Traefik; it must be in `PATH`.
 pub const PEERS: &[Package] = &[
     package("crun", "crun"),
@@ -95,6 +101,7 @@ pub const PEERS: &[Package] = &[
     package("haproxy", "haproxy"),
     package("nginx", "nginx"),
     package("openssl", "openssl"),
+    package("rsync", "rsync"),
     package("runc", "runc"),
 ];
 
@@ -119,6 +126,7 @@ const SERVICES: &[(&str, &[&str])] = &[
     ("firewalld", &["firewalld"]),
     ("haproxy", &["haproxy"]),
     ("nginx", &["nginx"]),
+    ("postgresql-15", &["postgresql"]),
     ("prometheus", &["prometheus"]),
 ];
 

@@ -40,9 +40,12 @@ cargo xtask COMMAND
   demo --down         remove everything that the demo created
   test [--quick]      run all tests that this user may run, and name the others; --quick
                       skips those with whole clusters
-  bench [NAME…] [--peer]
+  test --long         move PostgreSQL 20 times under load while its hosts fail, then fail it
+                      over, and check each acknowledged transaction; needs root
+  bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N]
                       measure the release build [default: all groups of measurements];
-                      --peer also installs and measures Docker, etcd, dnsmasq, runc and crun
+                      --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,
+                      rsync and restic; the other options set the sizes in the group volumes
   ci                  run fmt, tidy, deps, clippy, doc and accept-stacks, report the
                       program's size, then run all tests
   tidy                check the project's rules that no compiler checks
@@ -91,6 +94,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["demo", "--down"] => demo::down(),
         ["test"] => test::run(false),
         ["test", "--quick"] => test::run(true),
+        ["test", "--long"] => test::run_long(),
         ["bench", rest @ ..] => bench::run(rest),
         ["ci"] => ci::run(),
         ["tidy"] => tidy::run(),

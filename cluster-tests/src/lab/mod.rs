@@ -13,6 +13,7 @@ mod files;
 mod host;
 mod outside;
 pub mod page;
+pub mod postgres;
 mod process;
 mod remove;
 mod switch;

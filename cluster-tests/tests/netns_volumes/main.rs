@@ -6,6 +6,7 @@
 mod backups;
 mod failovers;
 mod moves;
+mod postgres;
 mod writer;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

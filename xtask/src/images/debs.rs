@@ -7,7 +7,8 @@ use std::sync::Mutex;
 use super::recipes::Layer;
 use crate::{Result, sh};
 
-/// Packages that are not needed in a container, or only for maintainer scripts, which xtask does not run.
+/// Packages that are not needed in a container, or only for maintainer scripts, which xtask does not run. A layer
+/// gets them only if it names them.
 const UNUSED: &[&str] = &[
     "adduser",
     "cdebconf",
@@ -20,11 +21,13 @@ const UNUSED: &[&str] = &[
     "libapt-pkg6.0",
     "libaudit-common",
     "libaudit1",
+    "libc-l10n",
     "libcap-ng0",
     "libdb5.3",
     "libfile-find-rule-perl",
     "libgdbm-compat4",
     "libgdbm6",
+    "libllvm14",
     "libnumber-compare-perl",
     "libpam-modules",
     "libpam-modules-bin",
@@ -34,6 +37,8 @@ const UNUSED: &[&str] = &[
     "libsemanage2",
     "libsepol2",
     "libtext-glob-perl",
+    "libz3-4",
+    "locales",
     "login",
     "lsb-base",
     "mawk",
@@ -98,7 +103,7 @@ fn resolve(packages: &[&'static str]) -> Result<Vec<String>> {
             uris(packages)?
         }
     };
-    let mut names: Vec<String> = list.lines().filter_map(file_name).filter(|name| is_used(name)).collect();
+    let mut names: Vec<String> = list.lines().filter_map(file_name).filter(|name| is_used(name, packages)).collect();
     names.sort();
     resolved.push((packages.to_vec(), names.clone()));
     Ok(names)
@@ -130,9 +135,9 @@ fn file_name(line: &str) -> Option<String> {
     (uri.starts_with('\'') && name.ends_with(".deb")).then(|| name.to_owned())
 }
 
-fn is_used(file: &str) -> bool {
+fn is_used(file: &str, named: &[&str]) -> bool {
     let name = file.split('_').next().unwrap_or(file);
-    !UNUSED.contains(&name)
+    named.contains(&name) || !UNUSED.contains(&name)
 }
 
 #[cfg(test)]
@@ -144,7 +149,8 @@ mod tests {
         let line = "'http://deb.debian.org/debian/pool/main/g/glibc/libc6_2.36-9_amd64.deb' libc6_2.36-9_amd64.deb 2754 SHA256:ab";
         assert_eq!(file_name(line).as_deref(), Some("libc6_2.36-9_amd64.deb"));
         assert_eq!(file_name("Reading package lists..."), None);
-        assert!(is_used("libc6_2.36-9_amd64.deb"));
-        assert!(!is_used("perl-base_5.36_amd64.deb"));
+        assert!(is_used("libc6_2.36-9_amd64.deb", &[]));
+        assert!(!is_used("perl-base_5.36_amd64.deb", &[]));
+        assert!(is_used("perl-base_5.36_amd64.deb", &["perl-base"]));
     }
 }

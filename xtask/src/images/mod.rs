@@ -44,7 +44,16 @@ pub fn run() -> Result<ExitCode> {
 /// Builds all archives whose recipe or packages have changed.
 pub fn build() -> Result<()> {
     crate::backup::unpack_restic()?;
-    let stale = stale()?;
+    build_if_stale(recipes::all())
+}
+
+/// Builds the image of PostgreSQL. It is large, and only the long tests and the benchmark need it.
+pub fn build_postgres() -> Result<()> {
+    build_if_stale(vec![recipes::postgres()])
+}
+
+fn build_if_stale(images: Vec<Image>) -> Result<()> {
+    let stale = stale(images)?;
     if stale.is_empty() {
         return Ok(());
     }
@@ -74,11 +83,11 @@ pub fn build() -> Result<()> {
 ///
 /// The first line of a key is the state of apt's package lists. If neither this state nor the recipe has changed, the
 /// image is up to date, and apt need not resolve the packages again.
-fn stale() -> Result<Vec<(Image, String)>> {
+fn stale(images: Vec<Image>) -> Result<Vec<(Image, String)>> {
     std::fs::create_dir_all(dir())?;
     let lists = debs::lists_stamp();
     let mut found = Vec::new();
-    for image in recipes::all() {
+    for image in images {
         let is_there = archive(image.name).exists();
         let old = std::fs::read_to_string(key_file(image.name)).unwrap_or_default();
         if is_there && old.starts_with(&format!("{lists}\n{image:?}\n")) {

@@ -99,7 +99,7 @@ const ACCOUNTS: &[(&str, u32, &str)] = &[
     ("etc/nsswitch.conf", 0o644, "passwd: files\ngroup: files\nhosts: files dns\nservices: files\n"),
 ];
 
-/// Returns all images, in the order in which they are built.
+/// Returns all images except [`postgres`], in the order in which they are built.
 pub fn all() -> Vec<Image> {
     vec![
         busybox("busybox", None),
@@ -215,6 +215,39 @@ fn restic() -> Image {
         layers: vec![base(), layer],
         config: Config { entrypoint: &["restic"], env: &[PATH], ..Config::default() },
         verify: &["/usr/bin/restic", "version"],
+    }
+}
+
+/// Creates a database in /data unless there is one, and runs it. It trusts every client, so it is only for the lab.
+const START_POSTGRES: &str = r#"#!/bin/sh -e
+if [ "$(id -u)" = 0 ]; then
+    chown nobody /data
+    exec su -s /bin/sh -c "exec $0" nobody
+fi
+export PGDATA=/data/postgres
+if [ ! -e $PGDATA ]; then
+    /usr/lib/postgresql/15/bin/initdb --locale=C --auth=trust --no-sync --wal-segsize=4
+    echo 'host all all all trust' >> $PGDATA/pg_hba.conf
+fi
+exec /usr/lib/postgresql/15/bin/postgres -h '*' -k /tmp -c jit=off
+"#;
+
+/// Returns PostgreSQL with the user `nobody`.
+pub fn postgres() -> Image {
+    let layer = Layer {
+        name: "postgres",
+        packages: &["postgresql-15", "libaudit1", "libcap-ng0", "libpam0g"],
+        below: BASE,
+        files: &[("usr/bin/start-postgres", 0o755, START_POSTGRES)],
+        folders: &[("data", 0o755)],
+        ..EMPTY
+    };
+    Image {
+        name: "postgres",
+        tag: "15",
+        layers: vec![base(), layer],
+        config: Config { cmd: &["/usr/bin/start-postgres"], env: &[PATH], stop_signal: "SIGINT", ..Config::default() },
+        verify: &["/usr/lib/postgresql/15/bin/postgres", "--version"],
     }
 }
 

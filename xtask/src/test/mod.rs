@@ -73,6 +73,20 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
     Ok(if is_good && !skipped.is_failure() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Runs the tests that take too long for [`run`]: PostgreSQL under load, while it moves and its hosts fail.
+pub fn run_long() -> Result<ExitCode> {
+    require_tokio_unstable()?;
+    Rights::Hosts.require("the long test")?;
+    install::ensure(&[install::DEMO, install::DATABASE])?;
+    images::build()?;
+    images::build_postgres()?;
+    sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
+    let args = ["test", "--workspace", "--test", "netns_volumes", "--", "--ignored", "--nocapture"];
+    let (Counts { passed, failed }, is_good) = counted(&mut cargo("cargo", &args))?;
+    println!("{passed} passed, {failed} failed");
+    Ok(if is_good && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
 /// Tests that this process has no rights for.
 struct Skipped {
     names: Vec<String>,
