@@ -1,6 +1,7 @@
 //! Runs one transfer between two local folders, and prints what it cost.
 //!
-//! `measure draft|paused|still VOLUME STATE COPY [compress]` freezes nothing, so nothing may write meanwhile.
+//! `measure draft|paused|still VOLUME STATE COPY [compress]` freezes nothing, so nothing may write meanwhile. The
+//! shell script in `MEASURE_BEFORE`, if any, runs between the drafts and the last pass.
 
 use std::error::Error;
 use std::path::Path;
@@ -22,7 +23,10 @@ impl Pause for Nobody {
     }
 
     async fn before_last_pass(&mut self) -> Result<(), String> {
-        Ok(())
+        let Ok(script) = std::env::var("MEASURE_BEFORE") else { return Ok(()) };
+        let status =
+            Command::new("sh").args(["-e", "-c", &script]).status().await.map_err(|error| error.to_string())?;
+        if status.success() { Ok(()) } else { Err(format!("MEASURE_BEFORE ended with {status}")) }
     }
 
     async fn after_last_pass(&mut self) -> Result<(), String> {
@@ -63,6 +67,15 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         tokio::join!(send(program(), &order, near, &mut nobody, |_| {}), receive(program(), Path::new(copy), far))
     });
     let (sent, _) = (sent?, received?);
-    eprintln!("{:.2?}: {sent:.3?}", began.elapsed());
+    let times = [
+        ("total", began.elapsed()),
+        ("last_pass", sent.last_pass),
+        ("pause", sent.pause),
+        ("pause_cpu", sent.pause_cpu),
+    ];
+    for (name, time) in times {
+        eprintln!("{name}_s {:.6}", time.as_secs_f64());
+    }
+    eprintln!("passes {}\nsent_bytes {}\ntotal_bytes {}", sent.passes, sent.sent_bytes, sent.total_bytes);
     Ok(ExitCode::SUCCESS)
 }

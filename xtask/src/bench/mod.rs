@@ -29,8 +29,13 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("idle", &[]),
     ("dns", &["dnsmasq"]),
     ("edge", &["nginx", "haproxy", "traefik"]),
+    // rsync and restic need the same data as rswarm, so one program measures all three.
+    ("volumes", &[]),
     ("scheduler", &[]),
 ];
+
+/// Options that set the sizes for the group `volumes`.
+const SIZES: [&str; 3] = ["--scale=", "--files=", "--sparse-gb="];
 
 /// Results of a run.
 #[derive(Default)]
@@ -45,7 +50,12 @@ struct Report {
 /// Measures the given groups, or all of them. With `--peer`, also measures other systems.
 pub fn run(args: &[&str]) -> Result<ExitCode> {
     let has_peers = args.contains(&"--peer");
-    let names: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--peer").collect();
+    let is_option = |arg: &&str| *arg == "--peer" || SIZES.iter().any(|size| arg.starts_with(size));
+    let (options, names): (Vec<&str>, Vec<&str>) = args.iter().copied().partition(is_option);
+    let has_volumes = names.is_empty() || names.contains(&"volumes");
+    if let Some(size) = options.iter().find(|option| **option != "--peer" && !has_volumes) {
+        return Err(format!("{size} is only for the group volumes").into());
+    }
     let known: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
         return Err(format!("unknown group {name:?}\n       allowed: {}", known.join(", ")).into());
@@ -62,6 +72,10 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         }
     }
     images::build()?;
+    if has_volumes {
+        install::ensure(&[install::DATABASE, install::VOLUME_BENCH])?;
+        images::build_postgres()?;
+    }
     build()?;
     let mut report = Report::default();
     let disk = measured(&mut report, "disk", "disk");
@@ -71,6 +85,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         let ours = match *group {
             "scheduler" => scheduler(&mut report),
             "writes" => raft(&mut report).and_then(|()| measured(&mut report, group, "rswarm")),
+            "volumes" => measured_with(&mut report, &[&["volumes", "rswarm"][..], &options].concat()),
             _ => measured(&mut report, group, "rswarm"),
         };
         note_failure(&mut report, group, "rswarm", ours);
@@ -86,10 +101,11 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
 /// Builds all programs with one command, so that cargo uses the same features for all of them.
 fn build() -> Result<()> {
     let mut command = sh::command("cargo", &["build", "--release"]);
-    for package in ["rswarm", "rswarm-cluster-tests", "rswarm-raft", "rswarm-scheduler"] {
+    for package in ["rswarm", "rswarm-cluster-tests", "rswarm-copier", "rswarm-raft", "rswarm-scheduler"] {
         command.args(["--package", package]);
     }
     command.args(["--bin", "rswarm", "--bin", "bench", "--example", "writes", "--example", "place"]);
+    command.args(["--example", "measure"]);
     sh::run(&mut command)
 }
 
@@ -99,7 +115,11 @@ fn program(name: &str) -> PathBuf {
 
 /// Runs the benchmark program for one group and one system.
 fn measured(report: &mut Report, group: &str, who: &str) -> Result<()> {
-    let mut command = sh::command(program("bench"), &[group, who]);
+    measured_with(report, &[group, who])
+}
+
+fn measured_with(report: &mut Report, args: &[&str]) -> Result<()> {
+    let mut command = sh::command(program("bench"), args);
     command.env("RSWARM_BIN", program("rswarm")).env("RSWARM_IMAGES", images::dir());
     read_lines(&mut command, |line| {
         if let Some(measure) = Measure::parse(line) {

@@ -23,6 +23,7 @@ mod rswarm;
 mod stack;
 mod swarm;
 mod update;
+mod volumes;
 mod writes;
 
 use std::process::ExitCode;
@@ -44,7 +45,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, containers, dns, edge or disk
+    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, containers, dns, edge, volumes or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -60,6 +61,8 @@ struct Arguments {
     /// Number of services, with ten tasks each, for the group lists
     #[arg(long, default_value_t = 1_000)]
     services: usize,
+    #[command(flatten)]
+    volumes: volumes::Options,
 }
 
 fn main() -> ExitCode {
@@ -101,6 +104,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("dns", "rswarm") => dns::ours(),
         ("dns", "dnsmasq") => dns::dnsmasq(),
         ("edge", _) => edge::run(who),
+        ("volumes", "rswarm") => volumes::run(&arguments.volumes),
         ("disk", _) => disk::run(),
         _ => bail!("nothing is measured for row {row:?} of {who:?}"),
     }
