@@ -163,7 +163,13 @@ impl Keeper {
     }
 
     /// Takes the next steps for a group, and adds its due jobs to `due`. Returns whether to remember the group.
-    fn tend(&mut self, orders: &Orders, id: GroupId, state: &mut Group, due: &mut Vec<(Instant, GroupId, Job)>) -> bool {
+    fn tend(
+        &mut self,
+        orders: &Orders,
+        id: GroupId,
+        state: &mut Group,
+        due: &mut Vec<(Instant, GroupId, Job)>,
+    ) -> bool {
         if !self.is_known(state) {
             return true;
         }
@@ -198,8 +204,11 @@ impl Keeper {
             Progression::Working => return true,
             Progression::Stuck(problem) => problem,
             Progression::Complete => {
-                let outdated = "it has seen newer orders, from a cluster that was recreated later; let it join that one";
-                self.unreadable.clone().unwrap_or_else(|| if plan.is_outdated { outdated.into() } else { String::new() })
+                let outdated =
+                    "it has seen newer orders, from a cluster that was recreated later; let it join that one";
+                self.unreadable
+                    .clone()
+                    .unwrap_or_else(|| if plan.is_outdated { outdated.into() } else { String::new() })
             }
         };
         // Jobs that are ending may still use the same folders.

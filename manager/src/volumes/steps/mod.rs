@@ -95,7 +95,8 @@ pub fn obstacle(state: &State, group: &VolumeGroup) -> Option<String> {
     match (&group.phase, group.owner) {
         (Phase::Unconfirmed { reason, answers }, _) => {
             let silent = silent(state, group);
-            let marked = answers.iter().find(|answer| answer.mark.as_ref().is_some_and(|m| m.role != MarkRole::Standby));
+            let marked =
+                answers.iter().find(|answer| answer.mark.as_ref().is_some_and(|m| m.role != MarkRole::Standby));
             let confirm = |node| format!("rswarm volume update --confirm {} {name}", state.node_name(node));
             let waits = if silent.is_empty() { String::new() } else { format!("; no answer from {}", names(&silent)) };
             Some(match (group.newest_writer(), marked) {
@@ -108,7 +109,9 @@ pub fn obstacle(state: &State, group: &VolumeGroup) -> Option<String> {
             let away: Vec<NodeId> = group.holders.iter().copied().filter(|node| !is_ready(state, *node)).collect();
             match group.kept.iter().find(|kept| !kept.is_removing) {
                 _ if !away.is_empty() => Some(format!("waiting for {}; start or remove these nodes", names(&away))),
-                Some(kept) => Some(format!("a kept copy is left; remove it: rswarm volume rm --kept {}", kept.id.short())),
+                Some(kept) => {
+                    Some(format!("a kept copy is left; remove it: rswarm volume rm --kept {}", kept.id.short()))
+                }
                 None => Some(group.problem.clone()).filter(|problem| !problem.is_empty()),
             }
         }
