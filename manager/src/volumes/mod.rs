@@ -6,8 +6,6 @@ pub mod repositories;
 mod needed;
 pub use needed::needed;
 
-mod standbys;
-pub mod steps;
 pub(crate) mod adopt;
 pub(crate) mod drain;
 pub(crate) mod target;
@@ -17,3 +15,7 @@ pub(crate) mod events;
 pub(crate) mod requests;
 pub(crate) mod troubles;
 pub(crate) mod views;
+mod standbys;
+pub mod steps;
+pub(crate) mod target;
+pub(crate) mod usage;

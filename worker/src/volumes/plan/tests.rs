@@ -56,7 +56,8 @@ fn a_new_volume_starts_only_after_managers_know_its_mark() {
 
 #[test]
 fn an_owner_seals_before_the_last_pass_and_ignores_earlier_orders_then() {
-    let stopping = VolumeGroup { phase: Phase::Stopping(Move { to: B, ..Move::default() }), entry: entry(20), ..group() };
+    let stopping =
+        VolumeGroup { phase: Phase::Stopping(Move { to: B, ..Move::default() }), entry: entry(20), ..group() };
     let (open, closed) = (holding(MarkRole::Owner, 10, 3), holding(MarkRole::Sealed, 20, 4));
     let first = plan(A, &stopping, &open);
     assert_eq!((first.change, first.jobs, first.may_start), (closed.mark.clone().map(Change::Seal), vec![], false));
