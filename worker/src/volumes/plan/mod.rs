@@ -32,21 +32,42 @@ pub(super) enum Change {
     Seal(Mark),
     TakeOver(Mark, Source),
     StepDown(Mark, Leftover),
-    Release { removes_data: bool },
+    Release {
+        removes_data: bool,
+    },
 }
 
 /// Work that leaves the role as it is. A job with other fields is another job, and starts anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
-    LastPass { to: NodeId, seal: EntryId },
-    BackupCopy { to: NodeId, run: EntryId },
-    Draft { to: NodeId, began: EntryId },
-    Standby { to: NodeId },
+    LastPass {
+        to: NodeId,
+        seal: EntryId,
+    },
+    BackupCopy {
+        to: NodeId,
+        run: EntryId,
+    },
+    Draft {
+        to: NodeId,
+        began: EntryId,
+    },
+    Standby {
+        to: NodeId,
+    },
     /// Receives what the owner since this entry offers.
-    Receive { owned_since: EntryId },
-    Pull { began: EntryId },
-    Restore { began: EntryId },
-    BackUp { run: EntryId },
+    Receive {
+        owned_since: EntryId,
+    },
+    Pull {
+        began: EntryId,
+    },
+    Restore {
+        began: EntryId,
+    },
+    BackUp {
+        run: EntryId,
+    },
     Measure,
     RemoveKept(KeptId),
     RemoveCopy,
@@ -270,7 +291,9 @@ fn standby(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan {
 
 fn step_down(group: &VolumeGroup, mark: &Mark) -> Plan {
     let leftover = match group.origin {
-        Origin::Moved { copy } if mark.role == MarkRole::Sealed && copy.seal == Some(mark.entry) => Leftover::Copy(copy),
+        Origin::Moved { copy } if mark.role == MarkRole::Sealed && copy.seal == Some(mark.entry) => {
+            Leftover::Copy(copy)
+        }
         _ if !Invariant::KeepsUnsealedData.is_on() => Leftover::Copy(CopyLabel { id: mark.sent, ..Default::default() }),
         Origin::Promoted { .. } => Leftover::Kept("a failover left this data behind".into()),
         Origin::Restored { .. } => Leftover::Kept("a restore replaced this data".into()),
