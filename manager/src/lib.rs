@@ -53,3 +53,4 @@ pub use environment::Environment;
 pub use machine::{Machine, Snapshot};
 pub use manager::{InitRequest, Manager, ManagerConfig, ManagerError};
 pub use rswarm_raft::{ELECTION_MAX_MS, ELECTION_MIN_MS, HEARTBEAT_MS, WrapKey, keep_in_step};
+pub use volumes::needed as needed_volumes;

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use rswarm_cluster_tests::sim::{Events, Outcome, Story, command, recovery, run};
+use rswarm_cluster_tests::sim::{Act, Events, Outcome, Story, command, recovery, run, volumes};
 
 /// Number of lines to show from a failed run without --verbose.
 const LINES_SHOWN: usize = 30;
@@ -25,6 +25,9 @@ struct Arguments {
     /// Let the cluster lose its managers, and recover it
     #[arg(long, conflicts_with = "quick")]
     recovery: bool,
+    /// Move, fail over and restore a database with a managed volume
+    #[arg(long, conflicts_with_all = ["quick", "recovery"])]
+    volumes: bool,
     /// Show the whole trace, and the program's own log (RUST_LOG) on standard error
     #[arg(long)]
     verbose: bool,
@@ -33,6 +36,7 @@ struct Arguments {
 impl Arguments {
     fn story(&self) -> Story {
         match (self.recovery, self.quick) {
+            _ if self.volumes => Story::Volumes,
             (true, _) => Story::Recovery,
             (_, true) => Story::Quick,
             _ => Story::Faults,
@@ -49,7 +53,11 @@ fn main() -> ExitCode {
     let mut failed = 0;
     let mut events = Events::new();
     for seed in arguments.seed..arguments.seed.saturating_add(arguments.iterations) {
-        let outcome = if arguments.recovery { recovery(seed) } else { run(seed, arguments.quick) };
+        let outcome = match arguments.story() {
+            Story::Faults | Story::Quick => run(seed, arguments.quick),
+            Story::Recovery => recovery(seed),
+            Story::Volumes => volumes(seed, &Act::of_seed(seed), None),
+        };
         print(&outcome, &arguments);
         for (event, count) in outcome.events {
             *events.entry(event).or_default() += count;

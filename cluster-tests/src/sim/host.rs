@@ -10,6 +10,7 @@ use rswarm_manager::{Environment, WrapKey};
 use rswarm_node::life::{Event as LifeEvent, Failure, State};
 use rswarm_node::runner;
 use rswarm_raft::MemoryDisk;
+use rswarm_types::assignment::Assignments;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_types::node::NodeDescription;
 use rswarm_types::session::Leaving;
@@ -67,6 +68,8 @@ pub struct Disk {
     pub lock: Option<Lock>,
     pub managers: Vec<SocketAddr>,
     pub boots: u64,
+    /// Orders that the next worker gets first, as from a manager that is far behind.
+    pub old_orders: Option<Assignments>,
 }
 
 /// The file that contains the node's own key, encrypted with the unlock key.
@@ -88,6 +91,7 @@ impl Disk {
             lock: None,
             managers,
             boots: 1,
+            old_orders: None,
         }
     }
 

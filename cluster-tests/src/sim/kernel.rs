@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,6 +18,7 @@ use rswarm_types::{NetworkId, NodeId, TaskId};
 use rswarm_worker::host::{
     Check, Container, Containers, Host, Networks, PrepareError, ProbeResult, StartFailure, StopSignal, VolumeRemoval,
 };
+use rswarm_worker::volumes::VolumeHost;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::task::TaskTracker;
@@ -25,6 +26,7 @@ use tokio_util::task::TaskTracker;
 use super::dice::Dice;
 use super::network::{Network, Process};
 use super::trace::{Event, Trace};
+use super::volumes::Storage;
 use super::witness::Witness;
 use crate::invariants::i12_convergence::Actual;
 use crate::invariants::i20_unique_addresses::InUse;
@@ -49,6 +51,8 @@ struct Inner {
     state: Mutex<State>,
     changed: watch::Sender<u64>,
     tasks: TaskTracker,
+    /// Set in runs with managed volumes.
+    storage: OnceLock<Storage>,
 }
 
 #[derive(Default)]
@@ -86,13 +90,31 @@ impl Kernel {
             state: Mutex::default(),
             changed: watch::Sender::new(0),
             tasks: TaskTracker::new(),
+            storage: OnceLock::new(),
         };
         Self { inner: Arc::new(inner) }
     }
 
     /// Returns a handle for a daemon. It stops working when the daemon dies.
-    pub fn handle(&self, process: Arc<Process>, network: Network) -> Handle {
-        Handle { kernel: self.clone(), process, network }
+    pub fn handle(&self, node: NodeId, process: Arc<Process>, network: Network) -> Handle {
+        Handle { kernel: self.clone(), node, process, network }
+    }
+
+    /// Gives the host a disk for managed volumes. All containers with a mount then use it.
+    pub fn attach(&self, storage: Storage) {
+        self.inner.storage.get_or_init(|| storage);
+    }
+
+    /// Returns the running containers that mount a volume.
+    pub fn users(&self, volume: &str) -> Vec<TaskId> {
+        let mounts = |unit: &Unit| unit.task.spec.task.container.mounts.iter().any(|mount| mount.source == volume);
+        let state = self.lock();
+        state
+            .containers
+            .iter()
+            .filter(|(_, unit)| unit.container.is_running() && mounts(unit))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -167,7 +189,8 @@ impl Kernel {
         wall(&self.inner.trace)
     }
 
-    fn end(&self, task: TaskId, code: i32) {
+    /// Lets a container exit, if it is running.
+    pub fn end(&self, task: TaskId, code: i32) {
         let at_ms = self.wall().0;
         let mut state = self.lock();
         let Some(unit) = state.containers.get_mut(&task).filter(|unit| unit.container.is_running()) else { return };
@@ -218,6 +241,7 @@ impl Kernel {
 /// A daemon's access to the kernel. It stops working when the daemon dies.
 pub struct Handle {
     kernel: Kernel,
+    node: NodeId,
     process: Arc<Process>,
     network: Network,
 }
@@ -265,6 +289,9 @@ impl Host for Handle {
         self.take_time(5, 50).await;
         if self.kernel.goes_wrong(3) {
             return Err(StartFailure { text: "the shim did not come up".to_owned(), exit_code: None });
+        }
+        if let Some(storage) = self.kernel.inner.storage.get().filter(|_| task.spec.writes_data()) {
+            storage.mount(self.process.host).map_err(|text| StartFailure { text, exit_code: None })?;
         }
         self.kernel.begin(task);
         // The daemon may die after the container has started but before it reports this.
@@ -392,6 +419,11 @@ impl Host for Handle {
 
     async fn examine(&self, _: &ExamineRequest) -> Examination {
         Examination { at: self.wall(), ..Examination::default() }
+    }
+
+    fn volumes(self: Arc<Self>) -> Option<Arc<dyn VolumeHost>> {
+        let storage = self.kernel.inner.storage.get()?;
+        Some(storage.open(self.node, self.kernel.clone(), Arc::clone(&self.process), self.network.clone()))
     }
 
     async fn teardown(&self) -> Vec<String> {

@@ -2,14 +2,15 @@
 //! if that takes too long.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use rswarm_manager::dispatcher::{Arrival, DOWN_QUEUE};
+use rswarm_types::assignment::Assignments;
 use rswarm_types::examination::Examination;
 use rswarm_types::session::{Down, LogBatch, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+use super::host::lock;
 use super::network::{Death, HostId, Network, Process};
 use super::owner::Certificate;
 
@@ -31,6 +33,8 @@ const WINDOW: usize = 64;
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Delay before a lost packet is sent again.
 const RESEND: Duration = Duration::from_millis(200);
+/// Duration of a session with old orders.
+const OLD_SESSION: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(250);
 
 /// Connections from a worker to managers.
@@ -38,11 +42,29 @@ pub struct SimLink {
     pub network: Network,
     pub process: Arc<Process>,
     pub certificate: Certificate,
+    /// Orders for the first session, which then reaches no manager.
+    pub old_orders: Mutex<Option<Assignments>>,
+}
+
+/// Returns a short session that delivers these orders, and ignores the worker's messages.
+fn old_session(orders: Assignments) -> Connection {
+    let (up, unread) = mpsc::channel(WINDOW);
+    let messages = [Down::Opened { epoch: 0 }, Down::Assignments(Box::new(orders))];
+    let end = stream::once(async move {
+        sleep(OLD_SESSION).await;
+        drop(unread);
+        Err("the manager has noticed that it is behind".to_owned())
+    });
+    Connection { up, down: stream::iter(messages.map(Ok)).chain(end).boxed() }
 }
 
 #[async_trait]
 impl Link for SimLink {
     async fn connect(&self, manager: SocketAddr) -> Result<Connection, String> {
+        let old_orders = lock(&self.old_orders).take();
+        if let Some(orders) = old_orders {
+            return Ok(old_session(orders));
+        }
         let lost = std::future::pending::<()>;
         let here = self.process.host;
         let Some(there) = HostId::at(manager) else { return Err(format!("{manager} is no manager")) };

@@ -6,8 +6,9 @@
 //! cluster must converge.
 
 mod run;
-pub use run::{Outcome, Story, absence, command, recovery, run};
+pub use run::{Outcome, Story, absence, command, recovery, run, volumes};
 pub use trace::{Event, Events};
+pub use volumes::Act;
 
 pub mod dice;
 pub mod trace;
@@ -25,4 +26,5 @@ mod network;
 mod owner;
 mod recovery;
 mod user;
+mod volumes;
 mod witness;

@@ -347,10 +347,12 @@ impl Owner {
             managers.insert(0, host.id.address());
         }
         let node = certificate.identity().node;
-        let link = SimLink { network: host.network.clone(), process: Arc::clone(&self.process), certificate };
+        let old_orders = Mutex::new(host.disk().old_orders.take());
+        let link =
+            SimLink { network: host.network.clone(), process: Arc::clone(&self.process), certificate, old_orders };
         let parts = Parts {
             node,
-            host: Arc::new(host.kernel.handle(Arc::clone(&self.process), host.network.clone())),
+            host: Arc::new(host.kernel.handle(node, Arc::clone(&self.process), host.network.clone())),
             link: Arc::new(link),
             ledger: LedgerPlace::Memory(ledger),
             standalone: None,

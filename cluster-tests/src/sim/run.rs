@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_raft::seeded;
+use rswarm_types::volume::Invariant;
 use tokio::runtime::{Builder, RngSeed};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -14,6 +15,7 @@ use super::cluster::Cluster;
 use super::dice::Dice;
 use super::faults;
 use super::trace::{Events, Trace, hash};
+use super::volumes::{Act, play};
 use super::witness::Counts;
 use crate::invariants::Violation;
 
@@ -56,6 +58,8 @@ pub enum Story {
     Quick,
     /// See [`recovery`].
     Recovery,
+    /// See [`volumes`].
+    Volumes,
 }
 
 /// Returns the command that repeats a run.
@@ -64,6 +68,7 @@ pub fn command(seed: u64, story: Story) -> String {
         Story::Faults => "",
         Story::Quick => " --quick",
         Story::Recovery => " --recovery",
+        Story::Volumes => " --volumes",
     };
     format!("cargo run -p rswarm-cluster-tests --bin swarmsim -- --seed {seed}{flag} --verbose")
 }
@@ -95,6 +100,18 @@ pub fn absence(seed: u64) -> (Outcome, Option<Duration>) {
 /// Panics if the tokio runtime cannot be created.
 pub fn recovery(seed: u64) -> Outcome {
     block_on(seed, async |cluster| recovered(cluster).await)
+}
+
+/// Runs a simulation in which a database with a managed volume goes through these acts, with all invariants of volumes
+/// or `without` one.
+///
+/// # Panics
+/// Panics if the tokio runtime cannot be created.
+pub fn volumes(seed: u64, acts: &[Act], without: Option<Invariant>) -> Outcome {
+    Invariant::switch_off(without);
+    let outcome = block_on(seed, async |cluster| play(cluster, acts).await);
+    Invariant::switch_off(None);
+    outcome
 }
 
 fn block_on(seed: u64, story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {

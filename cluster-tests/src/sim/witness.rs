@@ -134,6 +134,11 @@ impl Witness {
         self.applied(manager, snapshot);
     }
 
+    /// Returns the newest state that any manager has had in the latest era.
+    pub fn newest(&self) -> State {
+        self.lock().newest.clone()
+    }
+
     /// Returns whether the cluster was created.
     pub fn has_cluster(&self) -> bool {
         self.lock().newest.cluster().is_some()
