@@ -17,5 +17,3 @@ pub(crate) mod troubles;
 pub(crate) mod views;
 mod standbys;
 pub mod steps;
-pub(crate) mod target;
-pub(crate) mod usage;
