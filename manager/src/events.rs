@@ -62,6 +62,10 @@ pub fn happened(old: &State, new: &State, changed: &Changed, wall: TimestampMs) 
             tell(&kind.to_string(), id.to_string(), of(old, new, name, payload_changes));
         }
     }
+    for target in new.backup_targets().filter(|_| changed.policies) {
+        let ended = crate::volumes::events::of_target(old, target);
+        told.extend(ended.map(|(action, attributes)| event("volume", &action, target.name.clone(), attributes, wall)));
+    }
     for (name, all) in changed.groups.iter().filter_map(|id| crate::volumes::events::of_group(old, new, *id)) {
         told.extend(
             all.into_iter().map(|(action, attributes)| event("volume", &action, name.clone(), attributes, wall)),

@@ -198,6 +198,10 @@ impl Saved {
                 group.begin_era(entry, at);
                 Record::VolumeGroup(group)
             }
+            Record::BackupTarget(mut target) => {
+                target.cluster.running = None;
+                Record::BackupTarget(target)
+            }
             other => other,
         };
         let records: Vec<Record> = self.state.records().map(later).collect();
@@ -213,7 +217,7 @@ impl Saved {
     }
 
     /// Applies a command without a log. The new log starts with the resulting state.
-    fn apply(&mut self, body: Body, wall: TimestampMs) -> Result<(), Refusal> {
+    pub(crate) fn apply(&mut self, body: Body, wall: TimestampMs) -> Result<(), Refusal> {
         self.end.at.index = self.end.at.index.max(self.state.index()) + 1;
         self.end.at.term = self.end.term;
         let command = Command {

@@ -2,7 +2,7 @@
 
 use crate::recorded::write_decisions;
 use crate::text::{Labels, Text};
-use crate::volume::{ManagedVolume, write_volumes};
+use crate::volume::{Backups, ManagedVolume, write_cluster_backups, write_volumes};
 
 /// This node's ids, and its role in the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,6 +30,8 @@ pub struct Cluster {
     pub managers_unreachable: usize,
     pub services: Vec<ServiceTasks>,
     pub volumes: Vec<ManagedVolume>,
+    /// Backups of the cluster itself, by backup target.
+    pub backups: Vec<(String, Backups)>,
     /// Name and end of each certificate of the edge, in seconds since 1970.
     pub certificates: Vec<(String, u64)>,
 }
@@ -117,6 +119,7 @@ pub fn write_cluster(text: &mut Text, cluster: &Cluster) {
     let help = "1 if a job has failed and has not succeeded since, and 0 otherwise";
     of_jobs("rswarm_job_failed", help, |runs| Some(runs.is_failed.into()));
     write_volumes(text, &cluster.volumes);
+    write_cluster_backups(text, &cluster.backups);
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub struct ManagedVolume {
     pub backups: Option<Backups>,
 }
 
-/// State of the backups of a volume.
+/// State of the backups of a volume or of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
     /// Time of the data in the last backup, in seconds since 1970. `None`: there is none.
@@ -53,6 +53,21 @@ pub(crate) fn write_volumes(text: &mut Text, volumes: &[ManagedVolume]) {
             ages.add(&Labels::new(&[("standby", node), ("volume", &volume.name)]), *age_s as f64);
         }
     }
+}
+
+pub(crate) fn write_cluster_backups(text: &mut Text, targets: &[(String, Backups)]) {
+    let mut each = |name: &str, help: &str, value: fn(Backups) -> Option<u64>| {
+        let mut metric = text.gauge(name, help);
+        for (target, backups) in targets {
+            metric.add(&Labels::new(&[("target", target)]), value(*backups).map(|value| value as f64));
+        }
+    };
+    let help = "Time of the last backup of the cluster in each backup target, as Unix time";
+    each("rswarm_cluster_backup_last_success_timestamp_seconds", help, |backups| backups.succeeded_s);
+    let help = "1 if the last backup of the cluster had an error, and 0 otherwise";
+    each("rswarm_cluster_backup_failed", help, |backups| Some(backups.is_failed.into()));
+    let help = "1 if the backup of the cluster is overdue, and 0 otherwise";
+    each("rswarm_cluster_backup_overdue", help, |backups| Some(backups.is_overdue.into()));
 }
 
 #[cfg(test)]

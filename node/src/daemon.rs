@@ -33,6 +33,7 @@ use crate::membership::requests::{Membership, Message};
 use crate::membership::resume;
 use crate::options::{DaemonOptions, Settings};
 use crate::recovery::finding::look_up_managers;
+use crate::recovery::target::save_to_targets;
 use crate::remap::Remap;
 use crate::{open_files, serve, shutdown};
 
@@ -218,6 +219,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     let owner = daemon.tasks.spawn(owner.run().boxed());
     daemon.tasks.spawn(resume::watch_addresses(Arc::clone(&daemon), stop.clone()).boxed());
     daemon.tasks.spawn(look_up_managers(Arc::clone(&daemon), stop.clone()).boxed());
+    daemon.tasks.spawn(save_to_targets(Arc::clone(&daemon), stop.clone()).boxed());
     // Serve the sockets even if the node cannot work in its cluster, because `info` and `leave --force` must work.
     daemon.membership.until_open().await;
     daemon.tasks.spawn(daemon.volumes.clone().keep(stop.clone()).boxed());

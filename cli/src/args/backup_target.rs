@@ -20,6 +20,9 @@ pub enum BackupTarget {
     /// Resume the backups to one or more targets
     #[command(after_help = "Example:\n  rswarm backup-target resume offsite")]
     Resume(Names),
+    /// Save the cluster's state and images to one or more targets now, and wait for the result
+    #[command(after_help = "Example:\n  rswarm backup-target save offsite")]
+    Save(Names),
     #[command(visible_alias = "remove")]
     Rm(Rm),
 }

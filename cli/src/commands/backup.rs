@@ -11,20 +11,24 @@ use rswarm_types::{ClusterId, TimestampMs};
 use zeroize::Zeroizing;
 
 use super::autolock;
+use super::backup_target::read_key;
 use super::cluster::{availability, say_how_to_join};
-use crate::args::backup::{Inspect, Passphrase, Restore, Save};
+use crate::args::backup::{FromTarget, Inspect, Passphrase, Restore, Save};
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::files::{read_password, replace};
 use crate::json::Object;
 use crate::output::{self, line, note, out};
-use crate::{human, inspect, sealed, secret};
+use crate::{human, inspect, logs, sealed, secret};
 
 /// Maximum amount of the cluster's state to send in one message, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum size of a backup: the 4 GiB of state that a daemon accepts, and room for the description.
 const FILE_BYTES_MAX: u64 = (4 << 30) + (1 << 20);
 const INSTEAD: &str = "use --passphrase-file";
+const IN_A_SWARM: &str = "this node is already part of a swarm: a backup is restored on a node that is in none\n       \
+                          to give up what this node has: rswarm leave --force";
+const NS_PER_MS: u64 = 1_000_000;
 
 pub async fn save(client: &Client, args: Save) -> Result<()> {
     let target = Target::of(&args.file)?;
@@ -92,31 +96,75 @@ pub fn inspect(args: &Inspect) -> Result<()> {
 }
 
 pub async fn restore(client: &Client, args: Restore) -> Result<()> {
-    let availability = availability(&args.addresses)?;
+    let request = pb::RestoreRequest {
+        manifest: None,
+        availability: availability(&args.addresses)?,
+        advertise_address: args.addresses.advertise_addr,
+        listen_address: args.addresses.listen_addr,
+        data_path_address: args.addresses.data_path_addr,
+        force: args.force,
+    };
     let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
-    let (manifest, records) = open(&args.file, &args.passphrase)?;
+    let Some(file) = &args.file else {
+        return match info.swarm_state == "inactive" {
+            true => restore_from(client, request, args.target).await,
+            false => Err(Error::Conflict(IN_A_SWARM.into())),
+        };
+    };
+    let (manifest, records) = open(file, &args.passphrase)?;
     if info.swarm_state != "inactive" {
         let problem = if info.cluster == manifest.cluster {
             "this node is already part of the swarm that was saved; see what it has now: rswarm node ls"
         } else {
-            "this node is already part of a swarm: a backup is restored on a node that is in none\n       \
-             to give up what this node has: rswarm leave --force"
+            IN_A_SWARM
         };
         return Err(Error::Conflict(problem.into()));
     }
-    let request = pb::RestoreRequest {
-        manifest: Some(manifest),
-        advertise_address: args.addresses.advertise_addr,
-        listen_address: args.addresses.listen_addr,
-        data_path_address: args.addresses.data_path_addr,
-        availability,
-        force: args.force,
-    };
+    let request = pb::RestoreRequest { manifest: Some(manifest), ..request };
     let chunks = records.chunks(CHUNK_BYTES).map(|c| pb::restore_part::Part::Records(c.to_vec().into()));
     let parts = std::iter::once(pb::restore_part::Part::Request(request)).chain(chunks);
     let parts = stream::iter(parts.map(|part| pb::RestorePart { part: Some(part) }).collect::<Vec<_>>());
     let reply = client.node(parts, async |mut c, r| c.restore_backup(r).await).await?;
     say_how_to_join("Swarm restored", reply)?;
+    autolock::restored(client).await
+}
+
+/// Lets the daemon restore the cluster from a backup target.
+async fn restore_from(client: &Client, request: pb::RestoreRequest, args: FromTarget) -> Result<()> {
+    if request.force && !args.keep_nodes {
+        return Err(Error::Usage("--force needs --keep-nodes; without it, the saved cluster is not replaced".into()));
+    }
+    let at = args.at.as_deref().map(|text| logs::moment("--at", text, jiff::Timestamp::now())).transpose()?;
+    let url = args.from.unwrap_or_default();
+    let credentials = match &args.credentials_file {
+        Some(path) => File::open(path)
+            .and_then(read_password)
+            .map_err(|e| Error::Failed(format!("--credentials-file {} cannot be read: {e}", path.display())))?,
+        None if url.starts_with("s3:") => {
+            let ask = |key: &str| secret::ask(&format!("{key}: "), "use --credentials-file");
+            let (id, key) = (ask("AWS_ACCESS_KEY_ID")?, ask("AWS_SECRET_ACCESS_KEY")?);
+            format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n", id.trim(), key.trim())
+        }
+        None => String::new(),
+    };
+    let recovery_key = match &args.recovery_key_file {
+        Some(path) => read_key(path)?,
+        None => secret::ask("Recovery key: ", "use --recovery-key-file")?.trim().to_owned(),
+    };
+    let (image, at) = (args.image.unwrap_or_default(), at.map(|at| at / NS_PER_MS));
+    let from = pb::RestoreFrom { url, credentials, recovery_key, image, at, keeps_nodes: args.keep_nodes };
+    let wanted = pb::RestoreFromTargetRequest { request: Some(request), from: Some(from) };
+    let waiting = client.waiting_for("restic is downloading the cluster's state and images".into());
+    let restored = waiting.node(wanted, async |mut c, r| c.restore_from_target(r).await).await?;
+    say_how_to_join("Swarm restored", restored.reply.unwrap_or_default())?;
+    out(&format!(
+        "\nThe backup is of {}. All backup targets are paused. After the nodes have joined, run:\n\n    \
+         rswarm volume restore --all\n\n\
+         Unless this is a rehearsal, then turn the backups on again:\n\n    \
+         rswarm backup-target resume {}\n",
+        human::pretty_time(TimestampMs(restored.saved_at)),
+        restored.target,
+    ))?;
     autolock::restored(client).await
 }
 

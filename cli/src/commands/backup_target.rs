@@ -2,6 +2,7 @@
 
 use std::io::Read as _;
 use std::path::Path;
+use std::time::Duration;
 
 use rswarm_api::pb;
 use rswarm_types::Refusal;
@@ -19,6 +20,8 @@ use crate::{inspect, render};
 
 /// Maximum number of bytes that are read from a file with a recovery key.
 const KEY_FILE_BYTES_MAX: u64 = 1_024;
+/// Time between two looks at a running backup of the cluster.
+const LOOK: Duration = Duration::from_millis(250);
 
 pub async fn run(client: &Client, command: BackupTarget) -> Result<()> {
     check_nodes(client, VOLUMES_LEVEL).await?;
@@ -29,6 +32,7 @@ pub async fn run(client: &Client, command: BackupTarget) -> Result<()> {
         BackupTarget::Update(args) => update(client, args).await,
         BackupTarget::Pause(args) => pause(client, args.names, true).await,
         BackupTarget::Resume(args) => pause(client, args.names, false).await,
+        BackupTarget::Save(args) => save(client, args.names).await,
         BackupTarget::Rm(args) => rm(client, args).await,
     }
 }
@@ -82,7 +86,7 @@ fn new_key() -> Result<String> {
     Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
 }
 
-fn read_key(path: &Path) -> Result<String> {
+pub(super) fn read_key(path: &Path) -> Result<String> {
     let mut text = String::new();
     let read = match path == Path::new("-") {
         true => std::io::stdin().take(KEY_FILE_BYTES_MAX).read_to_string(&mut text),
@@ -124,6 +128,36 @@ async fn pause(client: &Client, names: Vec<String>, is_paused: bool) -> Result<(
         }
     }
     Error::gather(failed)
+}
+
+async fn save(client: &Client, names: Vec<String>) -> Result<()> {
+    let mut failed = Vec::new();
+    for name in names {
+        match save_to(client, &name).await {
+            Ok(()) => line(&name)?,
+            Err(error) => failed.push(error),
+        }
+    }
+    Error::gather(failed)
+}
+
+/// Starts a backup of the cluster, and waits for its end. The leader ends one that takes too long or loses its node.
+async fn save_to(client: &Client, name: &str) -> Result<()> {
+    let request = pb::SetBackupTargetRequest { name: name.to_owned(), saves_cluster: true, ..Default::default() };
+    client.change(request, async |mut c, r| c.set_backup_target(r).await).await?;
+    note(&format!("saving the cluster to {name}; the backup continues if you stop this command\n"));
+    loop {
+        let Some(target) = targets(client).await?.into_iter().find(|target| target.name == name) else {
+            return Err(Refusal::not_found("backup target", name).into());
+        };
+        match target.cluster.unwrap_or_default() {
+            backup if backup.is_running => tokio::time::sleep(LOOK).await,
+            backup if backup.error.is_empty() => return Ok(()),
+            backup => {
+                return Err(Error::Failed(format!("the backup of the cluster to {name} failed: {}", backup.error)));
+            }
+        }
+    }
 }
 
 async fn rm(client: &Client, args: Rm) -> Result<()> {

@@ -18,10 +18,23 @@ fn target(target: &pb::BackupTargetView) -> Object {
         .with("Credentials", &target.credentials)
         .with("Image", &target.image)
         .with("State", if target.is_paused { "Paused" } else { "Active" })
+        .with("ClusterBackup", cluster_backup(target))
+}
+
+/// Describes the last backup of the cluster in a target.
+fn cluster_backup(target: &pb::BackupTargetView) -> String {
+    match target.cluster.clone().unwrap_or_default() {
+        backup if !backup.unsupported.is_empty() => "none (not on a manager)".to_owned(),
+        backup if backup.is_running => "running".to_owned(),
+        backup if !backup.error.is_empty() => "failed".to_owned(),
+        backup if backup.saved_at == 0 => "none".to_owned(),
+        backup => format!("{} ({})", listed_second(TimestampMs(backup.saved_at)), size(backup.size)),
+    }
 }
 
 pub fn details(view: &pb::BackupTargetView) -> Json {
-    target(view).with("Volumes", list(&view.volumes, String::clone)).into()
+    let error = view.cluster.as_ref().map(|backup| backup.error.clone()).unwrap_or_default();
+    target(view).with("ClusterBackupError", error).with("Volumes", list(&view.volumes, String::clone)).into()
 }
 
 pub fn targets(all: &[pb::BackupTargetView]) -> Listing {
@@ -33,9 +46,10 @@ pub fn targets(all: &[pb::BackupTargetView]) -> Listing {
             ("Credentials", "CREDENTIALS"),
             ("Image", "IMAGE"),
             ("State", "STATE"),
+            ("ClusterBackup", "CLUSTER BACKUP"),
             ("Volumes", "VOLUMES"),
         ],
-        table: "{{.Name}}\t{{.URL}}\t{{.Node}}\t{{.State}}\t{{.Volumes}}",
+        table: "{{.Name}}\t{{.URL}}\t{{.Node}}\t{{.State}}\t{{.ClusterBackup}}\t{{.Volumes}}",
         quiet: "Name",
         records: all.iter().map(|view| target(view).with("Volumes", view.volumes.join(","))).collect(),
     }

@@ -13,6 +13,7 @@ use tonic::{Request, Status};
 
 use super::authorize::Need;
 use super::{ControlService, found, node_named, refuse};
+use crate::cluster_backup::runner;
 use crate::image_names::order_node;
 use crate::volumes::repositories::{Repository, access};
 
@@ -29,6 +30,7 @@ impl ControlService {
             image: target.image.clone(),
             is_paused: target.is_paused,
             volumes: users(&state, &target.name),
+            cluster: Some(cluster_view(&state, target)),
         });
         Ok(pb::BackupTargetList { targets: targets.collect() })
     }
@@ -43,6 +45,11 @@ impl ControlService {
         let state = self.read().await?.state;
         if let Some(refusal) = level::lacking(level::VOLUMES_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
+        }
+        if wanted.saves_cluster {
+            drop(state);
+            let (name, own) = (&wanted.name, self.node);
+            return self.change(ask, |state| start_saving(state, name, own)).await.map(|_| pb::Empty {});
         }
         let target = changed(&state, &wanted, caller)?;
         if [&wanted.url, &wanted.node, &wanted.credentials, &wanted.image].iter().any(|field| field.is_some()) {
@@ -124,6 +131,31 @@ impl ControlService {
 
 fn target_named<'a>(state: &'a State, name: &str) -> Result<&'a BackupTarget, Status> {
     state.backup_target(name).map(|target| &**target).ok_or_else(|| refuse(Refusal::not_found("backup target", name)))
+}
+
+fn cluster_view(state: &State, target: &BackupTarget) -> pb::ClusterBackupView {
+    let status = &target.cluster;
+    pb::ClusterBackupView {
+        is_running: status.running.is_some(),
+        saved_at: status.last_success.as_ref().map_or(0, |last| last.wall.0),
+        size: status.last_success.as_ref().map_or(0, |last| last.size.0),
+        error: status.last.as_ref().map(|last| last.error.clone()).unwrap_or_default(),
+        unsupported: runner(state, target, NodeId::default()).err().unwrap_or_default(),
+    }
+}
+
+/// Returns the command that starts a backup of the cluster. A running one may lack the latest changes, so it is
+/// replaced.
+fn start_saving(state: &State, name: &str, manager: NodeId) -> Result<Body, Status> {
+    let target = target_named(state, name)?;
+    let cannot = |why: String| refuse(Refusal::Conflict(format!("cannot save the cluster to \"{name}\": {why}")));
+    if target.is_paused {
+        return Err(cannot(format!("it is paused\n       resume it: rswarm backup-target resume {name}")));
+    }
+    // On the same manager, the new run waits for the old one, whose restic thus leaves no lock behind.
+    let busy = target.cluster.running.as_ref().map(|run| run.node);
+    let node = runner(state, target, busy.unwrap_or(manager)).map_err(cannot)?;
+    Ok(Body::Volume(Box::new(VolumeChange::ClusterBackup { target: name.to_owned(), node, result: None })))
 }
 
 /// Returns the names of the volumes whose settings name a target.

@@ -4,13 +4,14 @@ use rswarm_domains::status;
 use rswarm_metrics::{Backups, Cluster, LastRuns, ManagedVolume, ServiceTasks};
 use rswarm_raft::MemberId as RaftMember;
 use rswarm_store::State;
-use rswarm_types::TimestampMs;
 use rswarm_types::node::NodeState;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::volume::{Purpose, VolumeGroup};
+use rswarm_types::volume::{BackupStatus, Purpose, VolumeGroup};
+use rswarm_types::{NodeId, TimestampMs};
 
 use super::services::running_and_desired;
+use crate::cluster_backup;
 use crate::core::Core;
 use crate::runs;
 use crate::standings::Standing;
@@ -36,7 +37,13 @@ impl Core {
         let (state, now, wall) = (&snapshot.state, self.consensus.now(), self.consensus.wall());
         let groups = state.volume_groups().filter(|group| !group.volumes.is_empty());
         let volumes = groups.map(|group| volume(state, group, now, wall)).collect();
-        Some(Cluster { managers_reachable, managers_unreachable, certificates, volumes, ..count(state) })
+        let targets = state.backup_targets().filter(|it| cluster_backup::runner(state, it, NodeId::default()).is_ok());
+        let saved = targets.map(|target| {
+            let is_overdue = cluster_backup::overdue(state, target, wall).is_some();
+            (target.name.clone(), backups_of(&target.cluster, is_overdue))
+        });
+        let backups = saved.collect();
+        Some(Cluster { managers_reachable, managers_unreachable, certificates, volumes, backups, ..count(state) })
     }
 }
 
@@ -54,11 +61,15 @@ fn volume(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampM
         kept_copies: group.kept.len() as u64,
         standbys_desired: settings.standby.map_or(0, |standby| standby.copies.into()),
         standby_ages_s: ages.collect(),
-        backups: settings.backup.map(|_| Backups {
-            succeeded_s: group.backup.last_success.as_ref().map(|last| last.wall.0 / 1_000),
-            is_failed: group.backup.last.as_ref().is_some_and(|last| !last.error.is_empty()),
-            is_overdue: backups::overdue(state, group, wall).is_some(),
-        }),
+        backups: settings.backup.map(|_| backups_of(&group.backup, backups::overdue(state, group, wall).is_some())),
+    }
+}
+
+fn backups_of(status: &BackupStatus, is_overdue: bool) -> Backups {
+    Backups {
+        succeeded_s: status.last_success.as_ref().map(|last| last.wall.0 / 1_000),
+        is_failed: status.last.as_ref().is_some_and(|last| !last.error.is_empty()),
+        is_overdue,
     }
 }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use rswarm_store::State;
 use rswarm_types::GroupId;
-use rswarm_types::volume::{Origin, Phase, VolumeGroup};
+use rswarm_types::volume::{BackupTarget, Origin, Phase, VolumeGroup};
 
 use super::backups;
+use crate::cluster_backup;
 use crate::core::Core;
 use crate::events::event;
 
@@ -36,6 +37,16 @@ pub(crate) fn of_group(before: &State, after: &State, id: GroupId) -> Option<(St
         attributes.extend(group.owner.map(|owner| ("node".into(), after.node_name(owner))));
     }
     Some((group.name.clone(), all))
+}
+
+/// Returns the end of a backup of the cluster, if one has ended since the state `before`.
+pub(crate) fn of_target(before: &State, target: &BackupTarget) -> Option<Happened> {
+    let old = before.backup_target(&target.name)?;
+    let last = target.cluster.last.as_ref().filter(|_| target.cluster.last != old.cluster.last)?;
+    Some(match last.error.is_empty() {
+        true => happened("cluster_backup", [("snapshot", last.snapshot.clone())]),
+        false => happened("cluster_backup_fail", [("error", last.error.clone())]),
+    })
 }
 
 fn happened<const N: usize>(action: &str, attributes: [(&str, String); N]) -> Happened {
@@ -88,7 +99,7 @@ fn changes(state: &State, old: &VolumeGroup, new: &VolumeGroup) -> Vec<Happened>
 
 /// Publishes an event when a backup becomes overdue. No log entry marks that moment, so each manager watches for it.
 pub(crate) async fn tell_overdue(core: Core) {
-    let mut told = BTreeSet::new();
+    let (mut told, mut told_targets) = (BTreeSet::new(), BTreeSet::new());
     loop {
         tokio::time::sleep(OVERDUE_PERIOD).await;
         // Without a leader, the state may lack the latest backups.
@@ -96,6 +107,15 @@ pub(crate) async fn tell_overdue(core: Core) {
             continue;
         }
         let (state, wall) = (core.consensus.local().state, core.consensus.wall());
+        let earlier = std::mem::take(&mut told_targets);
+        for target in state.backup_targets() {
+            let Some(why) = cluster_backup::overdue(&state, target, wall) else { continue };
+            told_targets.insert(target.name.clone());
+            if !earlier.contains(&target.name) {
+                let (action, attributes) = happened("cluster_backup_overdue", [("reason", why)]);
+                core.events.tell(event("volume", &action, target.name.clone(), attributes, wall));
+            }
+        }
         let earlier = std::mem::take(&mut told);
         for group in state.volume_groups() {
             let Some(why) = backups::overdue(&state, group, wall) else { continue };

@@ -13,6 +13,8 @@ use rswarm_types::{NodeId, validate};
 pub enum Repository<'a> {
     /// An empty repository, which shows whether an address and a recovery key belong together.
     Check,
+    /// The backups of the cluster's state. Only managers get its password.
+    Cluster,
     /// The backups of the group with this name.
     Volumes(&'a str),
 }
@@ -26,18 +28,28 @@ pub fn access(
     target: &BackupTarget,
     repository: Repository<'_>,
 ) -> Result<pb::RepositoryAccess, String> {
+    Ok(access_with(target, repository, credentials(state, &target.credentials)?))
+}
+
+/// Like [`access`], with these variables as the credentials.
+pub fn access_with(
+    target: &BackupTarget,
+    repository: Repository<'_>,
+    credentials: Vec<String>,
+) -> pb::RepositoryAccess {
     let (path, name) = match repository {
         // No volume has a slash in its name, so none has this password.
         Repository::Check => (CHECK_REPOSITORY.to_owned(), format!("/{CHECK_REPOSITORY}")),
+        Repository::Cluster => ("cluster".to_owned(), "/cluster".to_owned()),
         Repository::Volumes(name) => (format!("volumes/{name}"), name.to_owned()),
     };
-    Ok(pb::RepositoryAccess {
+    pb::RepositoryAccess {
         target_url: target.url.clone(),
         path,
         password: password(&target.recovery_key.bytes, &name),
-        credentials: credentials(state, &target.credentials)?,
+        credentials,
         image: target.image.clone(),
-    })
+    }
 }
 
 /// Returns the access for a group's running backup or restore, if the record names this node for it.

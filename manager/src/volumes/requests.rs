@@ -440,12 +440,19 @@ impl Planner<'_> {
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
         let to = match given.or(source_node).or(owner) {
             Some(node) if Some(node) == owner => Ok(node),
+            // No other node can read the data, so the tasks may have to wait for a move.
+            Some(node) if owner.is_none() && Some(node) == source_node && self.is_up(node) => Ok(node),
             Some(node) => fits(node),
             // A container that examines the new volume most likely runs where the user is.
             None if is_new && fits(self.wish.call.node).is_ok() => Ok(self.wish.call.node),
             None => target::choose(&self.state, &group.volumes, None),
         };
         let to = to.map_err(|why| self.cannot("restore", &why))?;
+        if owner != Some(to)
+            && let Err(why) = target::fits(&self.state, &group.volumes, to)
+        {
+            self.note(format!("warning: {why}; afterwards: rswarm volume move {name} NODE"));
+        }
         self.note_others(&group, "are restored");
         if owner != Some(to) {
             self.note(format!("volume {name} will be on {}", self.state.node_name(to)));
@@ -485,6 +492,13 @@ impl Planner<'_> {
         let Some(record) = state.backup_target(&target) else {
             return Err(Refusal::invalid(format!("--target \"{target}\""), no_target(state)));
         };
+        if record.node.is_some_and(|node| state.node(node).is_none()) {
+            let why = format!(
+                "the node with the folder of target {target} was removed\n       \
+                 name the node that has it now: rswarm backup-target update --node NODE {target}"
+            );
+            return Err(self.cannot("restore", &why));
+        }
         Ok((RestoreSource::Backup { target, repository, at: wanted.at.map(TimestampMs), volume }, record.node))
     }
 

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use rswarm_store::State;
-use rswarm_types::TimestampMs;
 use rswarm_types::parse::format_duration;
 use rswarm_types::volume::{Phase, Purpose, StandbySettings, VolumeGroup};
+use rswarm_types::{NodeId, TimestampMs};
 
 use super::requests::{age, time};
 use super::usage::Survey;
 use super::{backups, steps};
+use crate::cluster_backup;
 use crate::diagnose::{Check, Finding};
 
 /// Time that a standby copy may take beyond two intervals, and that a new setting may take until it is in effect.
@@ -54,9 +55,17 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
         if target.is_paused {
             let problem = format!("backup target {name} is paused, so no backup runs");
             found.push(finding("backup-paused", false, problem, format!("rswarm backup-target resume {name}")));
-        } else if let Some(last) = target.cluster.last.as_ref().filter(|last| !last.error.is_empty()) {
-            let problem = format!("the backup of the cluster's state to {name} failed: {}", last.error);
-            found.push(finding("backup-failed", true, problem, format!("rswarm backup-target inspect {name}")));
+        } else if cluster_backup::runner(state, target, NodeId::default()).is_ok() {
+            let again = format!("remove the cause, and try again: rswarm backup-target save {name}");
+            if let Some(last) = target.cluster.last.as_ref().filter(|last| !last.error.is_empty()) {
+                let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };
+                let problem = format!("the backup of the cluster to {name} {what}: {}", last.error);
+                found.push(finding("backup-failed", last.snapshot.is_empty(), problem, again.clone()));
+            }
+            if let Some(why) = cluster_backup::overdue(state, target, wall) {
+                let problem = format!("the backup of the cluster to {name} is overdue: {why}");
+                found.push(finding("backup-overdue", true, problem, again));
+            }
         }
     }
     found.sort_by_key(|finding| !finding.is_fault);
@@ -136,7 +145,6 @@ fn outdated(state: &State, group: &VolumeGroup, wanted: &StandbySettings, now: T
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::NodeId;
     use rswarm_types::volume::{CopyLabel, Replica};
 
     use super::*;

@@ -7,8 +7,10 @@ use rswarm_types::spec::ClusterSpec;
 use tonic::{Status, Streaming};
 
 use super::{LocalApi, refused};
+use crate::address;
 use crate::membership::requests::Order;
-use crate::membership::{Init, Restore};
+use crate::membership::{Init, MembershipError, Restore};
+use crate::recovery::target::{Fetched, fetch};
 
 /// Bytes of the state in one message.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -40,15 +42,41 @@ impl LocalApi {
             }
             records.extend_from_slice(&chunk);
         }
-        let init = Init {
-            advertise: request.advertise_address,
-            listen: request.listen_address,
-            data_path: request.data_path_address,
-            availability: Some(Wire::from_pb(request.availability).map_err(status::from_wire)?),
-            spec: ClusterSpec::default(),
-            given: Vec::new(),
-        };
+        let init = init_of(&request)?;
         let manifest = request.manifest.unwrap_or_default();
-        self.enter(Order::Restore(Restore { manifest, records, init, force: request.force })).await
+        self.enter(Order::Restore(Restore { manifest, records, init, force: request.force, source: None })).await
     }
+
+    pub(super) async fn restore_from(
+        &self,
+        wanted: pb::RestoreFromTargetRequest,
+    ) -> Result<pb::RestoredFromTarget, Status> {
+        let request = wanted.request.unwrap_or_default();
+        let init = init_of(&request)?;
+        // Report these mistakes before the download, which loads images and may take long.
+        if self.daemon.data.node().map_err(|error| refused(&MembershipError::Files(error)))?.is_some() {
+            return Err(refused(&MembershipError::AlreadyIn));
+        }
+        let advertise =
+            address::advertise(&init.advertise, address::told_port(&init.listen), &address::local_addresses());
+        advertise.map_err(|error| refused(&MembershipError::Address(error)))?;
+        let fetched = Box::pin(fetch(&self.daemon, wanted.from.unwrap_or_default())).await;
+        let Fetched { manifest, records, source, warnings } = fetched.map_err(Status::unknown)?;
+        let (saved_at, target) = (manifest.saved_at, source.target.clone());
+        let restore = Restore { manifest, records, init, force: request.force, source: Some(Box::new(source)) };
+        let mut reply = self.enter(Order::Restore(restore)).await?;
+        reply.warnings.extend(warnings);
+        Ok(pb::RestoredFromTarget { reply: Some(reply), saved_at, target })
+    }
+}
+
+fn init_of(request: &pb::RestoreRequest) -> Result<Init, Status> {
+    Ok(Init {
+        advertise: request.advertise_address.clone(),
+        listen: request.listen_address.clone(),
+        data_path: request.data_path_address.clone(),
+        availability: Some(Wire::from_pb(request.availability).map_err(status::from_wire)?),
+        spec: ClusterSpec::default(),
+        given: Vec::new(),
+    })
 }

@@ -57,6 +57,7 @@ forward! {
         leave(pb::LeaveRequest) -> pb::Empty = leave;
         unlock(pb::UnlockKey) -> pb::Empty = unlock;
         restore_backup(Streaming<pb::RestorePart>) -> pb::InitReply = restore_backup;
+        restore_from_target(pb::RestoreFromTargetRequest) -> pb::RestoredFromTarget = restore_from;
         remove_container(pb::RemoveContainerRequest) -> pb::Empty = remove_one;
         rename_container(pb::RenameContainerRequest) -> pb::Empty = rename_one;
         update_container(pb::UpdateContainerRequest) -> pb::Empty = update_one;

@@ -99,6 +99,8 @@ pub struct Restore {
     pub init: Init,
     /// Restore the cluster even if it is still running.
     pub force: bool,
+    /// The backup target that the records came from; `None` = a file.
+    pub source: Option<Box<rswarm_manager::cluster_backup::Source>>,
 }
 
 /// The result of a join.

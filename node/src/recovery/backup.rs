@@ -86,7 +86,7 @@ pub struct RestoredCluster {
 ///
 /// If the backup cannot be used, or if the saved cluster is still running and `force` is not set.
 pub async fn prepare(daemon: &Daemon, restore: Restore) -> Result<RestoredCluster, MembershipError> {
-    let Restore { manifest, records, init, force } = restore;
+    let Restore { manifest, records, init, force, source } = restore;
     // The core has already refused nodes in a cluster. This also reports an identity file that cannot be read.
     if daemon.data.node()?.is_some() {
         return Err(MembershipError::AlreadyIn);
@@ -108,11 +108,15 @@ pub async fn prepare(daemon: &Daemon, restore: Restore) -> Result<RestoredCluste
     };
     let saved = rswarm_runtime::blocking(move || Saved::of_records(&records, (manifest.term, manifest.index)));
     let saved = saved.await.map_err(|e| MembershipError::Refused(format!("the backup cannot be read: {e}")))??;
-    if !force {
+    // With its own root certificate, the restored cluster is no rival of the saved one.
+    if !force && source.as_ref().is_none_or(|source| source.root.is_none()) {
         refuse_if_running(daemon, &saved, data_path).await?;
     }
-    let (wall, led) = (daemon.environment.wall(), heir.clone());
-    let saved = rswarm_runtime::blocking(move || saved.led_by(&led, wall));
+    let (environment, led) = (daemon.environment.clone(), heir.clone());
+    let saved = rswarm_runtime::blocking(move || match source {
+        Some(source) => saved.revived(&source, &led, environment.wall(), &|| environment.random()),
+        None => saved.led_by(&led, environment.wall()),
+    });
     let saved = saved.await.map_err(|e| MembershipError::Refused(format!("the backup cannot be used: {e}")))??;
     let files = certify(daemon, &saved, heir.node, request)?;
     let cluster = saved.state.cluster().ok_or(MembershipError::NotIn)?;

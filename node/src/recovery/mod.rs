@@ -7,6 +7,7 @@ pub mod backup;
 pub mod finding;
 pub mod force;
 mod still_running;
+pub mod target;
 
 use std::net::SocketAddr;
 

@@ -30,12 +30,18 @@ const CPU_SHARES: u64 = 102;
 /// Maximum time for a killed container to exit, and for `restic version`.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The containers for restic on this node. Clones share them.
+/// Ids of the containers that are in use. The worker and the backups of the cluster must not remove each other's.
+static IN_USE: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+fn in_use() -> MutexGuard<'static, BTreeSet<String>> {
+    IN_USE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The containers for restic on this node.
 #[derive(Clone)]
 pub struct Containers {
     runtime: Runtime,
     images: ImageStore,
-    in_use: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// A running container with restic. Dropping it kills the container.
@@ -46,11 +52,7 @@ pub struct Container {
 
 impl Containers {
     pub fn new(runtime: Runtime, images: ImageStore) -> Self {
-        Self { runtime, images, in_use: Arc::default() }
-    }
-
-    fn in_use(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+        Self { runtime, images }
     }
 
     /// Starts a container in the host's network. It sees each folder at the host's path, read-only if `true`.
@@ -110,7 +112,7 @@ impl Containers {
         let mut number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         loop {
             let id = format!("{ID_PREFIX}{number:x}");
-            if self.in_use().insert(id.clone()) {
+            if in_use().insert(id.clone()) {
                 return Container { id, all: self.clone() };
             }
             number += 1;
@@ -119,7 +121,7 @@ impl Containers {
 
     /// Kills and removes the containers that are not in use.
     pub async fn clean(&self) {
-        let is_left = |id: &&String| id.starts_with(ID_PREFIX) && !self.in_use().contains(*id);
+        let is_left = |id: &&String| id.starts_with(ID_PREFIX) && !in_use().contains(*id);
         let left: Vec<String> = self.runtime.observe().keys().filter(is_left).cloned().collect();
         for id in left {
             let mut exits = self.runtime.exits();
@@ -177,7 +179,7 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        self.all.in_use().remove(&self.id);
+        in_use().remove(&self.id);
         // Ignore errors: the next cleaning retries.
         let _ = self.all.runtime.kill(&self.id);
     }

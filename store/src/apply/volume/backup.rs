@@ -1,12 +1,17 @@
 //! Commands for backup targets, and for the start and end of backups.
 
+use std::time::Duration;
+
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::volume::{
-    BackupResult, BackupRun, BackupStatus, BackupTarget, Progress, Purpose, Replica, VolumeGroup,
+    BackupResult, BackupRun, BackupStatus, BackupTarget, EntryId, Progress, Purpose, Replica, VolumeGroup,
 };
 use rswarm_types::{NodeId, Refusal};
 
 use crate::apply::Draft;
+
+/// Time between two backups of the cluster that also check and prune their repository.
+const MAINTAIN_EVERY: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 impl Draft {
     pub(super) fn set_target(&mut self, target: &BackupTarget) -> Result<(), Refusal> {
@@ -65,10 +70,15 @@ impl Draft {
         result: Option<&BackupResult>,
     ) -> Result<(), Refusal> {
         let mut target = self.target(name)?;
+        // The result of a run that was replaced must not end the newer one.
+        let is_of = |run: &BackupRun, result: &BackupResult| {
+            run.node == node && [run.entry, EntryId::default()].contains(&result.entry)
+        };
+        let maintains = self.wall.since(target.cluster.maintained) >= MAINTAIN_EVERY;
         match result {
             // A run that a dead manager has left is replaced.
-            None => self.start(&mut target.cluster, name, node, false),
-            Some(result) if target.cluster.running.as_ref().is_some_and(|run| run.node == node) => {
+            None => self.start(&mut target.cluster, name, node, maintains),
+            Some(result) if target.cluster.running.as_ref().is_some_and(|run| is_of(run, result)) => {
                 self.end(&mut target.cluster, result.clone());
             }
             Some(_) => return Err(Refusal::Conflict(format!("node {node} runs no backup to target \"{name}\""))),

@@ -1,0 +1,192 @@
+//! Prepares a state from a backup target for its new machines.
+//!
+//! By default it becomes another cluster, with its own id and keys and without the saved nodes. It then neither calls
+//! nor supersedes the original, which may still run.
+
+use std::io;
+
+use rswarm_store::State;
+use rswarm_types::cluster::{GossipKeys, JoinTokens, RootCa};
+use rswarm_types::command::{Body, NewPayload, Record};
+use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::volume::{BackupTarget, VolumeChange};
+use rswarm_types::{ClusterId, NodeId, PayloadId, Refusal, TimestampMs, validate};
+
+use crate::recover::{Heir, RecoverError, Saved};
+use crate::token;
+use crate::volumes::usage;
+
+/// The place from which a state was restored.
+#[derive(Clone, Debug, Default)]
+pub struct Source {
+    /// Name of the backup target in the state.
+    pub target: String,
+    pub url: String,
+    /// Content of the file with the credentials; empty for a folder.
+    pub credentials: Content,
+    /// Image with restic; empty = the target's.
+    pub image: String,
+    /// The root certificate of the new cluster; `None` = the saved cluster continues with its nodes.
+    pub root: Option<RootCa>,
+}
+
+impl Saved {
+    /// Like [`Saved::led_by`], for a state from a backup target. All targets are paused afterwards.
+    ///
+    /// # Errors
+    /// Returns an error if the state lacks the target, or rejects the new manager.
+    pub fn revived(
+        mut self,
+        source: &Source,
+        heir: &Heir,
+        wall: TimestampMs,
+        random: &dyn Fn() -> u128,
+    ) -> Result<Self, RecoverError> {
+        let former: Vec<NodeId> = self.state.nodes().map(|node| node.id).collect();
+        let changed = |record: Record| match (record, &source.root) {
+            (Record::Cluster(mut cluster), Some(root)) => {
+                let token = || token::make(&root.certificate, random());
+                cluster.id = ClusterId(random());
+                cluster.tokens = JoinTokens { worker: token(), manager: token() };
+                (cluster.root, cluster.root_change, cluster.gossip) = (root.clone(), None, GossipKeys::default());
+                Record::Cluster(cluster)
+            }
+            // No node has a lease of the new cluster, so a restore need not wait for its end.
+            (Record::VolumeGroup(mut group), Some(_)) => {
+                group.has_lease = false;
+                Record::VolumeGroup(group)
+            }
+            (Record::BackupTarget(mut target), _) => {
+                target.is_paused = true;
+                // The first backup in a repository was taken before the state knew of it.
+                if target.name == source.target {
+                    target.cluster.repositories = vec![target.name.clone()];
+                }
+                Record::BackupTarget(target)
+            }
+            (other, _) => other,
+        };
+        let records: Vec<Record> = self.state.records().map(changed).collect();
+        self.state = State::from_records(records).map_err(|e| RecoverError::Records(io::Error::other(e)))?;
+        let mut saved = self.led_by(heir, wall)?;
+        saved.point_to(source, heir.node, wall, PayloadId(random()))?;
+        if source.root.is_some() {
+            for node in former {
+                saved.apply(Body::RemoveNode { node, force: true }, wall)?;
+            }
+        }
+        Ok(saved)
+    }
+
+    /// Gives the target the address and credentials that have just worked on `node`.
+    fn point_to(&mut self, source: &Source, node: NodeId, wall: TimestampMs, id: PayloadId) -> Result<(), Refusal> {
+        let known = self.state.backup_target(&source.target);
+        let mut target = BackupTarget::clone(known.ok_or_else(|| Refusal::not_found("backup target", &source.target))?);
+        let was_shared = target.is_folder() && target.node.is_none();
+        target.url.clone_from(&source.url);
+        target.node = (target.is_folder() && !was_shared).then_some(node);
+        if !source.image.is_empty() {
+            target.image.clone_from(&source.image);
+        }
+        let variables = |content: &Content| validate::backup_credentials(&content.bytes).ok();
+        let secret = self.state.find_payload(PayloadKind::Secret, &target.credentials).ok();
+        let before = secret.and_then(|secret| variables(&secret.versions.last()?.content));
+        if target.is_folder() {
+            target.credentials.clear();
+        } else if target.credentials.is_empty() || before != variables(&source.credentials) {
+            // Services may use the saved secret too, so it stays as it is.
+            target.credentials = format!("restored-credentials-{}", id.short());
+            let spec =
+                PayloadSpec { kind: PayloadKind::Secret, name: target.credentials.clone(), ..PayloadSpec::default() };
+            let content = source.credentials.clone();
+            self.apply(Body::CreatePayload(Box::new(NewPayload { id, spec, content })), wall)?;
+        }
+        self.apply(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target)))), wall)
+    }
+}
+
+/// Returns what a user must know who restores this state without its nodes.
+pub fn notes(state: &State) -> Vec<String> {
+    let mut notes = Vec::new();
+    for node in state.nodes().filter(|node| !node.spec.labels.is_empty()) {
+        let labels: Vec<String> = node.spec.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        notes.push(format!("the former node {} had the labels {}", node.display_name(), labels.join(", ")));
+    }
+    let unmanaged = usage::named(state).into_iter().filter(|name| state.group_of_volume(name).is_none());
+    notes.extend(unmanaged.map(|name| format!("volume {name} is not managed, so its tasks start with an empty one")));
+    let groups = state.volume_groups().filter(|group| state.volume_settings(group).backup.is_none());
+    for name in groups.flat_map(|group| &group.volumes) {
+        notes.push(format!(
+            "volume {name} has no backups; to start with an empty one: rswarm volume rm --cluster {name}"
+        ));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::sync::Arc;
+
+    use rswarm_raft::{End, LogPosition};
+    use rswarm_types::node::NodeDescription;
+    use rswarm_types::volume::{Phase, RestoreSource, Step};
+    use rswarm_types::{GroupId, MemberId};
+
+    use super::*;
+    use crate::ca;
+    use crate::orchestrate::harness::MANAGER;
+    use crate::volumes::views::tests::with_database;
+
+    const WALL: TimestampMs = TimestampMs(1_790_000_000_000);
+    const NEW: NodeId = NodeId(99);
+
+    /// Returns a cluster with a managed volume and a folder on its manager, and what a restore makes of it.
+    fn restored(url: &str, root: Option<RootCa>) -> (State, Saved) {
+        let (mut lab, home, _) = with_database();
+        let target =
+            BackupTarget { name: "spare".into(), url: "/old".into(), node: Some(MANAGER), ..BackupTarget::default() };
+        let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: Some(home) };
+        for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
+            lab.run(Body::Volume(Box::new(change))).unwrap();
+        }
+        let bytes = b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n".as_slice().into();
+        let credentials = Content { bytes, is_template: false };
+        let source = Source { target: "spare".into(), url: url.into(), credentials, root, ..Source::default() };
+        let description = NodeDescription::default();
+        let heir = Heir { node: NEW, member: MemberId(7), description, newcomer: Some([9; 32]), availability: None };
+        let end = End { at: LogPosition { term: 1, index: lab.state.index() }, term: 1 };
+        let last = Cell::new(1_000_u128);
+        let random = || last.replace(last.get() + 1);
+        let saved = Saved { state: lab.state.clone(), end }.revived(&source, &heir, WALL, &random).unwrap();
+        (lab.state.clone(), saved)
+    }
+
+    #[test]
+    fn a_restored_cluster_shares_no_identity_and_no_node_with_the_original() {
+        let (original, mut saved) = restored("/new", Some(ca::new_root(WALL).unwrap()));
+        let (old, new) = (original.cluster().unwrap(), saved.state.cluster().unwrap());
+        assert!(old.id != new.id && old.root != new.root && old.tokens.worker != new.tokens.worker);
+        assert_eq!(saved.state.nodes().map(|node| node.id).collect::<Vec<_>>(), [NEW]);
+        let target = saved.state.backup_target("spare").unwrap();
+        assert_eq!((target.is_paused, target.url.as_str(), target.node), (true, "/new", Some(NEW)));
+        let group = Arc::clone(saved.state.volume_group(GroupId(1)).unwrap());
+        assert!(group.owner.is_none() && matches!(group.phase, Phase::Unconfirmed { .. }) && !group.may_start());
+        let source =
+            RestoreSource::Backup { target: "spare".into(), repository: "pgdata".into(), at: None, volume: None };
+        let step =
+            VolumeChange::Step { group: group.id, after: group.entry, step: Step::BeginRestore { to: NEW, source } };
+        saved.apply(Body::Volume(Box::new(step)), WALL).unwrap();
+    }
+
+    #[test]
+    fn a_cluster_that_keeps_its_nodes_also_gets_the_new_address_and_credentials() {
+        let (original, saved) = restored("s3:example.org/bucket", None);
+        assert_eq!(saved.state.cluster().unwrap().id, original.cluster().unwrap().id);
+        assert_eq!(saved.state.nodes().count(), original.nodes().count() + 1);
+        let target = saved.state.backup_target("spare").unwrap();
+        assert!(target.is_paused && target.node.is_none());
+        let access = super::super::access(&saved.state, target, super::super::Repository::Cluster).unwrap();
+        assert_eq!(access.credentials, ["AWS_ACCESS_KEY_ID=a", "AWS_SECRET_ACCESS_KEY=b"]);
+    }
+}
