@@ -235,10 +235,6 @@ pub const HOOK_TIMEOUT_MS: u64 = 60_000;
 pub const MAX_LOSS_MS: u64 = 300_000;
 /// Time without progress after which a move with stopped tasks is cancelled, in milliseconds.
 pub const LAST_PASS_SILENCE_MS: u64 = 30_000;
-/// Time after which a drain tries a failed move again, in milliseconds. Each attempt may stop the tasks.
-pub const DRAIN_RETRY_MS: u64 = 60_000;
-/// Time after which a drain reports that a node has not marked the volumes that it must hand over, in milliseconds.
-pub const MARK_WAIT_MS: u64 = 30_000;
 /// Time for which a move, a restore or a standby waits for a node that is unreachable, in milliseconds. It allows for a
 /// reboot.
 pub const TRANSFER_PATIENCE_MS: u64 = 600_000;
