@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::pb;
 use rswarm_types::validate;
+use rswarm_types::volume::{Phase, Purpose, VolumeGroup};
 
 use super::{cluster_volume, prune};
 use crate::args::volume::{Create, Inspect, Ls, Rm, Volume};
@@ -142,7 +143,13 @@ async fn remove(client: &Client, name: &str, args: &Rm) -> Result<Vec<String>> {
         };
         // A command that cleans up one node must not delete the data on another one.
         match cluster_volume::managed(client, name).await {
-            Some(volume) if volume.view.is_here => {}
+            Some(volume) if volume.view.is_here && volume.group.as_ref().is_some_and(is_only_on_owner) => {}
+            Some(volume) if volume.view.is_here => {
+                return Err(Error::Conflict(format!(
+                    "volume {name} is managed, and other nodes may have its data too\n       \
+                     to delete it from all nodes: rswarm volume rm --cluster {name}"
+                )));
+            }
             Some(_) if is_missing(&error) => {
                 return Err(Error::NotFound(format!(
                     "volume {name} is managed, and not on this node\n       \
@@ -153,4 +160,26 @@ async fn remove(client: &Client, name: &str, args: &Rm) -> Result<Vec<String>> {
         }
     }
     cluster_volume::remove(client, name, &args.volumes).await
+}
+
+/// Returns whether the other nodes have at most copies that nobody needs to continue without the owner.
+fn is_only_on_owner(group: &VolumeGroup) -> bool {
+    group.phase == Phase::Ready && group.replicas.iter().all(|replica| replica.purpose != Purpose::Standby)
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::volume::Replica;
+
+    use super::*;
+
+    #[test]
+    fn removing_a_volume_with_a_standby_or_in_doubt_needs_the_flag_cluster() {
+        let with =
+            |purpose| VolumeGroup { replicas: vec![Replica { purpose, ..Replica::default() }], ..Default::default() };
+        assert!(is_only_on_owner(&with(Purpose::Backup)));
+        assert!(!is_only_on_owner(&with(Purpose::Standby)));
+        let phase = Phase::Unconfirmed { reason: String::new(), answers: Vec::new() };
+        assert!(!is_only_on_owner(&VolumeGroup { phase, ..VolumeGroup::default() }));
+    }
 }
