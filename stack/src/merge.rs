@@ -138,15 +138,15 @@ fn pairs(base: Node, over: Node) -> Node {
     merge_maps(pairs_as_map(base), pairs_as_map(over), &replace)
 }
 
-/// Merges a network, volume, secret or config. If a later file changes whether the object is external, only the name of
-/// the earlier definition is kept.
+/// Merges a network, volume, secret or config. If a later file changes whether the object is external, only the name and
+/// `x-rswarm` of the earlier definition are kept. An external volume still needs its backups.
 fn object(mut base: Node, over: Node) -> Node {
     let is_external = |node: &Node| !matches!(node.get("external").map(|n| &n.value), None | Some(Value::Bool(false)));
     let is_own =
         |node: &Node| node.entries().iter().any(|e| !matches!(e.key.as_str(), "external" | "name" | "x-rswarm"));
     if is_external(&over) || is_external(&base) && is_own(&over) {
-        let name = base.take("name");
-        base.value = Value::Map(name.into_iter().collect());
+        let kept = [base.take("name"), base.take("x-rswarm")];
+        base.value = Value::Map(kept.into_iter().flatten().collect());
     }
     merge_keys(base, over, &|key, base, over| match key {
         "labels" | "driver_opts" => pairs(base, over),

@@ -53,6 +53,14 @@ fn a_later_file_replaces_the_command_of_a_hook_and_keeps_the_other_settings() {
 }
 
 #[test]
+fn a_volume_that_a_later_file_makes_external_keeps_its_settings() {
+    let first = with_volume("", "x-rswarm: {backup: offsite}");
+    let stack = load_texts(&[&first, "volumes: {data: {external: true}}"], &env(&[])).unwrap();
+    assert_eq!(stack.volumes[0].name, "data");
+    assert!(stack.volumes[0].settings.backup.is_some());
+}
+
+#[test]
 fn wrong_settings_are_reported_with_their_key() {
     for (volume, complaint) in [
         ("x-rswarm: {standby: {every: 1s}}", "volumes.data.x-rswarm.standby.every \"1s\": must be from 10s"),
