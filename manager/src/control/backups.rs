@@ -14,7 +14,7 @@ use tonic::{Request, Status};
 use super::authorize::Need;
 use super::{ControlService, found, node_named, refuse};
 use crate::image_names::order_node;
-use crate::volumes::repositories::{Repository, access};
+use crate::volumes::repositories::{Repository, access, of_volume};
 
 impl ControlService {
     pub(super) async fn backup_targets(&self, request: Request<pb::Empty>) -> Result<pb::BackupTargetList, Status> {
@@ -81,17 +81,19 @@ impl ControlService {
         }
         let state = self.read().await?.state;
         let group = state.group_of_volume(&volume);
-        let own = group.and_then(|group| state.volume_settings(group).backup).map(|settings| settings.target);
-        let Some(target) = Some(target).filter(|name| !name.is_empty()).or(own) else {
+        let (settings, repository) = of_volume(&state, &volume);
+        let own = settings.map(|settings| settings.target);
+        let Some(target) = Some(target).filter(|name| !name.is_empty()).or_else(|| own.clone()) else {
             let why = format!("volume \"{volume}\" has no backup target; to see earlier backups, add --target");
             return Err(Status::invalid_argument(why));
         };
         let target = target_named(&state, &target)?;
-        let repository = Repository::Volumes(group.map_or(volume.as_str(), |group| group.name.as_str()));
+        // restic's node gets the credentials. A worker that may only read must not get those of any target it names.
+        let owner = group.and_then(|group| group.owner).filter(|_| own.as_ref() == Some(&target.name));
         let action = if verifies { Action::Verify } else { Action::List };
         // A volume whose first backup is still to come has no repository, which is not an error.
         let is_unused = group.is_some_and(|group| !group.backup.repositories.contains(&target.name));
-        match self.run_restic(&state, target, repository, action, group.and_then(|group| group.owner)).await {
+        match self.run_restic(&state, target, Repository::Volumes(&repository), action, owner).await {
             Err(status) if is_unused && !verifies && status.message().ends_with(NO_REPOSITORY) => {
                 Ok(pb::StoredBackupList::default())
             }

@@ -5,8 +5,10 @@ use rswarm_api::pb;
 use rswarm_store::State;
 use rswarm_types::id::GroupId;
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::volume::{BackupTarget, CHECK_REPOSITORY, Phase, Restore, RestoreSource};
+use rswarm_types::volume::{BackupSettings, BackupTarget, CHECK_REPOSITORY, Phase, Restore, RestoreSource};
 use rswarm_types::{NodeId, validate};
+
+use super::usage;
 
 /// A repository in a backup target.
 #[derive(Clone, Copy, Debug)]
@@ -15,6 +17,17 @@ pub enum Repository<'a> {
     Check,
     /// The backups of the group with this name.
     Volumes(&'a str),
+}
+
+/// Returns a volume's settings for backups, and the name of its repository. An unmanaged volume has the repository of
+/// the group that it would form.
+pub fn of_volume(state: &State, name: &str) -> (Option<BackupSettings>, String) {
+    if let Some(group) = state.group_of_volume(name) {
+        return (state.volume_settings(group).backup, group.name.clone());
+    }
+    let first = usage::unmanaged(state, name).ok().and_then(|(volumes, _)| volumes.into_iter().next());
+    let settings = state.volume_policy(name).and_then(|policy| policy.settings.backup.clone());
+    (settings, first.unwrap_or_else(|| name.to_owned()))
 }
 
 /// Returns what restic needs for a repository.

@@ -18,7 +18,7 @@ use rswarm_types::{Bytes, GroupId, NodeId, Refusal, RequestId, TimestampMs};
 
 use super::usage;
 use super::views::{Call, Seen};
-use super::{backups, target};
+use super::{backups, repositories, target};
 use crate::schedule;
 
 /// Number of managers that automatic failover needs. With fewer, the loss of one would freeze the volume's tasks.
@@ -230,6 +230,22 @@ impl Planner<'_> {
         Ok((volumes, home.or(nodes.first().copied())))
     }
 
+    /// Like [`Self::locate`], for a caller that takes the data for the latest. No task shows where that is after its
+    /// service was removed, so a folder only counts if no other node can have one.
+    fn locate_latest(&self, verb: &str) -> Result<(Vec<String>, Option<NodeId>), Refusal> {
+        let (volumes, home) = self.locate(verb, self.name)?;
+        let is_guess = home.is_some() && usage::unmanaged(&self.state, self.name).is_ok_and(|(_, on)| on.is_none());
+        if let Some((node, why)) = self.wish.seen.silent.iter().next().filter(|_| is_guess) {
+            let node = self.state.node_name(*node);
+            let why = format!(
+                "node {node} may have newer data of it, and cannot be asked: {why}\n       \
+                 wait for that node; if it is lost for good: rswarm node rm --force {node}"
+            );
+            return Err(self.cannot(verb, &why));
+        }
+        Ok((volumes, home))
+    }
+
     fn adopt(&mut self, volumes: Vec<String>, owner: Option<NodeId>) -> Result<Arc<VolumeGroup>, Refusal> {
         let id = self.wish.new_group;
         let change = VolumeChange::Adopt { id, volumes, owner };
@@ -258,7 +274,7 @@ impl Planner<'_> {
         let to = Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
         let group = match self.state.group_of_volume(self.name).cloned() {
             Some(group) => group,
-            None => match self.locate("move", self.name)? {
+            None => match self.locate_latest("move")? {
                 (_, None) if usage::named(&self.state).contains(self.name) => {
                     return Err(self.cannot("move", "no task has used it yet, so it has no data"));
                 }
@@ -364,7 +380,7 @@ impl Planner<'_> {
             Some(group) => self.note_others(&group, "are copied and backed up"),
             None if is_empty && old.is_some() => {}
             None if settings.drain == Some(DrainPolicy::Leave) && usage::named(&self.state).contains(name) => {}
-            None => match self.locate("manage", name)? {
+            None => match self.locate_latest("manage")? {
                 (_, None) if !usage::named(&self.state).contains(name) => return Err(self.unknown()),
                 (volumes, Some(home)) if !is_empty && settings.drain != Some(DrainPolicy::Leave) => {
                     let group = self.adopt(volumes, Some(home))?;
@@ -373,6 +389,7 @@ impl Planner<'_> {
                 _ => {}
             },
         }
+        self.note_overruled(&policy)?;
         let others = self.state.nodes().count().saturating_sub(1);
         if settings.standby.as_ref().is_some_and(|standby| standby.copies as usize > others) {
             self.note(
@@ -380,6 +397,20 @@ impl Planner<'_> {
             );
         }
         Ok(VolumeChange::SetPolicy(Box::new(policy)))
+    }
+
+    /// Warns about the settings that other volumes of the group would decide in spite of this policy.
+    fn note_overruled(&mut self, policy: &VolumePolicy) -> Result<(), Refusal> {
+        let (mut after, change) = (self.state.clone(), VolumeChange::SetPolicy(Box::new(policy.clone())));
+        try_out(&mut after, Body::Volume(Box::new(change)), self.wish.call.wall).result?;
+        let Some(group) = after.group_of_volume(self.name) else { return Ok(()) };
+        let own = policy.settings.listed();
+        let others = after.volume_settings(group).listed().into_iter().filter(|setting| !own.contains(setting));
+        let others: Vec<String> = others.map(|(key, value)| format!("{key}={value}")).collect();
+        if !others.is_empty() {
+            self.note(format!("warning: other volumes of its group decide these settings: {}", others.join(", ")));
+        }
+        Ok(())
     }
 
     fn backup(&self) -> Result<VolumeChange, Refusal> {
@@ -450,6 +481,13 @@ impl Planner<'_> {
         if owner != Some(to) {
             self.note(format!("volume {name} will be on {}", self.state.node_name(to)));
         }
+        let paths = repositories::of_volume(&self.state, self.name).0.map(|backup| backup.paths).unwrap_or_default();
+        if wanted.kept.is_empty() && !paths.is_empty() && paths.iter().all(|path| path != ".") {
+            self.note(format!(
+                "warning: only {} is backed up, so the restored volume has nothing else",
+                paths.join(", ")
+            ));
+        }
         if owner.is_some() {
             self.note(format!("the present data of volume {name} will stay as a kept copy"));
         }
@@ -470,14 +508,7 @@ impl Planner<'_> {
             }
             return Ok((RestoreSource::Kept { id: kept.id, volume }, Some(kept.node)));
         }
-        let (settings, repository) = match state.group_of_volume(name) {
-            Some(group) => (state.volume_settings(group).backup, group.name.clone()),
-            None => {
-                let first = usage::unmanaged(state, name).ok().and_then(|(volumes, _)| volumes.into_iter().next());
-                let settings = state.volume_policy(name).and_then(|policy| policy.settings.backup.clone());
-                (settings, first.unwrap_or_else(|| name.to_owned()))
-            }
-        };
+        let (settings, repository) = repositories::of_volume(state, name);
         let given = Some(wanted.target.clone()).filter(|target| !target.is_empty());
         let target = given.or(settings.map(|backup| backup.target)).ok_or_else(|| {
             self.cannot("restore", "it has no backup target; name the one with its backups: --target NAME")
@@ -637,6 +668,32 @@ mod tests {
         assert!(refused(&lab.state, "old", &twice).contains("all have a volume old"));
         lab.lose(home);
         assert!(refused(&lab.state, "pgdata", &Seen::default()).contains("is not ready"));
+    }
+
+    #[test]
+    fn a_folder_is_not_taken_for_the_latest_data_while_a_node_is_silent() {
+        let (lab, home, other) = with_database();
+        let mut seen = seen(&[(home, "old", 1, &[])]);
+        assert!(planned(&lab.state, "old", move_to(home), &seen).is_ok());
+        seen.silent.insert(other, "it is down".into());
+        assert!(planned(&lab.state, "old", move_to(home), &seen).unwrap_err().contains("may have newer data"));
+        assert!(planned(&lab.state, "pgdata", move_to(home), &seen).is_ok());
+    }
+
+    #[test]
+    fn an_update_says_which_settings_another_volume_of_the_group_decides() {
+        let (mut lab, home, _) = with_database();
+        let volumes = vec!["logs".into(), "pgdata".into()];
+        lab.run(Body::Volume(Box::new(VolumeChange::Adopt { id: GroupId(1), volumes, owner: Some(home) }))).unwrap();
+        let drain = |drain| VolumeSettings { drain: Some(drain), ..VolumeSettings::default() };
+        let policy = VolumePolicy { name: "logs".into(), stack: String::new(), settings: drain(DrainPolicy::Wait) };
+        lab.run(Body::Volume(Box::new(VolumeChange::SetPolicy(Box::new(policy))))).unwrap();
+        let is_warned = |wanted| {
+            let update = Action::Update(asked::Update { before: None, after: Some(drain(wanted).to_pb()) });
+            let notes = planned(&lab.state, "pgdata", update, &Seen::default()).unwrap().answer.notes;
+            notes.iter().any(|note| note.ends_with("these settings: drain=wait"))
+        };
+        assert!(is_warned(DrainPolicy::Move) && !is_warned(DrainPolicy::Wait));
     }
 
     #[test]
