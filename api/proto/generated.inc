@@ -4701,2395 +4701,813 @@ impl KernelKind {
         }
     }
 }
-/// Generated client implementations.
 pub mod ca_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc::{Caller, Reply, RetryRule};
+    use tonic::transport::Channel;
     /// The certificate authority. Clients without a certificate can call only this service.
-    #[derive(Debug, Clone)]
-    pub struct CaClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl CaClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone)]
+    pub struct CaClient<C = Channel>(Caller<C>);
+    impl CaClient {
+        pub fn new(channel: Channel) -> Self {
+            Self(Caller::new(channel))
         }
-    }
-    impl<T> CaClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CaClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CaClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of each reply. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of each request. The default is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Retries failed calls by this rule, except those that send a stream.
         #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
+        pub fn retrying(self, rule: RetryRule) -> Self {
+            Self(self.0.retrying(rule))
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        pub async fn get_root_ca(
+        pub fn get_root_ca(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRootCaRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRootCaReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.Ca/GetRootCa");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.Ca", "GetRootCa"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::GetRootCaReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::GetRootCaRequest>,
+            ) -> Reply<'static, super::GetRootCaReply> {
+                caller.unary("/rswarm.v1.Ca/GetRootCa", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Signs a certificate for a node that joins (`token`), renews its certificate (authenticates with the current one, no
         /// token), or returns after its certificate expired (`expired`).
-        pub async fn issue_certificate(
+        pub fn issue_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Ca/IssueCertificate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Ca", "IssueCertificate"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::IssueCertificateReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::IssueCertificateRequest>,
+            ) -> Reply<'static, super::IssueCertificateReply> {
+                caller.unary("/rswarm.v1.Ca/IssueCertificate", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn certificate_status(
+        pub fn certificate_status(
             &mut self,
             request: impl tonic::IntoRequest<super::CertificateStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Ca/CertificateStatus",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Ca", "CertificateStatus"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::IssueCertificateReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::CertificateStatusRequest>,
+            ) -> Reply<'static, super::IssueCertificateReply> {
+                caller.unary("/rswarm.v1.Ca/CertificateStatus", request)
+            }
+            call(&self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
 pub mod ca_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CaServer.
-    #[async_trait]
-    pub trait Ca: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc::{Limits, Responder};
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use tonic::body::Body;
+    /// The certificate authority. Clients without a certificate can call only this service.
+    #[tonic::async_trait]
+    pub trait Ca: Send + Sync + 'static {
         async fn get_root_ca(
             &self,
             request: tonic::Request<super::GetRootCaRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRootCaReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::GetRootCaReply>, tonic::Status>;
         /// Signs a certificate for a node that joins (`token`), renews its certificate (authenticates with the current one, no
         /// token), or returns after its certificate expired (`expired`).
         async fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateReply>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::IssueCertificateReply>, tonic::Status>;
         async fn certificate_status(
             &self,
             request: tonic::Request<super::CertificateStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateReply>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::IssueCertificateReply>, tonic::Status>;
     }
-    /// The certificate authority. Clients without a certificate can call only this service.
-    #[derive(Debug)]
+    /// Serves an implementation of [`Ca`].
     pub struct CaServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: Limits,
     }
     impl<T> CaServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: Limits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of each request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.decoding = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of each reply. The default is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.encoding = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CaServer<T>
-    where
-        T: Ca,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/rswarm.v1.Ca/GetRootCa" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRootCaSvc<T: Ca>(pub Arc<T>);
-                    impl<T: Ca> tonic::server::UnaryService<super::GetRootCaRequest>
-                    for GetRootCaSvc<T> {
-                        type Response = super::GetRootCaReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRootCaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ca>::get_root_ca(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRootCaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Ca/IssueCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct IssueCertificateSvc<T: Ca>(pub Arc<T>);
-                    impl<
-                        T: Ca,
-                    > tonic::server::UnaryService<super::IssueCertificateRequest>
-                    for IssueCertificateSvc<T> {
-                        type Response = super::IssueCertificateReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::IssueCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ca>::issue_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = IssueCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Ca/CertificateStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct CertificateStatusSvc<T: Ca>(pub Arc<T>);
-                    impl<
-                        T: Ca,
-                    > tonic::server::UnaryService<super::CertificateStatusRequest>
-                    for CertificateStatusSvc<T> {
-                        type Response = super::IssueCertificateReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CertificateStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ca>::certificate_status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CertificateStatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for CaServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "rswarm.v1.Ca";
     impl<T> tonic::server::NamedService for CaServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "rswarm.v1.Ca";
+    }
+    impl<T: Ca> tower::Service<http::Request<Body>> for CaServer<T> {
+        type Response = http::Response<Body>;
+        type Error = std::convert::Infallible;
+        type Future = tonic::codegen::BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+            let call = Responder {
+                service: Arc::clone(&self.service),
+                limits: self.limits,
+                request,
+            };
+            match call.request.uri().path() {
+                "/rswarm.v1.Ca/GetRootCa" => {
+                    call.unary(|service, request| service.get_root_ca(request))
+                }
+                "/rswarm.v1.Ca/IssueCertificate" => {
+                    call.unary(|service, request| service.issue_certificate(request))
+                }
+                "/rswarm.v1.Ca/CertificateStatus" => {
+                    call.unary(|service, request| service.certificate_status(request))
+                }
+                _ => call.unknown(),
+            }
+        }
     }
 }
-/// Generated client implementations.
 pub mod dispatcher_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct DispatcherClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl DispatcherClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    use crate::grpc::{Caller, Reply, RetryRule};
+    use tonic::transport::Channel;
+    #[derive(Clone)]
+    pub struct DispatcherClient<C = Channel>(Caller<C>);
+    impl DispatcherClient {
+        pub fn new(channel: Channel) -> Self {
+            Self(Caller::new(channel))
         }
-    }
-    impl<T> DispatcherClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> DispatcherClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            DispatcherClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of each reply. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of each request. The default is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Retries failed calls by this rule, except those that send a stream.
         #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
+        pub fn retrying(self, rule: RetryRule) -> Self {
+            Self(self.0.retrying(rule))
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        pub async fn session(
+        pub fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::UpMessage>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::DownMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/Session",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "Session"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::DownMessage>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::UpMessage>>,
+            ) -> Reply<'static, tonic::Streaming<super::DownMessage>> {
+                caller.streaming("/rswarm.v1.Dispatcher/Session", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// A worker opens this stream when the manager sends it a StreamRequest. The first message contains the id of that
         /// request.
-        pub async fn stream(
+        pub fn stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::StreamData>,
-        ) -> std::result::Result<tonic::Response<super::StreamEnd>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/Stream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "Stream"));
-            self.inner.client_streaming(req, path, codec).await
+        ) -> Reply<'static, super::StreamEnd> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::StreamData>>,
+            ) -> Reply<'static, super::StreamEnd> {
+                caller.client_streaming("/rswarm.v1.Dispatcher/Stream", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// Like Stream, but with flow control: the manager reports how many batches the reader has taken, so that the worker
         /// sends only a few batches ahead. Used for requests with `sources`.
-        pub async fn carry(
+        pub fn carry(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::StreamData>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::StreamTaken>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/Carry",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "Carry"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::StreamTaken>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::StreamData>>,
+            ) -> Reply<'static, tonic::Streaming<super::StreamTaken>> {
+                caller.streaming("/rswarm.v1.Dispatcher/Carry", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// A worker opens this stream when the manager sends it a StreamRequest with `is_entry`. The stream connects a client
         /// to a container on the worker's node. The first message contains the id of that request.
-        pub async fn enter(
+        pub fn enter(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::EnterMessage>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::EnterMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/Enter",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "Enter"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::EnterMessage>>,
+            ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+                caller.streaming("/rswarm.v1.Dispatcher/Enter", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// A worker reports the results of an ExamineRequest.
-        pub async fn examined(
+        pub fn examined(
             &mut self,
             request: impl tonic::IntoRequest<super::ExaminedRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExaminedReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/Examined",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "Examined"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ExaminedReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ExaminedRequest>,
+            ) -> Reply<'static, super::ExaminedReply> {
+                caller.unary("/rswarm.v1.Dispatcher/Examined", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Attaches a standalone container of the calling node to attachable networks of the cluster, or detaches it.
-        pub async fn set_place(
+        pub fn set_place(
             &mut self,
             request: impl tonic::IntoRequest<super::SetPlaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetPlaceReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/SetPlace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "SetPlace"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::SetPlaceReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::SetPlaceRequest>,
+            ) -> Reply<'static, super::SetPlaceReply> {
+                caller.unary("/rswarm.v1.Dispatcher/SetPlace", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns a part of an image that a task of the calling node uses, or that no registry has. The manager reads it from
         /// another node that has the image.
-        pub async fn fetch_blob(
+        pub fn fetch_blob(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchBlobRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::BlobPart>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/FetchBlob",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "FetchBlob"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::BlobPart>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::FetchBlobRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::BlobPart>> {
+                caller.server_streaming("/rswarm.v1.Dispatcher/FetchBlob", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns which of the calling node's images are used by services.
-        pub async fn needed_images(
+        pub fn needed_images(
             &mut self,
             request: impl tonic::IntoRequest<super::NeededImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NeededImagesReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/NeededImages",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "NeededImages"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::NeededImagesReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::NeededImagesRequest>,
+            ) -> Reply<'static, super::NeededImagesReply> {
+                caller.unary("/rswarm.v1.Dispatcher/NeededImages", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns the image that a name means on the other nodes, if no registry has it. Unimplemented below feature level 4.
-        pub async fn newest_image(
+        pub fn newest_image(
             &mut self,
             request: impl tonic::IntoRequest<super::NewestImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NewestImageReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/NewestImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "NewestImage"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::NewestImageReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::NewestImageRequest>,
+            ) -> Reply<'static, super::NewestImageReply> {
+                caller.unary("/rswarm.v1.Dispatcher/NewestImage", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns which of the calling node's volumes services use or wait for. Since 0.4.0.
-        pub async fn needed_volumes(
+        pub fn needed_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeNames>,
-        ) -> std::result::Result<tonic::Response<super::VolumeNames>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Dispatcher/NeededVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Dispatcher", "NeededVolumes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::VolumeNames> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::VolumeNames>,
+            ) -> Reply<'static, super::VolumeNames> {
+                caller.unary("/rswarm.v1.Dispatcher/NeededVolumes", request)
+            }
+            call(&self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
 pub mod dispatcher_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with DispatcherServer.
-    #[async_trait]
-    pub trait Dispatcher: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Session method.
-        type SessionStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::DownMessage, tonic::Status>,
+    use crate::grpc::{Limits, Responder};
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use tonic::body::Body;
+    #[tonic::async_trait]
+    pub trait Dispatcher: Send + Sync + 'static {
+        type SessionStream: tokio_stream::Stream<
+                Item = Result<super::DownMessage, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         async fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::UpMessage>>,
-        ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::SessionStream>, tonic::Status>;
         /// A worker opens this stream when the manager sends it a StreamRequest. The first message contains the id of that
         /// request.
         async fn stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::StreamData>>,
-        ) -> std::result::Result<tonic::Response<super::StreamEnd>, tonic::Status>;
-        /// Server streaming response type for the Carry method.
-        type CarryStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::StreamTaken, tonic::Status>,
+        ) -> Result<tonic::Response<super::StreamEnd>, tonic::Status>;
+        type CarryStream: tokio_stream::Stream<
+                Item = Result<super::StreamTaken, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Like Stream, but with flow control: the manager reports how many batches the reader has taken, so that the worker
         /// sends only a few batches ahead. Used for requests with `sources`.
         async fn carry(
             &self,
             request: tonic::Request<tonic::Streaming<super::StreamData>>,
-        ) -> std::result::Result<tonic::Response<Self::CarryStream>, tonic::Status>;
-        /// Server streaming response type for the Enter method.
-        type EnterStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::EnterMessage, tonic::Status>,
+        ) -> Result<tonic::Response<Self::CarryStream>, tonic::Status>;
+        type EnterStream: tokio_stream::Stream<
+                Item = Result<super::EnterMessage, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// A worker opens this stream when the manager sends it a StreamRequest with `is_entry`. The stream connects a client
         /// to a container on the worker's node. The first message contains the id of that request.
         async fn enter(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
-        ) -> std::result::Result<tonic::Response<Self::EnterStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::EnterStream>, tonic::Status>;
         /// A worker reports the results of an ExamineRequest.
         async fn examined(
             &self,
             request: tonic::Request<super::ExaminedRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExaminedReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ExaminedReply>, tonic::Status>;
         /// Attaches a standalone container of the calling node to attachable networks of the cluster, or detaches it.
         async fn set_place(
             &self,
             request: tonic::Request<super::SetPlaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetPlaceReply>, tonic::Status>;
-        /// Server streaming response type for the FetchBlob method.
-        type FetchBlobStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::BlobPart, tonic::Status>,
+        ) -> Result<tonic::Response<super::SetPlaceReply>, tonic::Status>;
+        type FetchBlobStream: tokio_stream::Stream<
+                Item = Result<super::BlobPart, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Returns a part of an image that a task of the calling node uses, or that no registry has. The manager reads it from
         /// another node that has the image.
         async fn fetch_blob(
             &self,
             request: tonic::Request<super::FetchBlobRequest>,
-        ) -> std::result::Result<tonic::Response<Self::FetchBlobStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::FetchBlobStream>, tonic::Status>;
         /// Returns which of the calling node's images are used by services.
         async fn needed_images(
             &self,
             request: tonic::Request<super::NeededImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NeededImagesReply>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::NeededImagesReply>, tonic::Status>;
         /// Returns the image that a name means on the other nodes, if no registry has it. Unimplemented below feature level 4.
         async fn newest_image(
             &self,
             request: tonic::Request<super::NewestImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NewestImageReply>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::NewestImageReply>, tonic::Status>;
         /// Returns which of the calling node's volumes services use or wait for. Since 0.4.0.
         async fn needed_volumes(
             &self,
             request: tonic::Request<super::VolumeNames>,
-        ) -> std::result::Result<tonic::Response<super::VolumeNames>, tonic::Status>;
+        ) -> Result<tonic::Response<super::VolumeNames>, tonic::Status>;
     }
-    #[derive(Debug)]
+    /// Serves an implementation of [`Dispatcher`].
     pub struct DispatcherServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: Limits,
     }
     impl<T> DispatcherServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: Limits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of each request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.decoding = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of each reply. The default is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.encoding = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for DispatcherServer<T>
-    where
-        T: Dispatcher,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/rswarm.v1.Dispatcher/Session" => {
-                    #[allow(non_camel_case_types)]
-                    struct SessionSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::StreamingService<super::UpMessage>
-                    for SessionSvc<T> {
-                        type Response = super::DownMessage;
-                        type ResponseStream = T::SessionStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::UpMessage>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::session(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SessionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/Stream" => {
-                    #[allow(non_camel_case_types)]
-                    struct StreamSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::ClientStreamingService<super::StreamData>
-                    for StreamSvc<T> {
-                        type Response = super::StreamEnd;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::StreamData>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/Carry" => {
-                    #[allow(non_camel_case_types)]
-                    struct CarrySvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::StreamingService<super::StreamData>
-                    for CarrySvc<T> {
-                        type Response = super::StreamTaken;
-                        type ResponseStream = T::CarryStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::StreamData>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::carry(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CarrySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/Enter" => {
-                    #[allow(non_camel_case_types)]
-                    struct EnterSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::StreamingService<super::EnterMessage>
-                    for EnterSvc<T> {
-                        type Response = super::EnterMessage;
-                        type ResponseStream = T::EnterStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::EnterMessage>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::enter(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EnterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/Examined" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExaminedSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::ExaminedRequest>
-                    for ExaminedSvc<T> {
-                        type Response = super::ExaminedReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExaminedRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::examined(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExaminedSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/SetPlace" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetPlaceSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::SetPlaceRequest>
-                    for SetPlaceSvc<T> {
-                        type Response = super::SetPlaceReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetPlaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::set_place(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetPlaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/FetchBlob" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchBlobSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::ServerStreamingService<super::FetchBlobRequest>
-                    for FetchBlobSvc<T> {
-                        type Response = super::BlobPart;
-                        type ResponseStream = T::FetchBlobStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FetchBlobRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::fetch_blob(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchBlobSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/NeededImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct NeededImagesSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::NeededImagesRequest>
-                    for NeededImagesSvc<T> {
-                        type Response = super::NeededImagesReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NeededImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::needed_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = NeededImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/NewestImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct NewestImageSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::NewestImageRequest>
-                    for NewestImageSvc<T> {
-                        type Response = super::NewestImageReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NewestImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::newest_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = NewestImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Dispatcher/NeededVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct NeededVolumesSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::UnaryService<super::VolumeNames>
-                    for NeededVolumesSvc<T> {
-                        type Response = super::VolumeNames;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VolumeNames>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::needed_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = NeededVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for DispatcherServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "rswarm.v1.Dispatcher";
     impl<T> tonic::server::NamedService for DispatcherServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "rswarm.v1.Dispatcher";
+    }
+    impl<T: Dispatcher> tower::Service<http::Request<Body>> for DispatcherServer<T> {
+        type Response = http::Response<Body>;
+        type Error = std::convert::Infallible;
+        type Future = tonic::codegen::BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+            let call = Responder {
+                service: Arc::clone(&self.service),
+                limits: self.limits,
+                request,
+            };
+            match call.request.uri().path() {
+                "/rswarm.v1.Dispatcher/Session" => {
+                    call.streaming(|service, request| service.session(request))
+                }
+                "/rswarm.v1.Dispatcher/Stream" => {
+                    call.client_streaming(|service, request| service.stream(request))
+                }
+                "/rswarm.v1.Dispatcher/Carry" => {
+                    call.streaming(|service, request| service.carry(request))
+                }
+                "/rswarm.v1.Dispatcher/Enter" => {
+                    call.streaming(|service, request| service.enter(request))
+                }
+                "/rswarm.v1.Dispatcher/Examined" => {
+                    call.unary(|service, request| service.examined(request))
+                }
+                "/rswarm.v1.Dispatcher/SetPlace" => {
+                    call.unary(|service, request| service.set_place(request))
+                }
+                "/rswarm.v1.Dispatcher/FetchBlob" => {
+                    call.server_streaming(|service, request| service.fetch_blob(request))
+                }
+                "/rswarm.v1.Dispatcher/NeededImages" => {
+                    call.unary(|service, request| service.needed_images(request))
+                }
+                "/rswarm.v1.Dispatcher/NewestImage" => {
+                    call.unary(|service, request| service.newest_image(request))
+                }
+                "/rswarm.v1.Dispatcher/NeededVolumes" => {
+                    call.unary(|service, request| service.needed_volumes(request))
+                }
+                _ => call.unknown(),
+            }
+        }
     }
 }
-/// Generated client implementations.
 pub mod managers_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc::{Caller, Reply, RetryRule};
+    use tonic::transport::Channel;
     /// Services that only managers may call.
-    #[derive(Debug, Clone)]
-    pub struct ManagersClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ManagersClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone)]
+    pub struct ManagersClient<C = Channel>(Caller<C>);
+    impl ManagersClient {
+        pub fn new(channel: Channel) -> Self {
+            Self(Caller::new(channel))
         }
-    }
-    impl<T> ManagersClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ManagersClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ManagersClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of each reply. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of each request. The default is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Retries failed calls by this rule, except those that send a stream.
         #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn retrying(self, rule: RetryRule) -> Self {
+            Self(self.0.retrying(rule))
         }
         /// Carries one Raft message and its reply, in the internal format of the crate `raft`.
-        pub async fn raft(
+        pub fn raft(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftMessage>,
-        ) -> std::result::Result<tonic::Response<super::RaftMessage>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.Managers/Raft");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.Managers", "Raft"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::RaftMessage> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RaftMessage>,
+            ) -> Reply<'static, super::RaftMessage> {
+                caller.unary("/rswarm.v1.Managers/Raft", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Carries all short Raft messages between two managers. Replies may arrive in any order, and have the number of their
         /// message.
-        pub async fn raft_stream(
+        pub fn raft_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftTurn>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RaftTurn>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Managers/RaftStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Managers", "RaftStream"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::RaftTurn>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::RaftTurn>>,
+            ) -> Reply<'static, tonic::Streaming<super::RaftTurn>> {
+                caller.streaming("/rswarm.v1.Managers/RaftStream", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// Forwards a command to the leader.
-        pub async fn propose(
+        pub fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Managers/Propose",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Managers", "Propose"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ProposeReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ProposeRequest>,
+            ) -> Reply<'static, super::ProposeReply> {
+                caller.unary("/rswarm.v1.Managers/Propose", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns the commit index after a majority has confirmed the leader.
-        pub async fn read_index(
+        pub fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadIndexReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Managers/ReadIndex",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Managers", "ReadIndex"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ReadIndexReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ReadIndexRequest>,
+            ) -> Reply<'static, super::ReadIndexReply> {
+                caller.unary("/rswarm.v1.Managers/ReadIndex", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Reports a manager's sessions to the leader: which nodes are alive, and which log index their kernels have reached.
         /// Changes are collected and sent together.
-        pub async fn relay(
+        pub fn relay(
             &mut self,
             request: impl tonic::IntoRequest<super::RelayRequest>,
-        ) -> std::result::Result<tonic::Response<super::RelayReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.Managers/Relay");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.Managers", "Relay"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::RelayReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RelayRequest>,
+            ) -> Reply<'static, super::RelayReply> {
+                caller.unary("/rswarm.v1.Managers/Relay", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Streams logs from a node whose session is with the called manager.
-        pub async fn open_logs(
+        pub fn open_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsOfTask>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::StreamData>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Managers/OpenLogs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Managers", "OpenLogs"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LogsOfTask>,
+            ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+                caller.server_streaming("/rswarm.v1.Managers/OpenLogs", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Forwards a request to a node if its session is with the called manager. The node sends the log lines to the manager
         /// in `request.to`.
-        pub async fn pass_request(
+        pub fn pass_request(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsOfTask>,
-        ) -> std::result::Result<tonic::Response<super::StreamEnd>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Managers/PassRequest",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Managers", "PassRequest"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::StreamEnd> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LogsOfTask>,
+            ) -> Reply<'static, super::StreamEnd> {
+                caller.unary("/rswarm.v1.Managers/PassRequest", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Examines a node whose session is with the called manager.
-        pub async fn examine(
+        pub fn examine(
             &mut self,
             request: impl tonic::IntoRequest<super::ExamineRequest>,
-        ) -> std::result::Result<tonic::Response<super::Examination>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Managers/Examine",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Managers", "Examine"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Examination> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ExamineRequest>,
+            ) -> Reply<'static, super::Examination> {
+                caller.unary("/rswarm.v1.Managers/Examine", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Asks whether the Raft member of a newly promoted manager is ready. The leader calls this during a promotion.
-        pub async fn ready(
+        pub fn ready(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadyReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.Managers/Ready");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.Managers", "Ready"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ReadyReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ReadyRequest>,
+            ) -> Reply<'static, super::ReadyReply> {
+                caller.unary("/rswarm.v1.Managers/Ready", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Tells a manager of an earlier era that it was superseded, and where the current managers are.
-        pub async fn give_way(
+        pub fn give_way(
             &mut self,
             request: impl tonic::IntoRequest<super::GiveWayRequest>,
-        ) -> std::result::Result<tonic::Response<super::GiveWayReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.Managers/GiveWay",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.Managers", "GiveWay"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::GiveWayReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::GiveWayRequest>,
+            ) -> Reply<'static, super::GiveWayReply> {
+                caller.unary("/rswarm.v1.Managers/GiveWay", request)
+            }
+            call(&self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
 pub mod managers_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ManagersServer.
-    #[async_trait]
-    pub trait Managers: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc::{Limits, Responder};
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use tonic::body::Body;
+    /// Services that only managers may call.
+    #[tonic::async_trait]
+    pub trait Managers: Send + Sync + 'static {
         /// Carries one Raft message and its reply, in the internal format of the crate `raft`.
         async fn raft(
             &self,
             request: tonic::Request<super::RaftMessage>,
-        ) -> std::result::Result<tonic::Response<super::RaftMessage>, tonic::Status>;
-        /// Server streaming response type for the RaftStream method.
-        type RaftStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RaftTurn, tonic::Status>,
+        ) -> Result<tonic::Response<super::RaftMessage>, tonic::Status>;
+        type RaftStreamStream: tokio_stream::Stream<
+                Item = Result<super::RaftTurn, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Carries all short Raft messages between two managers. Replies may arrive in any order, and have the number of their
         /// message.
         async fn raft_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftTurn>>,
-        ) -> std::result::Result<tonic::Response<Self::RaftStreamStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::RaftStreamStream>, tonic::Status>;
         /// Forwards a command to the leader.
         async fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ProposeReply>, tonic::Status>;
         /// Returns the commit index after a majority has confirmed the leader.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadIndexReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ReadIndexReply>, tonic::Status>;
         /// Reports a manager's sessions to the leader: which nodes are alive, and which log index their kernels have reached.
         /// Changes are collected and sent together.
         async fn relay(
             &self,
             request: tonic::Request<super::RelayRequest>,
-        ) -> std::result::Result<tonic::Response<super::RelayReply>, tonic::Status>;
-        /// Server streaming response type for the OpenLogs method.
-        type OpenLogsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::StreamData, tonic::Status>,
+        ) -> Result<tonic::Response<super::RelayReply>, tonic::Status>;
+        type OpenLogsStream: tokio_stream::Stream<
+                Item = Result<super::StreamData, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Streams logs from a node whose session is with the called manager.
         async fn open_logs(
             &self,
             request: tonic::Request<super::LogsOfTask>,
-        ) -> std::result::Result<tonic::Response<Self::OpenLogsStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::OpenLogsStream>, tonic::Status>;
         /// Forwards a request to a node if its session is with the called manager. The node sends the log lines to the manager
         /// in `request.to`.
         async fn pass_request(
             &self,
             request: tonic::Request<super::LogsOfTask>,
-        ) -> std::result::Result<tonic::Response<super::StreamEnd>, tonic::Status>;
+        ) -> Result<tonic::Response<super::StreamEnd>, tonic::Status>;
         /// Examines a node whose session is with the called manager.
         async fn examine(
             &self,
             request: tonic::Request<super::ExamineRequest>,
-        ) -> std::result::Result<tonic::Response<super::Examination>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Examination>, tonic::Status>;
         /// Asks whether the Raft member of a newly promoted manager is ready. The leader calls this during a promotion.
         async fn ready(
             &self,
             request: tonic::Request<super::ReadyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadyReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ReadyReply>, tonic::Status>;
         /// Tells a manager of an earlier era that it was superseded, and where the current managers are.
         async fn give_way(
             &self,
             request: tonic::Request<super::GiveWayRequest>,
-        ) -> std::result::Result<tonic::Response<super::GiveWayReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::GiveWayReply>, tonic::Status>;
     }
-    /// Services that only managers may call.
-    #[derive(Debug)]
+    /// Serves an implementation of [`Managers`].
     pub struct ManagersServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: Limits,
     }
     impl<T> ManagersServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: Limits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of each request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.decoding = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of each reply. The default is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.encoding = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ManagersServer<T>
-    where
-        T: Managers,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/rswarm.v1.Managers/Raft" => {
-                    #[allow(non_camel_case_types)]
-                    struct RaftSvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::RaftMessage>
-                    for RaftSvc<T> {
-                        type Response = super::RaftMessage;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RaftMessage>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::raft(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RaftSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/RaftStream" => {
-                    #[allow(non_camel_case_types)]
-                    struct RaftStreamSvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::StreamingService<super::RaftTurn>
-                    for RaftStreamSvc<T> {
-                        type Response = super::RaftTurn;
-                        type ResponseStream = T::RaftStreamStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::RaftTurn>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::raft_stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RaftStreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/Propose" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProposeSvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::ProposeRequest>
-                    for ProposeSvc<T> {
-                        type Response = super::ProposeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProposeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::propose(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProposeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/ReadIndex" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadIndexSvc<T: Managers>(pub Arc<T>);
-                    impl<
-                        T: Managers,
-                    > tonic::server::UnaryService<super::ReadIndexRequest>
-                    for ReadIndexSvc<T> {
-                        type Response = super::ReadIndexReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadIndexRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::read_index(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadIndexSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/Relay" => {
-                    #[allow(non_camel_case_types)]
-                    struct RelaySvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::RelayRequest>
-                    for RelaySvc<T> {
-                        type Response = super::RelayReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RelayRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::relay(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RelaySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/OpenLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct OpenLogsSvc<T: Managers>(pub Arc<T>);
-                    impl<
-                        T: Managers,
-                    > tonic::server::ServerStreamingService<super::LogsOfTask>
-                    for OpenLogsSvc<T> {
-                        type Response = super::StreamData;
-                        type ResponseStream = T::OpenLogsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LogsOfTask>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::open_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OpenLogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/PassRequest" => {
-                    #[allow(non_camel_case_types)]
-                    struct PassRequestSvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::LogsOfTask>
-                    for PassRequestSvc<T> {
-                        type Response = super::StreamEnd;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LogsOfTask>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::pass_request(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PassRequestSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/Examine" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExamineSvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::ExamineRequest>
-                    for ExamineSvc<T> {
-                        type Response = super::Examination;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExamineRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::examine(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExamineSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/Ready" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadySvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::ReadyRequest>
-                    for ReadySvc<T> {
-                        type Response = super::ReadyReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::ready(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.Managers/GiveWay" => {
-                    #[allow(non_camel_case_types)]
-                    struct GiveWaySvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::GiveWayRequest>
-                    for GiveWaySvc<T> {
-                        type Response = super::GiveWayReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GiveWayRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Managers>::give_way(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GiveWaySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for ManagersServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "rswarm.v1.Managers";
     impl<T> tonic::server::NamedService for ManagersServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "rswarm.v1.Managers";
+    }
+    impl<T: Managers> tower::Service<http::Request<Body>> for ManagersServer<T> {
+        type Response = http::Response<Body>;
+        type Error = std::convert::Infallible;
+        type Future = tonic::codegen::BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+            let call = Responder {
+                service: Arc::clone(&self.service),
+                limits: self.limits,
+                request,
+            };
+            match call.request.uri().path() {
+                "/rswarm.v1.Managers/Raft" => {
+                    call.unary(|service, request| service.raft(request))
+                }
+                "/rswarm.v1.Managers/RaftStream" => {
+                    call.streaming(|service, request| service.raft_stream(request))
+                }
+                "/rswarm.v1.Managers/Propose" => {
+                    call.unary(|service, request| service.propose(request))
+                }
+                "/rswarm.v1.Managers/ReadIndex" => {
+                    call.unary(|service, request| service.read_index(request))
+                }
+                "/rswarm.v1.Managers/Relay" => {
+                    call.unary(|service, request| service.relay(request))
+                }
+                "/rswarm.v1.Managers/OpenLogs" => {
+                    call.server_streaming(|service, request| service.open_logs(request))
+                }
+                "/rswarm.v1.Managers/PassRequest" => {
+                    call.unary(|service, request| service.pass_request(request))
+                }
+                "/rswarm.v1.Managers/Examine" => {
+                    call.unary(|service, request| service.examine(request))
+                }
+                "/rswarm.v1.Managers/Ready" => {
+                    call.unary(|service, request| service.ready(request))
+                }
+                "/rswarm.v1.Managers/GiveWay" => {
+                    call.unary(|service, request| service.give_way(request))
+                }
+                _ => call.unknown(),
+            }
+        }
     }
 }
 /// A message from the client. The first one is the request.
@@ -9071,7527 +7489,2388 @@ pub struct Event {
     #[prost(uint64, tag = "6")]
     pub missing: u64,
 }
-/// Generated client implementations.
 pub mod control_api_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc::{Caller, Reply, RetryRule};
+    use tonic::transport::Channel;
     /// Served on the local socket, and on port 2377 to nodes whose `control` setting allows it.
     /// Calls that change something have the metadata key `rswarm-request`, with a request id of 25 characters.
-    #[derive(Debug, Clone)]
-    pub struct ControlApiClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ControlApiClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone)]
+    pub struct ControlApiClient<C = Channel>(Caller<C>);
+    impl ControlApiClient {
+        pub fn new(channel: Channel) -> Self {
+            Self(Caller::new(channel))
         }
-    }
-    impl<T> ControlApiClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ControlApiClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ControlApiClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of each reply. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of each request. The default is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Retries failed calls by this rule, except those that send a stream.
         #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
+        pub fn retrying(self, rule: RetryRule) -> Self {
+            Self(self.0.retrying(rule))
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        pub async fn get_cluster(
+        pub fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::Cluster>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Cluster> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::Cluster> {
+                caller.unary("/rswarm.v1.ControlApi/GetCluster", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn update_cluster(
+        pub fn update_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/UpdateCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "UpdateCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpdateClusterRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/UpdateCluster", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_tokens(
+        pub fn get_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::JoinTokens>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetTokens",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetTokens"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::JoinTokens> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::JoinTokens> {
+                caller.unary("/rswarm.v1.ControlApi/GetTokens", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn rotate_tokens(
+        pub fn rotate_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinTokens>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RotateTokens",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RotateTokens"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::JoinTokens> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RotateTokensRequest>,
+            ) -> Reply<'static, super::JoinTokens> {
+                caller.unary("/rswarm.v1.ControlApi/RotateTokens", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_unlock_key(
+        pub fn get_unlock_key(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::UnlockKey>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetUnlockKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetUnlockKey"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::UnlockKey> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::UnlockKey> {
+                caller.unary("/rswarm.v1.ControlApi/GetUnlockKey", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Managers lock or unlock their disks as the cluster's settings say. Returns when this manager and those that answer have done so.
-        pub async fn apply_autolock(
+        pub fn apply_autolock(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyAutolockRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ApplyAutolockReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ApplyAutolock",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ApplyAutolock"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ApplyAutolockReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ApplyAutolockRequest>,
+            ) -> Reply<'static, super::ApplyAutolockReply> {
+                caller.unary("/rswarm.v1.ControlApi/ApplyAutolock", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn change_root(
+        pub fn change_root(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ChangeRoot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ChangeRoot"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ChangeRootRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/ChangeRoot", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_nodes(
+        pub fn list_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::NodeList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ListNodes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ListNodes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::NodeList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::NodeList> {
+                caller.unary("/rswarm.v1.ControlApi/ListNodes", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_node(
+        pub fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::NodeView>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::NodeView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::NodeView> {
+                caller.unary("/rswarm.v1.ControlApi/GetNode", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn update_node(
+        pub fn update_node(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/UpdateNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "UpdateNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpdateNodeRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/UpdateNode", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_node(
+        pub fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RemoveNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RemoveNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RemoveNodeRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/RemoveNode", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn create_network(
+        pub fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::NetworkSpec>,
-        ) -> std::result::Result<tonic::Response<super::Ref>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/CreateNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "CreateNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Ref> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::NetworkSpec>,
+            ) -> Reply<'static, super::Ref> {
+                caller.unary("/rswarm.v1.ControlApi/CreateNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_networks(
+        pub fn list_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::NetworkList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ListNetworks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ListNetworks"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::NetworkList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::NetworkList> {
+                caller.unary("/rswarm.v1.ControlApi/ListNetworks", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_network(
+        pub fn get_network(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Network>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Network> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Network> {
+                caller.unary("/rswarm.v1.ControlApi/GetNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_network(
+        pub fn remove_network(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RemoveNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RemoveNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/RemoveNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Secrets and configs. No call returns the content of a secret.
-        pub async fn create_payload(
+        pub fn create_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::NewPayload>,
-        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/CreatePayload",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "CreatePayload"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Payload> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::NewPayload>,
+            ) -> Reply<'static, super::Payload> {
+                caller.unary("/rswarm.v1.ControlApi/CreatePayload", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn update_payload(
+        pub fn update_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdatePayloadRequest>,
-        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/UpdatePayload",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "UpdatePayload"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Payload> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpdatePayloadRequest>,
+            ) -> Reply<'static, super::Payload> {
+                caller.unary("/rswarm.v1.ControlApi/UpdatePayload", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_payloads(
+        pub fn list_payloads(
             &mut self,
             request: impl tonic::IntoRequest<super::PayloadRef>,
-        ) -> std::result::Result<tonic::Response<super::PayloadList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ListPayloads",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ListPayloads"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::PayloadList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PayloadRef>,
+            ) -> Reply<'static, super::PayloadList> {
+                caller.unary("/rswarm.v1.ControlApi/ListPayloads", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_payload(
+        pub fn get_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::PayloadRef>,
-        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetPayload",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetPayload"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Payload> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PayloadRef>,
+            ) -> Reply<'static, super::Payload> {
+                caller.unary("/rswarm.v1.ControlApi/GetPayload", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_payload(
+        pub fn remove_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::PayloadRef>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RemovePayload",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RemovePayload"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PayloadRef>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/RemovePayload", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn create_service(
+        pub fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ServiceAnswer>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/CreateService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "CreateService"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ServiceAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::CreateServiceRequest>,
+            ) -> Reply<'static, super::ServiceAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/CreateService", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn update_service(
+        pub fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ServiceAnswer>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/UpdateService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "UpdateService"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ServiceAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpdateServiceRequest>,
+            ) -> Reply<'static, super::ServiceAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/UpdateService", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_service(
+        pub fn remove_service(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RemoveService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RemoveService"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/RemoveService", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_services(
+        pub fn list_services(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::ServiceList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ListServices",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ListServices"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ServiceList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::ServiceList> {
+                caller.unary("/rswarm.v1.ControlApi/ListServices", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_service(
+        pub fn get_service(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::ServiceView>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetService"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ServiceView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::ServiceView> {
+                caller.unary("/rswarm.v1.ControlApi/GetService", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_tasks(
+        pub fn list_tasks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTasksRequest>,
-        ) -> std::result::Result<tonic::Response<super::TaskList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ListTasks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ListTasks"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::TaskList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ListTasksRequest>,
+            ) -> Reply<'static, super::TaskList> {
+                caller.unary("/rswarm.v1.ControlApi/ListTasks", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_task(
+        pub fn get_task(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Task>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetTask",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetTask"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Task> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Task> {
+                caller.unary("/rswarm.v1.ControlApi/GetTask", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Explains why tasks are pending, failed or were moved.
-        pub async fn explain_tasks(
+        pub fn explain_tasks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTasksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExplanationList>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ExplainTasks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ExplainTasks"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ExplanationList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ListTasksRequest>,
+            ) -> Reply<'static, super::ExplanationList> {
+                caller.unary("/rswarm.v1.ControlApi/ExplainTasks", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns the problems of services that their numbers of tasks do not show, such as stalled updates and failed jobs.
-        pub async fn list_troubles(
+        pub fn list_troubles(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::TroubleList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ListTroubles",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ListTroubles"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::TroubleList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::TroubleList> {
+                caller.unary("/rswarm.v1.ControlApi/ListTroubles", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Moves tasks away from crowded nodes. With `is_dry_run`, only returns the moves.
-        pub async fn rebalance_services(
+        pub fn rebalance_services(
             &mut self,
             request: impl tonic::IntoRequest<super::RebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RebalanceServices",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RebalanceServices"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::RebalancePlan> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RebalanceRequest>,
+            ) -> Reply<'static, super::RebalancePlan> {
+                caller.unary("/rswarm.v1.ControlApi/RebalanceServices", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Sends the service with its tasks: first the current state, then again after each change.
-        pub async fn watch_service(
+        pub fn watch_service(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ServiceProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/WatchService",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "WatchService"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::ServiceProgress>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, tonic::Streaming<super::ServiceProgress>> {
+                caller.server_streaming("/rswarm.v1.ControlApi/WatchService", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn logs(
+        pub fn logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::StreamData>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/Logs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.ControlApi", "Logs"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LogsRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+                caller.server_streaming("/rswarm.v1.ControlApi/Logs", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Opens a connection to a container on any node. The container is named by task, slot (`web.2`) or service.
-        pub async fn enter(
+        pub fn enter(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::EnterMessage>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::EnterMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/Enter",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "Enter"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::EnterMessage>>,
+            ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+                caller.streaming("/rswarm.v1.ControlApi/Enter", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// Reports progress after each examined node, and finally the problems in the cluster.
-        pub async fn diagnose(
+        pub fn diagnose(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::DiagnoseProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/Diagnose",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "Diagnose"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::DiagnoseProgress>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, tonic::Streaming<super::DiagnoseProgress>> {
+                caller.server_streaming("/rswarm.v1.ControlApi/Diagnose", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Streams events about the cluster's objects, starting with the events that this manager still remembers.
-        pub async fn events(
+        pub fn events(
             &mut self,
             request: impl tonic::IntoRequest<super::EventsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Event>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/Events",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "Events"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::Event>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::EventsRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::Event>> {
+                caller.server_streaming("/rswarm.v1.ControlApi/Events", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn deploy_stack(
+        pub fn deploy_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::StackChange>,
-        ) -> std::result::Result<tonic::Response<super::StackAnswer>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/DeployStack",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "DeployStack"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::StackAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackChange>,
+            ) -> Reply<'static, super::StackAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/DeployStack", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_stack(
+        pub fn remove_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::StackAnswer>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RemoveStack",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RemoveStack"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::StackAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::StackAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/RemoveStack", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns what DeployStack would change, or why it would fail.
-        pub async fn plan_stack(
+        pub fn plan_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::StackChange>,
-        ) -> std::result::Result<tonic::Response<super::StackPlan>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/PlanStack",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "PlanStack"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::StackPlan> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackChange>,
+            ) -> Reply<'static, super::StackPlan> {
+                caller.unary("/rswarm.v1.ControlApi/PlanStack", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Finds an image that a user built, loaded or tagged on a node of the cluster. Does not contact a registry.
-        pub async fn find_image(
+        pub fn find_image(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::FoundImage>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/FindImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "FindImage"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::FoundImage> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::FoundImage> {
+                caller.unary("/rswarm.v1.ControlApi/FindImage", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns the domains of a service, or of all services if the name is empty.
-        pub async fn list_domains(
+        pub fn list_domains(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::DomainList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/ListDomains",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "ListDomains"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::DomainList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::DomainList> {
+                caller.unary("/rswarm.v1.ControlApi/ListDomains", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Ends the backoff of a domain's certificate.
-        pub async fn retry_certificate(
+        pub fn retry_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/RetryCertificate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "RetryCertificate"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/RetryCertificate", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns the root certificate of the edge's internal authority, and creates it if necessary.
-        pub async fn get_edge_root(
+        pub fn get_edge_root(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::GetRootCaReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/GetEdgeRoot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "GetEdgeRoot"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::GetRootCaReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::GetRootCaReply> {
+                caller.unary("/rswarm.v1.ControlApi/GetEdgeRoot", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Streams the access log of all edges. The name is a domain; empty = all domains.
-        pub async fn edge_logs(
+        pub fn edge_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::StreamData>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.ControlApi/EdgeLogs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.ControlApi", "EdgeLogs"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LogsRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+                caller.server_streaming("/rswarm.v1.ControlApi/EdgeLogs", request)
+            }
+            call(&self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
 pub mod control_api_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ControlApiServer.
-    #[async_trait]
-    pub trait ControlApi: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc::{Limits, Responder};
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use tonic::body::Body;
+    /// Served on the local socket, and on port 2377 to nodes whose `control` setting allows it.
+    /// Calls that change something have the metadata key `rswarm-request`, with a request id of 25 characters.
+    #[tonic::async_trait]
+    pub trait ControlApi: Send + Sync + 'static {
         async fn get_cluster(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::Cluster>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Cluster>, tonic::Status>;
         async fn update_cluster(
             &self,
             request: tonic::Request<super::UpdateClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn get_tokens(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::JoinTokens>, tonic::Status>;
+        ) -> Result<tonic::Response<super::JoinTokens>, tonic::Status>;
         async fn rotate_tokens(
             &self,
             request: tonic::Request<super::RotateTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinTokens>, tonic::Status>;
+        ) -> Result<tonic::Response<super::JoinTokens>, tonic::Status>;
         async fn get_unlock_key(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::UnlockKey>, tonic::Status>;
+        ) -> Result<tonic::Response<super::UnlockKey>, tonic::Status>;
         /// Managers lock or unlock their disks as the cluster's settings say. Returns when this manager and those that answer have done so.
         async fn apply_autolock(
             &self,
             request: tonic::Request<super::ApplyAutolockRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ApplyAutolockReply>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ApplyAutolockReply>, tonic::Status>;
         async fn change_root(
             &self,
             request: tonic::Request<super::ChangeRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn list_nodes(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::NodeList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::NodeList>, tonic::Status>;
         async fn get_node(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::NodeView>, tonic::Status>;
+        ) -> Result<tonic::Response<super::NodeView>, tonic::Status>;
         async fn update_node(
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn remove_node(
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn create_network(
             &self,
             request: tonic::Request<super::NetworkSpec>,
-        ) -> std::result::Result<tonic::Response<super::Ref>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Ref>, tonic::Status>;
         async fn list_networks(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::NetworkList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::NetworkList>, tonic::Status>;
         async fn get_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Network>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Network>, tonic::Status>;
         async fn remove_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Secrets and configs. No call returns the content of a secret.
         async fn create_payload(
             &self,
             request: tonic::Request<super::NewPayload>,
-        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Payload>, tonic::Status>;
         async fn update_payload(
             &self,
             request: tonic::Request<super::UpdatePayloadRequest>,
-        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Payload>, tonic::Status>;
         async fn list_payloads(
             &self,
             request: tonic::Request<super::PayloadRef>,
-        ) -> std::result::Result<tonic::Response<super::PayloadList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::PayloadList>, tonic::Status>;
         async fn get_payload(
             &self,
             request: tonic::Request<super::PayloadRef>,
-        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Payload>, tonic::Status>;
         async fn remove_payload(
             &self,
             request: tonic::Request<super::PayloadRef>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
         async fn remove_service(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn list_services(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::ServiceList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ServiceList>, tonic::Status>;
         async fn get_service(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::ServiceView>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ServiceView>, tonic::Status>;
         async fn list_tasks(
             &self,
             request: tonic::Request<super::ListTasksRequest>,
-        ) -> std::result::Result<tonic::Response<super::TaskList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::TaskList>, tonic::Status>;
         async fn get_task(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Task>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Task>, tonic::Status>;
         /// Explains why tasks are pending, failed or were moved.
         async fn explain_tasks(
             &self,
             request: tonic::Request<super::ListTasksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplanationList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ExplanationList>, tonic::Status>;
         /// Returns the problems of services that their numbers of tasks do not show, such as stalled updates and failed jobs.
         async fn list_troubles(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::TroubleList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::TroubleList>, tonic::Status>;
         /// Moves tasks away from crowded nodes. With `is_dry_run`, only returns the moves.
         async fn rebalance_services(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
-        /// Server streaming response type for the WatchService method.
-        type WatchServiceStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ServiceProgress, tonic::Status>,
+        ) -> Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
+        type WatchServiceStream: tokio_stream::Stream<
+                Item = Result<super::ServiceProgress, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Sends the service with its tasks: first the current state, then again after each change.
         async fn watch_service(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<
-            tonic::Response<Self::WatchServiceStream>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Logs method.
-        type LogsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::StreamData, tonic::Status>,
+        ) -> Result<tonic::Response<Self::WatchServiceStream>, tonic::Status>;
+        type LogsStream: tokio_stream::Stream<
+                Item = Result<super::StreamData, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         async fn logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>;
-        /// Server streaming response type for the Enter method.
-        type EnterStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::EnterMessage, tonic::Status>,
+        ) -> Result<tonic::Response<Self::LogsStream>, tonic::Status>;
+        type EnterStream: tokio_stream::Stream<
+                Item = Result<super::EnterMessage, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Opens a connection to a container on any node. The container is named by task, slot (`web.2`) or service.
         async fn enter(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
-        ) -> std::result::Result<tonic::Response<Self::EnterStream>, tonic::Status>;
-        /// Server streaming response type for the Diagnose method.
-        type DiagnoseStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::DiagnoseProgress, tonic::Status>,
+        ) -> Result<tonic::Response<Self::EnterStream>, tonic::Status>;
+        type DiagnoseStream: tokio_stream::Stream<
+                Item = Result<super::DiagnoseProgress, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Reports progress after each examined node, and finally the problems in the cluster.
         async fn diagnose(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<Self::DiagnoseStream>, tonic::Status>;
-        /// Server streaming response type for the Events method.
-        type EventsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Event, tonic::Status>,
+        ) -> Result<tonic::Response<Self::DiagnoseStream>, tonic::Status>;
+        type EventsStream: tokio_stream::Stream<
+                Item = Result<super::Event, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Streams events about the cluster's objects, starting with the events that this manager still remembers.
         async fn events(
             &self,
             request: tonic::Request<super::EventsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::EventsStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::EventsStream>, tonic::Status>;
         async fn deploy_stack(
             &self,
             request: tonic::Request<super::StackChange>,
-        ) -> std::result::Result<tonic::Response<super::StackAnswer>, tonic::Status>;
+        ) -> Result<tonic::Response<super::StackAnswer>, tonic::Status>;
         async fn remove_stack(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::StackAnswer>, tonic::Status>;
+        ) -> Result<tonic::Response<super::StackAnswer>, tonic::Status>;
         /// Returns what DeployStack would change, or why it would fail.
         async fn plan_stack(
             &self,
             request: tonic::Request<super::StackChange>,
-        ) -> std::result::Result<tonic::Response<super::StackPlan>, tonic::Status>;
+        ) -> Result<tonic::Response<super::StackPlan>, tonic::Status>;
         /// Finds an image that a user built, loaded or tagged on a node of the cluster. Does not contact a registry.
         async fn find_image(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::FoundImage>, tonic::Status>;
+        ) -> Result<tonic::Response<super::FoundImage>, tonic::Status>;
         /// Returns the domains of a service, or of all services if the name is empty.
         async fn list_domains(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::DomainList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::DomainList>, tonic::Status>;
         /// Ends the backoff of a domain's certificate.
         async fn retry_certificate(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Returns the root certificate of the edge's internal authority, and creates it if necessary.
         async fn get_edge_root(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::GetRootCaReply>, tonic::Status>;
-        /// Server streaming response type for the EdgeLogs method.
-        type EdgeLogsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::StreamData, tonic::Status>,
+        ) -> Result<tonic::Response<super::GetRootCaReply>, tonic::Status>;
+        type EdgeLogsStream: tokio_stream::Stream<
+                Item = Result<super::StreamData, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Streams the access log of all edges. The name is a domain; empty = all domains.
         async fn edge_logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::EdgeLogsStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::EdgeLogsStream>, tonic::Status>;
     }
-    /// Served on the local socket, and on port 2377 to nodes whose `control` setting allows it.
-    /// Calls that change something have the metadata key `rswarm-request`, with a request id of 25 characters.
-    #[derive(Debug)]
+    /// Serves an implementation of [`ControlApi`].
     pub struct ControlApiServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: Limits,
     }
     impl<T> ControlApiServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: Limits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of each request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.decoding = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of each reply. The default is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.encoding = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ControlApiServer<T>
-    where
-        T: ControlApi,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/rswarm.v1.ControlApi/GetCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetClusterSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for GetClusterSvc<T> {
-                        type Response = super::Cluster;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/UpdateCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateClusterSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::UpdateClusterRequest>
-                    for UpdateClusterSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::update_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetTokens" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetTokensSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for GetTokensSvc<T> {
-                        type Response = super::JoinTokens;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_tokens(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetTokensSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RotateTokens" => {
-                    #[allow(non_camel_case_types)]
-                    struct RotateTokensSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::RotateTokensRequest>
-                    for RotateTokensSvc<T> {
-                        type Response = super::JoinTokens;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RotateTokensRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::rotate_tokens(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RotateTokensSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetUnlockKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetUnlockKeySvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for GetUnlockKeySvc<T> {
-                        type Response = super::UnlockKey;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_unlock_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetUnlockKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ApplyAutolock" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplyAutolockSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::ApplyAutolockRequest>
-                    for ApplyAutolockSvc<T> {
-                        type Response = super::ApplyAutolockReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ApplyAutolockRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::apply_autolock(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplyAutolockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ChangeRoot" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangeRootSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::ChangeRootRequest>
-                    for ChangeRootSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangeRootRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::change_root(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangeRootSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ListNodes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNodesSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for ListNodesSvc<T> {
-                        type Response = super::NodeList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::list_nodes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNodesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNodeSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for GetNodeSvc<T> {
-                        type Response = super::NodeView;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/UpdateNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateNodeSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::UpdateNodeRequest>
-                    for UpdateNodeSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::update_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RemoveNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNodeSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::RemoveNodeRequest>
-                    for RemoveNodeSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::remove_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/CreateNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateNetworkSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::NetworkSpec>
-                    for CreateNetworkSvc<T> {
-                        type Response = super::Ref;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NetworkSpec>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::create_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ListNetworks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNetworksSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for ListNetworksSvc<T> {
-                        type Response = super::NetworkList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::list_networks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNetworksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNetworkSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for GetNetworkSvc<T> {
-                        type Response = super::Network;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RemoveNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNetworkSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for RemoveNetworkSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::remove_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/CreatePayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreatePayloadSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::NewPayload>
-                    for CreatePayloadSvc<T> {
-                        type Response = super::Payload;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NewPayload>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::create_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreatePayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/UpdatePayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdatePayloadSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::UpdatePayloadRequest>
-                    for UpdatePayloadSvc<T> {
-                        type Response = super::Payload;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdatePayloadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::update_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdatePayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ListPayloads" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListPayloadsSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::PayloadRef>
-                    for ListPayloadsSvc<T> {
-                        type Response = super::PayloadList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PayloadRef>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::list_payloads(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListPayloadsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetPayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetPayloadSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::PayloadRef>
-                    for GetPayloadSvc<T> {
-                        type Response = super::Payload;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PayloadRef>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetPayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RemovePayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemovePayloadSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::PayloadRef>
-                    for RemovePayloadSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PayloadRef>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::remove_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemovePayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/CreateService" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateServiceSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::CreateServiceRequest>
-                    for CreateServiceSvc<T> {
-                        type Response = super::ServiceAnswer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::create_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/UpdateService" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateServiceSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::UpdateServiceRequest>
-                    for UpdateServiceSvc<T> {
-                        type Response = super::ServiceAnswer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::update_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RemoveService" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveServiceSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for RemoveServiceSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::remove_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ListServices" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListServicesSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for ListServicesSvc<T> {
-                        type Response = super::ServiceList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::list_services(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListServicesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetService" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetServiceSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for GetServiceSvc<T> {
-                        type Response = super::ServiceView;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ListTasks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTasksSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::ListTasksRequest>
-                    for ListTasksSvc<T> {
-                        type Response = super::TaskList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTasksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::list_tasks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTasksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetTask" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetTaskSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for GetTaskSvc<T> {
-                        type Response = super::Task;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_task(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetTaskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ExplainTasks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExplainTasksSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::ListTasksRequest>
-                    for ExplainTasksSvc<T> {
-                        type Response = super::ExplanationList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTasksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::explain_tasks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExplainTasksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ListTroubles" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTroublesSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for ListTroublesSvc<T> {
-                        type Response = super::TroubleList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::list_troubles(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTroublesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RebalanceServices" => {
-                    #[allow(non_camel_case_types)]
-                    struct RebalanceServicesSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::UnaryService<super::RebalanceRequest>
-                    for RebalanceServicesSvc<T> {
-                        type Response = super::RebalancePlan;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RebalanceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::rebalance_services(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RebalanceServicesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/WatchService" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchServiceSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::ServerStreamingService<super::Ref>
-                    for WatchServiceSvc<T> {
-                        type Response = super::ServiceProgress;
-                        type ResponseStream = T::WatchServiceStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::watch_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/Logs" => {
-                    #[allow(non_camel_case_types)]
-                    struct LogsSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::ServerStreamingService<super::LogsRequest>
-                    for LogsSvc<T> {
-                        type Response = super::StreamData;
-                        type ResponseStream = T::LogsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LogsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/Enter" => {
-                    #[allow(non_camel_case_types)]
-                    struct EnterSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::StreamingService<super::EnterMessage>
-                    for EnterSvc<T> {
-                        type Response = super::EnterMessage;
-                        type ResponseStream = T::EnterStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::EnterMessage>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::enter(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EnterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/Diagnose" => {
-                    #[allow(non_camel_case_types)]
-                    struct DiagnoseSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::ServerStreamingService<super::Empty>
-                    for DiagnoseSvc<T> {
-                        type Response = super::DiagnoseProgress;
-                        type ResponseStream = T::DiagnoseStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::diagnose(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DiagnoseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/Events" => {
-                    #[allow(non_camel_case_types)]
-                    struct EventsSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::ServerStreamingService<super::EventsRequest>
-                    for EventsSvc<T> {
-                        type Response = super::Event;
-                        type ResponseStream = T::EventsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EventsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::events(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EventsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/DeployStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeployStackSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::StackChange>
-                    for DeployStackSvc<T> {
-                        type Response = super::StackAnswer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StackChange>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::deploy_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeployStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RemoveStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveStackSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for RemoveStackSvc<T> {
-                        type Response = super::StackAnswer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::remove_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/PlanStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanStackSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::StackChange>
-                    for PlanStackSvc<T> {
-                        type Response = super::StackPlan;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StackChange>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::plan_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/FindImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct FindImageSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for FindImageSvc<T> {
-                        type Response = super::FoundImage;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::find_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FindImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/ListDomains" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListDomainsSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for ListDomainsSvc<T> {
-                        type Response = super::DomainList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::list_domains(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListDomainsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/RetryCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct RetryCertificateSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Ref>
-                    for RetryCertificateSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::retry_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RetryCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/GetEdgeRoot" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetEdgeRootSvc<T: ControlApi>(pub Arc<T>);
-                    impl<T: ControlApi> tonic::server::UnaryService<super::Empty>
-                    for GetEdgeRootSvc<T> {
-                        type Response = super::GetRootCaReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::get_edge_root(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetEdgeRootSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.ControlApi/EdgeLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct EdgeLogsSvc<T: ControlApi>(pub Arc<T>);
-                    impl<
-                        T: ControlApi,
-                    > tonic::server::ServerStreamingService<super::LogsRequest>
-                    for EdgeLogsSvc<T> {
-                        type Response = super::StreamData;
-                        type ResponseStream = T::EdgeLogsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LogsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ControlApi>::edge_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EdgeLogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for ControlApiServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "rswarm.v1.ControlApi";
     impl<T> tonic::server::NamedService for ControlApiServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "rswarm.v1.ControlApi";
+    }
+    impl<T: ControlApi> tower::Service<http::Request<Body>> for ControlApiServer<T> {
+        type Response = http::Response<Body>;
+        type Error = std::convert::Infallible;
+        type Future = tonic::codegen::BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+            let call = Responder {
+                service: Arc::clone(&self.service),
+                limits: self.limits,
+                request,
+            };
+            match call.request.uri().path() {
+                "/rswarm.v1.ControlApi/GetCluster" => {
+                    call.unary(|service, request| service.get_cluster(request))
+                }
+                "/rswarm.v1.ControlApi/UpdateCluster" => {
+                    call.unary(|service, request| service.update_cluster(request))
+                }
+                "/rswarm.v1.ControlApi/GetTokens" => {
+                    call.unary(|service, request| service.get_tokens(request))
+                }
+                "/rswarm.v1.ControlApi/RotateTokens" => {
+                    call.unary(|service, request| service.rotate_tokens(request))
+                }
+                "/rswarm.v1.ControlApi/GetUnlockKey" => {
+                    call.unary(|service, request| service.get_unlock_key(request))
+                }
+                "/rswarm.v1.ControlApi/ApplyAutolock" => {
+                    call.unary(|service, request| service.apply_autolock(request))
+                }
+                "/rswarm.v1.ControlApi/ChangeRoot" => {
+                    call.unary(|service, request| service.change_root(request))
+                }
+                "/rswarm.v1.ControlApi/ListNodes" => {
+                    call.unary(|service, request| service.list_nodes(request))
+                }
+                "/rswarm.v1.ControlApi/GetNode" => {
+                    call.unary(|service, request| service.get_node(request))
+                }
+                "/rswarm.v1.ControlApi/UpdateNode" => {
+                    call.unary(|service, request| service.update_node(request))
+                }
+                "/rswarm.v1.ControlApi/RemoveNode" => {
+                    call.unary(|service, request| service.remove_node(request))
+                }
+                "/rswarm.v1.ControlApi/CreateNetwork" => {
+                    call.unary(|service, request| service.create_network(request))
+                }
+                "/rswarm.v1.ControlApi/ListNetworks" => {
+                    call.unary(|service, request| service.list_networks(request))
+                }
+                "/rswarm.v1.ControlApi/GetNetwork" => {
+                    call.unary(|service, request| service.get_network(request))
+                }
+                "/rswarm.v1.ControlApi/RemoveNetwork" => {
+                    call.unary(|service, request| service.remove_network(request))
+                }
+                "/rswarm.v1.ControlApi/CreatePayload" => {
+                    call.unary(|service, request| service.create_payload(request))
+                }
+                "/rswarm.v1.ControlApi/UpdatePayload" => {
+                    call.unary(|service, request| service.update_payload(request))
+                }
+                "/rswarm.v1.ControlApi/ListPayloads" => {
+                    call.unary(|service, request| service.list_payloads(request))
+                }
+                "/rswarm.v1.ControlApi/GetPayload" => {
+                    call.unary(|service, request| service.get_payload(request))
+                }
+                "/rswarm.v1.ControlApi/RemovePayload" => {
+                    call.unary(|service, request| service.remove_payload(request))
+                }
+                "/rswarm.v1.ControlApi/CreateService" => {
+                    call.unary(|service, request| service.create_service(request))
+                }
+                "/rswarm.v1.ControlApi/UpdateService" => {
+                    call.unary(|service, request| service.update_service(request))
+                }
+                "/rswarm.v1.ControlApi/RemoveService" => {
+                    call.unary(|service, request| service.remove_service(request))
+                }
+                "/rswarm.v1.ControlApi/ListServices" => {
+                    call.unary(|service, request| service.list_services(request))
+                }
+                "/rswarm.v1.ControlApi/GetService" => {
+                    call.unary(|service, request| service.get_service(request))
+                }
+                "/rswarm.v1.ControlApi/ListTasks" => {
+                    call.unary(|service, request| service.list_tasks(request))
+                }
+                "/rswarm.v1.ControlApi/GetTask" => {
+                    call.unary(|service, request| service.get_task(request))
+                }
+                "/rswarm.v1.ControlApi/ExplainTasks" => {
+                    call.unary(|service, request| service.explain_tasks(request))
+                }
+                "/rswarm.v1.ControlApi/ListTroubles" => {
+                    call.unary(|service, request| service.list_troubles(request))
+                }
+                "/rswarm.v1.ControlApi/RebalanceServices" => {
+                    call.unary(|service, request| service.rebalance_services(request))
+                }
+                "/rswarm.v1.ControlApi/WatchService" => {
+                    call.server_streaming(|service, request| {
+                        service.watch_service(request)
+                    })
+                }
+                "/rswarm.v1.ControlApi/Logs" => {
+                    call.server_streaming(|service, request| service.logs(request))
+                }
+                "/rswarm.v1.ControlApi/Enter" => {
+                    call.streaming(|service, request| service.enter(request))
+                }
+                "/rswarm.v1.ControlApi/Diagnose" => {
+                    call.server_streaming(|service, request| service.diagnose(request))
+                }
+                "/rswarm.v1.ControlApi/Events" => {
+                    call.server_streaming(|service, request| service.events(request))
+                }
+                "/rswarm.v1.ControlApi/DeployStack" => {
+                    call.unary(|service, request| service.deploy_stack(request))
+                }
+                "/rswarm.v1.ControlApi/RemoveStack" => {
+                    call.unary(|service, request| service.remove_stack(request))
+                }
+                "/rswarm.v1.ControlApi/PlanStack" => {
+                    call.unary(|service, request| service.plan_stack(request))
+                }
+                "/rswarm.v1.ControlApi/FindImage" => {
+                    call.unary(|service, request| service.find_image(request))
+                }
+                "/rswarm.v1.ControlApi/ListDomains" => {
+                    call.unary(|service, request| service.list_domains(request))
+                }
+                "/rswarm.v1.ControlApi/RetryCertificate" => {
+                    call.unary(|service, request| service.retry_certificate(request))
+                }
+                "/rswarm.v1.ControlApi/GetEdgeRoot" => {
+                    call.unary(|service, request| service.get_edge_root(request))
+                }
+                "/rswarm.v1.ControlApi/EdgeLogs" => {
+                    call.server_streaming(|service, request| service.edge_logs(request))
+                }
+                _ => call.unknown(),
+            }
+        }
     }
 }
-/// Generated client implementations.
 pub mod node_api_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc::{Caller, Reply, RetryRule};
+    use tonic::transport::Channel;
     /// Served only on the local socket. The node's `control` setting does not apply.
-    #[derive(Debug, Clone)]
-    pub struct NodeApiClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl NodeApiClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone)]
+    pub struct NodeApiClient<C = Channel>(Caller<C>);
+    impl NodeApiClient {
+        pub fn new(channel: Channel) -> Self {
+            Self(Caller::new(channel))
         }
-    }
-    impl<T> NodeApiClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> NodeApiClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            NodeApiClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of each reply. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of each request. The default is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Retries failed calls by this rule, except those that send a stream.
         #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
+        pub fn retrying(self, rule: RetryRule) -> Self {
+            Self(self.0.retrying(rule))
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        pub async fn info(
+        pub fn info(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::NodeInfo>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Info");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Info"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::NodeInfo> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::NodeInfo> {
+                caller.unary("/rswarm.v1.NodeApi/Info", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn init(
+        pub fn init(
             &mut self,
             request: impl tonic::IntoRequest<super::InitRequest>,
-        ) -> std::result::Result<tonic::Response<super::InitReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Init");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Init"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::InitReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::InitRequest>,
+            ) -> Reply<'static, super::InitReply> {
+                caller.unary("/rswarm.v1.NodeApi/Init", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn join(
+        pub fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Join");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Join"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::JoinReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::JoinRequest>,
+            ) -> Reply<'static, super::JoinReply> {
+                caller.unary("/rswarm.v1.NodeApi/Join", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn leave(
+        pub fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Leave");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Leave"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LeaveRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/Leave", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Unlocks this manager after a restart.
-        pub async fn unlock(
+        pub fn unlock(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockKey>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Unlock");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Unlock"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UnlockKey>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/Unlock", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Streams the cluster's state, including its secrets. The node must be a manager. The first message contains the
         /// manifest.
-        pub async fn save_backup(
+        pub fn save_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::BackupPart>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/SaveBackup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "SaveBackup"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::BackupPart>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, tonic::Streaming<super::BackupPart>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/SaveBackup", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Restores a backup and makes this node the first manager of the restored cluster. The first message contains the
         /// request.
-        pub async fn restore_backup(
+        pub fn restore_backup(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RestorePart>,
-        ) -> std::result::Result<tonic::Response<super::InitReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RestoreBackup",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RestoreBackup"));
-            self.inner.client_streaming(req, path, codec).await
+        ) -> Reply<'static, super::InitReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::RestorePart>>,
+            ) -> Reply<'static, super::InitReply> {
+                caller.client_streaming("/rswarm.v1.NodeApi/RestoreBackup", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
-        pub async fn containers(
+        pub fn containers(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/Containers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "Containers"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ContainerList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ContainersRequest>,
+            ) -> Reply<'static, super::ContainerList> {
+                caller.unary("/rswarm.v1.NodeApi/Containers", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Standalone containers, which belong to no service. Requests name a container by its name, its id or a unique prefix
         /// of its id.
-        pub async fn run_container(
+        pub fn run_container(
             &mut self,
             request: impl tonic::IntoRequest<super::RunContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RunProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RunContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RunContainer"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::RunProgress>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RunContainerRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::RunProgress>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/RunContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn start_container(
+        pub fn start_container(
             &mut self,
             request: impl tonic::IntoRequest<super::StartContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/StartContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "StartContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StartContainerRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/StartContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn stop_container(
+        pub fn stop_container(
             &mut self,
             request: impl tonic::IntoRequest<super::StopContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/StopContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "StopContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StopContainerRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/StopContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn restart_container(
+        pub fn restart_container(
             &mut self,
             request: impl tonic::IntoRequest<super::StopContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RestartContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RestartContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StopContainerRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/RestartContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn kill_container(
+        pub fn kill_container(
             &mut self,
             request: impl tonic::IntoRequest<super::KillContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/KillContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "KillContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::KillContainerRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/KillContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_container(
+        pub fn remove_container(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RemoveContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RemoveContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RemoveContainerRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/RemoveContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn wait_container(
+        pub fn wait_container(
             &mut self,
             request: impl tonic::IntoRequest<super::WaitContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerEnd>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/WaitContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "WaitContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ContainerEnd> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::WaitContainerRequest>,
+            ) -> Reply<'static, super::ContainerEnd> {
+                caller.unary("/rswarm.v1.NodeApi/WaitContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn container_logs(
+        pub fn container_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::StreamData>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ContainerLogs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ContainerLogs"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LogsRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/ContainerLogs", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Opens a connection to a container on this node.
-        pub async fn enter(
+        pub fn enter(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::EnterMessage>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::EnterMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Enter");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Enter"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::EnterMessage>>,
+            ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+                caller.streaming("/rswarm.v1.NodeApi/Enter", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
-        pub async fn pause_container(
+        pub fn pause_container(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/PauseContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "PauseContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/PauseContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn unpause_container(
+        pub fn unpause_container(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/UnpauseContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "UnpauseContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/UnpauseContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn rename_container(
+        pub fn rename_container(
             &mut self,
             request: impl tonic::IntoRequest<super::RenameContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RenameContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RenameContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RenameContainerRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/RenameContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn update_container(
+        pub fn update_container(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/UpdateContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "UpdateContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpdateContainerRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/UpdateContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn inspect_container(
+        pub fn inspect_container(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerDetails>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/InspectContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "InspectContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ContainerDetails> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::ContainerDetails> {
+                caller.unary("/rswarm.v1.NodeApi/InspectContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Lists the files that the container changed compared with its image.
-        pub async fn container_changes(
+        pub fn container_changes(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::PathChanges>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ContainerChanges",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ContainerChanges"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::PathChanges> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::PathChanges> {
+                caller.unary("/rswarm.v1.NodeApi/ContainerChanges", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns the container's files as a tar archive, without mounted volumes and folders.
-        pub async fn export_container(
+        pub fn export_container(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ImageChunk>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ExportContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ExportContainer"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::ImageChunk>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, tonic::Streaming<super::ImageChunk>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/ExportContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn commit_container(
+        pub fn commit_container(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRequest>,
-        ) -> std::result::Result<tonic::Response<super::ImageMade>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/CommitContainer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "CommitContainer"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ImageMade> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::CommitRequest>,
+            ) -> Reply<'static, super::ImageMade> {
+                caller.unary("/rswarm.v1.NodeApi/CommitContainer", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn connect_network(
+        pub fn connect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::ConnectNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ConnectNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ConnectNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ConnectNetworkRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/ConnectNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn disconnect_network(
+        pub fn disconnect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::DisconnectNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/DisconnectNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "DisconnectNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::DisconnectNetworkRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/DisconnectNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_link(
+        pub fn remove_link(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveLinkRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RemoveLink",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RemoveLink"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RemoveLinkRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/RemoveLink", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn resolve_image(
+        pub fn resolve_image(
             &mut self,
             request: impl tonic::IntoRequest<super::ResolveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolvedImage>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ResolveImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ResolveImage"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ResolvedImage> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ResolveImageRequest>,
+            ) -> Reply<'static, super::ResolvedImage> {
+                caller.unary("/rswarm.v1.NodeApi/ResolveImage", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn pull_image(
+        pub fn pull_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PullImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ImageProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/PullImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "PullImage"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::ImageProgress>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PullImageRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::ImageProgress>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/PullImage", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn push_image(
+        pub fn push_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PullImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ImageProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/PushImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "PushImage"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::ImageProgress>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PullImageRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::ImageProgress>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/PushImage", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn load_image(
+        pub fn load_image(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ImageChunk>,
-        ) -> std::result::Result<tonic::Response<super::LoadImageReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/LoadImage",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "LoadImage"));
-            self.inner.client_streaming(req, path, codec).await
+        ) -> Reply<'static, super::LoadImageReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::ImageChunk>>,
+            ) -> Reply<'static, super::LoadImageReply> {
+                caller.client_streaming("/rswarm.v1.NodeApi/LoadImage", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// Creates an image from a tar archive of files. The first message contains the request.
-        pub async fn import_image(
+        pub fn import_image(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ImportPart>,
-        ) -> std::result::Result<tonic::Response<super::ImageMade>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ImportImage",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ImportImage"));
-            self.inner.client_streaming(req, path, codec).await
+        ) -> Reply<'static, super::ImageMade> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::ImportPart>>,
+            ) -> Reply<'static, super::ImageMade> {
+                caller.client_streaming("/rswarm.v1.NodeApi/ImportImage", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
         /// Searches a registry for images.
-        pub async fn search_images(
+        pub fn search_images(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/SearchImages",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "SearchImages"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::SearchReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::SearchRequest>,
+            ) -> Reply<'static, super::SearchReply> {
+                caller.unary("/rswarm.v1.NodeApi/SearchImages", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_images(
+        pub fn list_images(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::ImageList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ListImages",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ListImages"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ImageList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::ImageList> {
+                caller.unary("/rswarm.v1.NodeApi/ListImages", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_image(
+        pub fn remove_image(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveImageReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RemoveImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RemoveImage"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::RemoveImageReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RemoveImageRequest>,
+            ) -> Reply<'static, super::RemoveImageReply> {
+                caller.unary("/rswarm.v1.NodeApi/RemoveImage", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Copies the newest image with this name from another node, if no registry has the name. Does nothing for an id.
-        pub async fn follow_image_name(
+        pub fn follow_image_name(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/FollowImageName",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "FollowImageName"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/FollowImageName", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn inspect_image(
+        pub fn inspect_image(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::ImageDetails>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/InspectImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "InspectImage"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::ImageDetails> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::ImageDetails> {
+                caller.unary("/rswarm.v1.NodeApi/InspectImage", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn tag_image(
+        pub fn tag_image(
             &mut self,
             request: impl tonic::IntoRequest<super::TagImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/TagImage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "TagImage"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::TagImageRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/TagImage", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns a tar archive that `docker load` and LoadImage can read.
-        pub async fn save_images(
+        pub fn save_images(
             &mut self,
             request: impl tonic::IntoRequest<super::SaveImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ImageChunk>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/SaveImages",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "SaveImages"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::ImageChunk>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::SaveImagesRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::ImageChunk>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/SaveImages", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Removes images that no container on this node and no service uses.
-        pub async fn prune_images(
+        pub fn prune_images(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneImagesReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/PruneImages",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "PruneImages"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::PruneImagesReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PruneImagesRequest>,
+            ) -> Reply<'static, super::PruneImagesReply> {
+                caller.unary("/rswarm.v1.NodeApi/PruneImages", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn build(
+        pub fn build(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BuildInput>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::BuildOutput>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Build");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Build"));
-            self.inner.streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::BuildOutput>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::BuildInput>>,
+            ) -> Reply<'static, tonic::Streaming<super::BuildOutput>> {
+                caller.streaming("/rswarm.v1.NodeApi/Build", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
         }
-        pub async fn list_build_cache(
+        pub fn list_build_cache(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ListBuildCache",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ListBuildCache"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::BuildCacheList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::BuildCacheList> {
+                caller.unary("/rswarm.v1.NodeApi/ListBuildCache", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns the records that were removed.
-        pub async fn prune_build_cache(
+        pub fn prune_build_cache(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneBuildCacheRequest>,
-        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/PruneBuildCache",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "PruneBuildCache"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::BuildCacheList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PruneBuildCacheRequest>,
+            ) -> Reply<'static, super::BuildCacheList> {
+                caller.unary("/rswarm.v1.NodeApi/PruneBuildCache", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn check_login(
+        pub fn check_login(
             &mut self,
             request: impl tonic::IntoRequest<super::LoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::LoginReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/CheckLogin",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "CheckLogin"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::LoginReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LoginRequest>,
+            ) -> Reply<'static, super::LoginReply> {
+                caller.unary("/rswarm.v1.NodeApi/CheckLogin", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn create_volume(
+        pub fn create_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::Volume>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/CreateVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "CreateVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Volume> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Volume>,
+            ) -> Reply<'static, super::Volume> {
+                caller.unary("/rswarm.v1.NodeApi/CreateVolume", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_volumes(
+        pub fn list_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::VolumeList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ListVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ListVolumes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::VolumeList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::VolumeList> {
+                caller.unary("/rswarm.v1.NodeApi/ListVolumes", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_volume(
+        pub fn get_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/GetVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "GetVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Volume> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Volume> {
+                caller.unary("/rswarm.v1.NodeApi/GetVolume", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_volume(
+        pub fn remove_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RemoveVolume",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RemoveVolume"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RemoveVolumeRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/RemoveVolume", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Returns which of these volumes services use or wait for. Fails if the node is in a cluster and no manager answers.
-        pub async fn needed_volumes(
+        pub fn needed_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeNames>,
-        ) -> std::result::Result<tonic::Response<super::VolumeNames>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/NeededVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "NeededVolumes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::VolumeNames> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::VolumeNames>,
+            ) -> Reply<'static, super::VolumeNames> {
+                caller.unary("/rswarm.v1.NodeApi/NeededVolumes", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Like ListVolumes, with the size of each volume.
-        pub async fn measure_volumes(
+        pub fn measure_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::VolumeList>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/MeasureVolumes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "MeasureVolumes"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::VolumeList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::VolumeList> {
+                caller.unary("/rswarm.v1.NodeApi/MeasureVolumes", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Streams events about this node's containers, images, volumes and networks.
-        pub async fn events(
+        pub fn events(
             &mut self,
             request: impl tonic::IntoRequest<super::EventsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Event>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/rswarm.v1.NodeApi/Events");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("rswarm.v1.NodeApi", "Events"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> Reply<'static, tonic::Streaming<super::Event>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::EventsRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::Event>> {
+                caller.server_streaming("/rswarm.v1.NodeApi/Events", request)
+            }
+            call(&self.0, request.into_request())
         }
         /// Networks that exist only on this node.
-        pub async fn create_network(
+        pub fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::NetworkSpec>,
-        ) -> std::result::Result<tonic::Response<super::Network>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/CreateNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "CreateNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Network> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::NetworkSpec>,
+            ) -> Reply<'static, super::Network> {
+                caller.unary("/rswarm.v1.NodeApi/CreateNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn list_networks(
+        pub fn list_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
-        ) -> std::result::Result<
-            tonic::Response<super::LocalNetworkList>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/ListNetworks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "ListNetworks"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::LocalNetworkList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::LocalNetworkList> {
+                caller.unary("/rswarm.v1.NodeApi/ListNetworks", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn get_network(
+        pub fn get_network(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::LocalNetwork>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/GetNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "GetNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::LocalNetwork> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::LocalNetwork> {
+                caller.unary("/rswarm.v1.NodeApi/GetNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
-        pub async fn remove_network(
+        pub fn remove_network(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/rswarm.v1.NodeApi/RemoveNetwork",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("rswarm.v1.NodeApi", "RemoveNetwork"));
-            self.inner.unary(req, path, codec).await
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.NodeApi/RemoveNetwork", request)
+            }
+            call(&self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
 pub mod node_api_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with NodeApiServer.
-    #[async_trait]
-    pub trait NodeApi: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc::{Limits, Responder};
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use tonic::body::Body;
+    /// Served only on the local socket. The node's `control` setting does not apply.
+    #[tonic::async_trait]
+    pub trait NodeApi: Send + Sync + 'static {
         async fn info(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::NodeInfo>, tonic::Status>;
+        ) -> Result<tonic::Response<super::NodeInfo>, tonic::Status>;
         async fn init(
             &self,
             request: tonic::Request<super::InitRequest>,
-        ) -> std::result::Result<tonic::Response<super::InitReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::InitReply>, tonic::Status>;
         async fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::JoinReply>, tonic::Status>;
         async fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Unlocks this manager after a restart.
         async fn unlock(
             &self,
             request: tonic::Request<super::UnlockKey>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
-        /// Server streaming response type for the SaveBackup method.
-        type SaveBackupStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::BackupPart, tonic::Status>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        type SaveBackupStream: tokio_stream::Stream<
+                Item = Result<super::BackupPart, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Streams the cluster's state, including its secrets. The node must be a manager. The first message contains the
         /// manifest.
         async fn save_backup(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<Self::SaveBackupStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::SaveBackupStream>, tonic::Status>;
         /// Restores a backup and makes this node the first manager of the restored cluster. The first message contains the
         /// request.
         async fn restore_backup(
             &self,
             request: tonic::Request<tonic::Streaming<super::RestorePart>>,
-        ) -> std::result::Result<tonic::Response<super::InitReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::InitReply>, tonic::Status>;
         async fn containers(
             &self,
             request: tonic::Request<super::ContainersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerList>, tonic::Status>;
-        /// Server streaming response type for the RunContainer method.
-        type RunContainerStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RunProgress, tonic::Status>,
+        ) -> Result<tonic::Response<super::ContainerList>, tonic::Status>;
+        type RunContainerStream: tokio_stream::Stream<
+                Item = Result<super::RunProgress, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Standalone containers, which belong to no service. Requests name a container by its name, its id or a unique prefix
         /// of its id.
         async fn run_container(
             &self,
             request: tonic::Request<super::RunContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::RunContainerStream>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<Self::RunContainerStream>, tonic::Status>;
         async fn start_container(
             &self,
             request: tonic::Request<super::StartContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn stop_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn restart_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn kill_container(
             &self,
             request: tonic::Request<super::KillContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn remove_container(
             &self,
             request: tonic::Request<super::RemoveContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn wait_container(
             &self,
             request: tonic::Request<super::WaitContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerEnd>, tonic::Status>;
-        /// Server streaming response type for the ContainerLogs method.
-        type ContainerLogsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::StreamData, tonic::Status>,
+        ) -> Result<tonic::Response<super::ContainerEnd>, tonic::Status>;
+        type ContainerLogsStream: tokio_stream::Stream<
+                Item = Result<super::StreamData, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         async fn container_logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::ContainerLogsStream>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Enter method.
-        type EnterStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::EnterMessage, tonic::Status>,
+        ) -> Result<tonic::Response<Self::ContainerLogsStream>, tonic::Status>;
+        type EnterStream: tokio_stream::Stream<
+                Item = Result<super::EnterMessage, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Opens a connection to a container on this node.
         async fn enter(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
-        ) -> std::result::Result<tonic::Response<Self::EnterStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::EnterStream>, tonic::Status>;
         async fn pause_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn unpause_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn rename_container(
             &self,
             request: tonic::Request<super::RenameContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn update_container(
             &self,
             request: tonic::Request<super::UpdateContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn inspect_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerDetails>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ContainerDetails>, tonic::Status>;
         /// Lists the files that the container changed compared with its image.
         async fn container_changes(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::PathChanges>, tonic::Status>;
-        /// Server streaming response type for the ExportContainer method.
-        type ExportContainerStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ImageChunk, tonic::Status>,
+        ) -> Result<tonic::Response<super::PathChanges>, tonic::Status>;
+        type ExportContainerStream: tokio_stream::Stream<
+                Item = Result<super::ImageChunk, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Returns the container's files as a tar archive, without mounted volumes and folders.
         async fn export_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<
-            tonic::Response<Self::ExportContainerStream>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<Self::ExportContainerStream>, tonic::Status>;
         async fn commit_container(
             &self,
             request: tonic::Request<super::CommitRequest>,
-        ) -> std::result::Result<tonic::Response<super::ImageMade>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ImageMade>, tonic::Status>;
         async fn connect_network(
             &self,
             request: tonic::Request<super::ConnectNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn disconnect_network(
             &self,
             request: tonic::Request<super::DisconnectNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn remove_link(
             &self,
             request: tonic::Request<super::RemoveLinkRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn resolve_image(
             &self,
             request: tonic::Request<super::ResolveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolvedImage>, tonic::Status>;
-        /// Server streaming response type for the PullImage method.
-        type PullImageStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ImageProgress, tonic::Status>,
+        ) -> Result<tonic::Response<super::ResolvedImage>, tonic::Status>;
+        type PullImageStream: tokio_stream::Stream<
+                Item = Result<super::ImageProgress, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         async fn pull_image(
             &self,
             request: tonic::Request<super::PullImageRequest>,
-        ) -> std::result::Result<tonic::Response<Self::PullImageStream>, tonic::Status>;
-        /// Server streaming response type for the PushImage method.
-        type PushImageStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ImageProgress, tonic::Status>,
+        ) -> Result<tonic::Response<Self::PullImageStream>, tonic::Status>;
+        type PushImageStream: tokio_stream::Stream<
+                Item = Result<super::ImageProgress, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         async fn push_image(
             &self,
             request: tonic::Request<super::PullImageRequest>,
-        ) -> std::result::Result<tonic::Response<Self::PushImageStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::PushImageStream>, tonic::Status>;
         async fn load_image(
             &self,
             request: tonic::Request<tonic::Streaming<super::ImageChunk>>,
-        ) -> std::result::Result<tonic::Response<super::LoadImageReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::LoadImageReply>, tonic::Status>;
         /// Creates an image from a tar archive of files. The first message contains the request.
         async fn import_image(
             &self,
             request: tonic::Request<tonic::Streaming<super::ImportPart>>,
-        ) -> std::result::Result<tonic::Response<super::ImageMade>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ImageMade>, tonic::Status>;
         /// Searches a registry for images.
         async fn search_images(
             &self,
             request: tonic::Request<super::SearchRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::SearchReply>, tonic::Status>;
         async fn list_images(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::ImageList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ImageList>, tonic::Status>;
         async fn remove_image(
             &self,
             request: tonic::Request<super::RemoveImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveImageReply>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::RemoveImageReply>, tonic::Status>;
         /// Copies the newest image with this name from another node, if no registry has the name. Does nothing for an id.
         async fn follow_image_name(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn inspect_image(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::ImageDetails>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ImageDetails>, tonic::Status>;
         async fn tag_image(
             &self,
             request: tonic::Request<super::TagImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
-        /// Server streaming response type for the SaveImages method.
-        type SaveImagesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ImageChunk, tonic::Status>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        type SaveImagesStream: tokio_stream::Stream<
+                Item = Result<super::ImageChunk, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Returns a tar archive that `docker load` and LoadImage can read.
         async fn save_images(
             &self,
             request: tonic::Request<super::SaveImagesRequest>,
-        ) -> std::result::Result<tonic::Response<Self::SaveImagesStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::SaveImagesStream>, tonic::Status>;
         /// Removes images that no container on this node and no service uses.
         async fn prune_images(
             &self,
             request: tonic::Request<super::PruneImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneImagesReply>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Build method.
-        type BuildStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::BuildOutput, tonic::Status>,
+        ) -> Result<tonic::Response<super::PruneImagesReply>, tonic::Status>;
+        type BuildStream: tokio_stream::Stream<
+                Item = Result<super::BuildOutput, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         async fn build(
             &self,
             request: tonic::Request<tonic::Streaming<super::BuildInput>>,
-        ) -> std::result::Result<tonic::Response<Self::BuildStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::BuildStream>, tonic::Status>;
         async fn list_build_cache(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
         /// Returns the records that were removed.
         async fn prune_build_cache(
             &self,
             request: tonic::Request<super::PruneBuildCacheRequest>,
-        ) -> std::result::Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
         async fn check_login(
             &self,
             request: tonic::Request<super::LoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::LoginReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::LoginReply>, tonic::Status>;
         async fn create_volume(
             &self,
             request: tonic::Request<super::Volume>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Volume>, tonic::Status>;
         async fn list_volumes(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::VolumeList>, tonic::Status>;
+        ) -> Result<tonic::Response<super::VolumeList>, tonic::Status>;
         async fn get_volume(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Volume>, tonic::Status>;
         async fn remove_volume(
             &self,
             request: tonic::Request<super::RemoveVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Returns which of these volumes services use or wait for. Fails if the node is in a cluster and no manager answers.
         async fn needed_volumes(
             &self,
             request: tonic::Request<super::VolumeNames>,
-        ) -> std::result::Result<tonic::Response<super::VolumeNames>, tonic::Status>;
+        ) -> Result<tonic::Response<super::VolumeNames>, tonic::Status>;
         /// Like ListVolumes, with the size of each volume.
         async fn measure_volumes(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<tonic::Response<super::VolumeList>, tonic::Status>;
-        /// Server streaming response type for the Events method.
-        type EventsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Event, tonic::Status>,
+        ) -> Result<tonic::Response<super::VolumeList>, tonic::Status>;
+        type EventsStream: tokio_stream::Stream<
+                Item = Result<super::Event, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Streams events about this node's containers, images, volumes and networks.
         async fn events(
             &self,
             request: tonic::Request<super::EventsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::EventsStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::EventsStream>, tonic::Status>;
         /// Networks that exist only on this node.
         async fn create_network(
             &self,
             request: tonic::Request<super::NetworkSpec>,
-        ) -> std::result::Result<tonic::Response<super::Network>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Network>, tonic::Status>;
         async fn list_networks(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> std::result::Result<
-            tonic::Response<super::LocalNetworkList>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::LocalNetworkList>, tonic::Status>;
         async fn get_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::LocalNetwork>, tonic::Status>;
+        ) -> Result<tonic::Response<super::LocalNetwork>, tonic::Status>;
         async fn remove_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
     }
-    /// Served only on the local socket. The node's `control` setting does not apply.
-    #[derive(Debug)]
+    /// Serves an implementation of [`NodeApi`].
     pub struct NodeApiServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: Limits,
     }
     impl<T> NodeApiServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: Limits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of each request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.decoding = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of each reply. The default is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.encoding = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for NodeApiServer<T>
-    where
-        T: NodeApi,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/rswarm.v1.NodeApi/Info" => {
-                    #[allow(non_camel_case_types)]
-                    struct InfoSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Empty>
-                    for InfoSvc<T> {
-                        type Response = super::NodeInfo;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::info(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InfoSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Init" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::InitRequest>
-                    for InitSvc<T> {
-                        type Response = super::InitReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InitRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::init(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Join" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::JoinRequest>
-                    for JoinSvc<T> {
-                        type Response = super::JoinReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::join(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Leave" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeaveSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::LeaveRequest>
-                    for LeaveSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LeaveRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::leave(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeaveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Unlock" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnlockSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::UnlockKey>
-                    for UnlockSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UnlockKey>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::unlock(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnlockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/SaveBackup" => {
-                    #[allow(non_camel_case_types)]
-                    struct SaveBackupSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::ServerStreamingService<super::Empty>
-                    for SaveBackupSvc<T> {
-                        type Response = super::BackupPart;
-                        type ResponseStream = T::SaveBackupStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::save_backup(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SaveBackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RestoreBackup" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestoreBackupSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ClientStreamingService<super::RestorePart>
-                    for RestoreBackupSvc<T> {
-                        type Response = super::InitReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::RestorePart>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::restore_backup(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestoreBackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Containers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ContainersSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::ContainersRequest>
-                    for ContainersSvc<T> {
-                        type Response = super::ContainerList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::containers(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ContainersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RunContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RunContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ServerStreamingService<super::RunContainerRequest>
-                    for RunContainerSvc<T> {
-                        type Response = super::RunProgress;
-                        type ResponseStream = T::RunContainerStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RunContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::run_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RunContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/StartContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct StartContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::StartContainerRequest>
-                    for StartContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StartContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::start_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StartContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/StopContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct StopContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::StopContainerRequest>
-                    for StopContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StopContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::stop_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StopContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RestartContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestartContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::StopContainerRequest>
-                    for RestartContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StopContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::restart_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestartContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/KillContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct KillContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::KillContainerRequest>
-                    for KillContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::KillContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::kill_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = KillContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RemoveContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::RemoveContainerRequest>
-                    for RemoveContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::remove_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/WaitContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct WaitContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::WaitContainerRequest>
-                    for WaitContainerSvc<T> {
-                        type Response = super::ContainerEnd;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WaitContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::wait_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WaitContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ContainerLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct ContainerLogsSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ServerStreamingService<super::LogsRequest>
-                    for ContainerLogsSvc<T> {
-                        type Response = super::StreamData;
-                        type ResponseStream = T::ContainerLogsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LogsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::container_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ContainerLogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Enter" => {
-                    #[allow(non_camel_case_types)]
-                    struct EnterSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::StreamingService<super::EnterMessage>
-                    for EnterSvc<T> {
-                        type Response = super::EnterMessage;
-                        type ResponseStream = T::EnterStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::EnterMessage>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::enter(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EnterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/PauseContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct PauseContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for PauseContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::pause_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PauseContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/UnpauseContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnpauseContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for UnpauseContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::unpause_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnpauseContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RenameContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RenameContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::RenameContainerRequest>
-                    for RenameContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RenameContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::rename_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RenameContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/UpdateContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::UpdateContainerRequest>
-                    for UpdateContainerSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::update_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/InspectContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for InspectContainerSvc<T> {
-                        type Response = super::ContainerDetails;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::inspect_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ContainerChanges" => {
-                    #[allow(non_camel_case_types)]
-                    struct ContainerChangesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for ContainerChangesSvc<T> {
-                        type Response = super::PathChanges;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::container_changes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ContainerChangesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ExportContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::ServerStreamingService<super::Ref>
-                    for ExportContainerSvc<T> {
-                        type Response = super::ImageChunk;
-                        type ResponseStream = T::ExportContainerStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::export_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/CommitContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommitContainerSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::CommitRequest>
-                    for CommitContainerSvc<T> {
-                        type Response = super::ImageMade;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CommitRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::commit_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommitContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ConnectNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConnectNetworkSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::ConnectNetworkRequest>
-                    for ConnectNetworkSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConnectNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::connect_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConnectNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/DisconnectNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct DisconnectNetworkSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::DisconnectNetworkRequest>
-                    for DisconnectNetworkSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DisconnectNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::disconnect_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DisconnectNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RemoveLink" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveLinkSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::RemoveLinkRequest>
-                    for RemoveLinkSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveLinkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::remove_link(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveLinkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ResolveImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResolveImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::ResolveImageRequest>
-                    for ResolveImageSvc<T> {
-                        type Response = super::ResolvedImage;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResolveImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::resolve_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResolveImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/PullImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct PullImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ServerStreamingService<super::PullImageRequest>
-                    for PullImageSvc<T> {
-                        type Response = super::ImageProgress;
-                        type ResponseStream = T::PullImageStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PullImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::pull_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PullImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/PushImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct PushImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ServerStreamingService<super::PullImageRequest>
-                    for PushImageSvc<T> {
-                        type Response = super::ImageProgress;
-                        type ResponseStream = T::PushImageStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PullImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::push_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PushImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/LoadImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct LoadImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ClientStreamingService<super::ImageChunk>
-                    for LoadImageSvc<T> {
-                        type Response = super::LoadImageReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ImageChunk>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::load_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LoadImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ImportImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ClientStreamingService<super::ImportPart>
-                    for ImportImageSvc<T> {
-                        type Response = super::ImageMade;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ImportPart>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::import_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/SearchImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct SearchImagesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::SearchRequest>
-                    for SearchImagesSvc<T> {
-                        type Response = super::SearchReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SearchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::search_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SearchImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ListImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListImagesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Empty>
-                    for ListImagesSvc<T> {
-                        type Response = super::ImageList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::list_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RemoveImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::RemoveImageRequest>
-                    for RemoveImageSvc<T> {
-                        type Response = super::RemoveImageReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::remove_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/FollowImageName" => {
-                    #[allow(non_camel_case_types)]
-                    struct FollowImageNameSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for FollowImageNameSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::follow_image_name(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FollowImageNameSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/InspectImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for InspectImageSvc<T> {
-                        type Response = super::ImageDetails;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::inspect_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/TagImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct TagImageSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::TagImageRequest>
-                    for TagImageSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TagImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::tag_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TagImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/SaveImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct SaveImagesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ServerStreamingService<super::SaveImagesRequest>
-                    for SaveImagesSvc<T> {
-                        type Response = super::ImageChunk;
-                        type ResponseStream = T::SaveImagesStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SaveImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::save_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SaveImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/PruneImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneImagesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::PruneImagesRequest>
-                    for PruneImagesSvc<T> {
-                        type Response = super::PruneImagesReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::prune_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Build" => {
-                    #[allow(non_camel_case_types)]
-                    struct BuildSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::StreamingService<super::BuildInput>
-                    for BuildSvc<T> {
-                        type Response = super::BuildOutput;
-                        type ResponseStream = T::BuildStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::BuildInput>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::build(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BuildSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ListBuildCache" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListBuildCacheSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Empty>
-                    for ListBuildCacheSvc<T> {
-                        type Response = super::BuildCacheList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::list_build_cache(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListBuildCacheSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/PruneBuildCache" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneBuildCacheSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::PruneBuildCacheRequest>
-                    for PruneBuildCacheSvc<T> {
-                        type Response = super::BuildCacheList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneBuildCacheRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::prune_build_cache(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneBuildCacheSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/CheckLogin" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckLoginSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::LoginRequest>
-                    for CheckLoginSvc<T> {
-                        type Response = super::LoginReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LoginRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::check_login(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckLoginSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/CreateVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateVolumeSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Volume>
-                    for CreateVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Volume>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::create_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ListVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListVolumesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Empty>
-                    for ListVolumesSvc<T> {
-                        type Response = super::VolumeList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::list_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/GetVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetVolumeSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for GetVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::get_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RemoveVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveVolumeSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::UnaryService<super::RemoveVolumeRequest>
-                    for RemoveVolumeSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::remove_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/NeededVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct NeededVolumesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::VolumeNames>
-                    for NeededVolumesSvc<T> {
-                        type Response = super::VolumeNames;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VolumeNames>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::needed_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = NeededVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/MeasureVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct MeasureVolumesSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Empty>
-                    for MeasureVolumesSvc<T> {
-                        type Response = super::VolumeList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::measure_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MeasureVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/Events" => {
-                    #[allow(non_camel_case_types)]
-                    struct EventsSvc<T: NodeApi>(pub Arc<T>);
-                    impl<
-                        T: NodeApi,
-                    > tonic::server::ServerStreamingService<super::EventsRequest>
-                    for EventsSvc<T> {
-                        type Response = super::Event;
-                        type ResponseStream = T::EventsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EventsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::events(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EventsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/CreateNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateNetworkSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::NetworkSpec>
-                    for CreateNetworkSvc<T> {
-                        type Response = super::Network;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NetworkSpec>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::create_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/ListNetworks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNetworksSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Empty>
-                    for ListNetworksSvc<T> {
-                        type Response = super::LocalNetworkList;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Empty>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::list_networks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNetworksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/GetNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNetworkSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for GetNetworkSvc<T> {
-                        type Response = super::LocalNetwork;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::get_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/rswarm.v1.NodeApi/RemoveNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNetworkSvc<T: NodeApi>(pub Arc<T>);
-                    impl<T: NodeApi> tonic::server::UnaryService<super::Ref>
-                    for RemoveNetworkSvc<T> {
-                        type Response = super::Empty;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Ref>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeApi>::remove_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for NodeApiServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "rswarm.v1.NodeApi";
     impl<T> tonic::server::NamedService for NodeApiServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "rswarm.v1.NodeApi";
+    }
+    impl<T: NodeApi> tower::Service<http::Request<Body>> for NodeApiServer<T> {
+        type Response = http::Response<Body>;
+        type Error = std::convert::Infallible;
+        type Future = tonic::codegen::BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+            let call = Responder {
+                service: Arc::clone(&self.service),
+                limits: self.limits,
+                request,
+            };
+            match call.request.uri().path() {
+                "/rswarm.v1.NodeApi/Info" => {
+                    call.unary(|service, request| service.info(request))
+                }
+                "/rswarm.v1.NodeApi/Init" => {
+                    call.unary(|service, request| service.init(request))
+                }
+                "/rswarm.v1.NodeApi/Join" => {
+                    call.unary(|service, request| service.join(request))
+                }
+                "/rswarm.v1.NodeApi/Leave" => {
+                    call.unary(|service, request| service.leave(request))
+                }
+                "/rswarm.v1.NodeApi/Unlock" => {
+                    call.unary(|service, request| service.unlock(request))
+                }
+                "/rswarm.v1.NodeApi/SaveBackup" => {
+                    call.server_streaming(|service, request| {
+                        service.save_backup(request)
+                    })
+                }
+                "/rswarm.v1.NodeApi/RestoreBackup" => {
+                    call.client_streaming(|service, request| {
+                        service.restore_backup(request)
+                    })
+                }
+                "/rswarm.v1.NodeApi/Containers" => {
+                    call.unary(|service, request| service.containers(request))
+                }
+                "/rswarm.v1.NodeApi/RunContainer" => {
+                    call.server_streaming(|service, request| {
+                        service.run_container(request)
+                    })
+                }
+                "/rswarm.v1.NodeApi/StartContainer" => {
+                    call.unary(|service, request| service.start_container(request))
+                }
+                "/rswarm.v1.NodeApi/StopContainer" => {
+                    call.unary(|service, request| service.stop_container(request))
+                }
+                "/rswarm.v1.NodeApi/RestartContainer" => {
+                    call.unary(|service, request| service.restart_container(request))
+                }
+                "/rswarm.v1.NodeApi/KillContainer" => {
+                    call.unary(|service, request| service.kill_container(request))
+                }
+                "/rswarm.v1.NodeApi/RemoveContainer" => {
+                    call.unary(|service, request| service.remove_container(request))
+                }
+                "/rswarm.v1.NodeApi/WaitContainer" => {
+                    call.unary(|service, request| service.wait_container(request))
+                }
+                "/rswarm.v1.NodeApi/ContainerLogs" => {
+                    call.server_streaming(|service, request| {
+                        service.container_logs(request)
+                    })
+                }
+                "/rswarm.v1.NodeApi/Enter" => {
+                    call.streaming(|service, request| service.enter(request))
+                }
+                "/rswarm.v1.NodeApi/PauseContainer" => {
+                    call.unary(|service, request| service.pause_container(request))
+                }
+                "/rswarm.v1.NodeApi/UnpauseContainer" => {
+                    call.unary(|service, request| service.unpause_container(request))
+                }
+                "/rswarm.v1.NodeApi/RenameContainer" => {
+                    call.unary(|service, request| service.rename_container(request))
+                }
+                "/rswarm.v1.NodeApi/UpdateContainer" => {
+                    call.unary(|service, request| service.update_container(request))
+                }
+                "/rswarm.v1.NodeApi/InspectContainer" => {
+                    call.unary(|service, request| service.inspect_container(request))
+                }
+                "/rswarm.v1.NodeApi/ContainerChanges" => {
+                    call.unary(|service, request| service.container_changes(request))
+                }
+                "/rswarm.v1.NodeApi/ExportContainer" => {
+                    call.server_streaming(|service, request| {
+                        service.export_container(request)
+                    })
+                }
+                "/rswarm.v1.NodeApi/CommitContainer" => {
+                    call.unary(|service, request| service.commit_container(request))
+                }
+                "/rswarm.v1.NodeApi/ConnectNetwork" => {
+                    call.unary(|service, request| service.connect_network(request))
+                }
+                "/rswarm.v1.NodeApi/DisconnectNetwork" => {
+                    call.unary(|service, request| service.disconnect_network(request))
+                }
+                "/rswarm.v1.NodeApi/RemoveLink" => {
+                    call.unary(|service, request| service.remove_link(request))
+                }
+                "/rswarm.v1.NodeApi/ResolveImage" => {
+                    call.unary(|service, request| service.resolve_image(request))
+                }
+                "/rswarm.v1.NodeApi/PullImage" => {
+                    call.server_streaming(|service, request| service.pull_image(request))
+                }
+                "/rswarm.v1.NodeApi/PushImage" => {
+                    call.server_streaming(|service, request| service.push_image(request))
+                }
+                "/rswarm.v1.NodeApi/LoadImage" => {
+                    call.client_streaming(|service, request| service.load_image(request))
+                }
+                "/rswarm.v1.NodeApi/ImportImage" => {
+                    call.client_streaming(|service, request| {
+                        service.import_image(request)
+                    })
+                }
+                "/rswarm.v1.NodeApi/SearchImages" => {
+                    call.unary(|service, request| service.search_images(request))
+                }
+                "/rswarm.v1.NodeApi/ListImages" => {
+                    call.unary(|service, request| service.list_images(request))
+                }
+                "/rswarm.v1.NodeApi/RemoveImage" => {
+                    call.unary(|service, request| service.remove_image(request))
+                }
+                "/rswarm.v1.NodeApi/FollowImageName" => {
+                    call.unary(|service, request| service.follow_image_name(request))
+                }
+                "/rswarm.v1.NodeApi/InspectImage" => {
+                    call.unary(|service, request| service.inspect_image(request))
+                }
+                "/rswarm.v1.NodeApi/TagImage" => {
+                    call.unary(|service, request| service.tag_image(request))
+                }
+                "/rswarm.v1.NodeApi/SaveImages" => {
+                    call.server_streaming(|service, request| {
+                        service.save_images(request)
+                    })
+                }
+                "/rswarm.v1.NodeApi/PruneImages" => {
+                    call.unary(|service, request| service.prune_images(request))
+                }
+                "/rswarm.v1.NodeApi/Build" => {
+                    call.streaming(|service, request| service.build(request))
+                }
+                "/rswarm.v1.NodeApi/ListBuildCache" => {
+                    call.unary(|service, request| service.list_build_cache(request))
+                }
+                "/rswarm.v1.NodeApi/PruneBuildCache" => {
+                    call.unary(|service, request| service.prune_build_cache(request))
+                }
+                "/rswarm.v1.NodeApi/CheckLogin" => {
+                    call.unary(|service, request| service.check_login(request))
+                }
+                "/rswarm.v1.NodeApi/CreateVolume" => {
+                    call.unary(|service, request| service.create_volume(request))
+                }
+                "/rswarm.v1.NodeApi/ListVolumes" => {
+                    call.unary(|service, request| service.list_volumes(request))
+                }
+                "/rswarm.v1.NodeApi/GetVolume" => {
+                    call.unary(|service, request| service.get_volume(request))
+                }
+                "/rswarm.v1.NodeApi/RemoveVolume" => {
+                    call.unary(|service, request| service.remove_volume(request))
+                }
+                "/rswarm.v1.NodeApi/NeededVolumes" => {
+                    call.unary(|service, request| service.needed_volumes(request))
+                }
+                "/rswarm.v1.NodeApi/MeasureVolumes" => {
+                    call.unary(|service, request| service.measure_volumes(request))
+                }
+                "/rswarm.v1.NodeApi/Events" => {
+                    call.server_streaming(|service, request| service.events(request))
+                }
+                "/rswarm.v1.NodeApi/CreateNetwork" => {
+                    call.unary(|service, request| service.create_network(request))
+                }
+                "/rswarm.v1.NodeApi/ListNetworks" => {
+                    call.unary(|service, request| service.list_networks(request))
+                }
+                "/rswarm.v1.NodeApi/GetNetwork" => {
+                    call.unary(|service, request| service.get_network(request))
+                }
+                "/rswarm.v1.NodeApi/RemoveNetwork" => {
+                    call.unary(|service, request| service.remove_network(request))
+                }
+                _ => call.unknown(),
+            }
+        }
     }
 }
+crate::grpc::coded!(ApplyAutolockReply);
+crate::grpc::coded!(ApplyAutolockRequest);
+crate::grpc::coded!(BackupPart);
+crate::grpc::coded!(BlobPart);
+crate::grpc::coded!(BuildCacheList);
+crate::grpc::coded!(BuildInput);
+crate::grpc::coded!(BuildOutput);
+crate::grpc::coded!(CertificateStatusRequest);
+crate::grpc::coded!(ChangeRootRequest);
+crate::grpc::coded!(Cluster);
+crate::grpc::coded!(CommitRequest);
+crate::grpc::coded!(ConnectNetworkRequest);
+crate::grpc::coded!(ContainerDetails);
+crate::grpc::coded!(ContainerEnd);
+crate::grpc::coded!(ContainerList);
+crate::grpc::coded!(ContainersRequest);
+crate::grpc::coded!(CreateServiceRequest);
+crate::grpc::coded!(DiagnoseProgress);
+crate::grpc::coded!(DisconnectNetworkRequest);
+crate::grpc::coded!(DomainList);
+crate::grpc::coded!(DownMessage);
+crate::grpc::coded!(Empty);
+crate::grpc::coded!(EnterMessage);
+crate::grpc::coded!(Event);
+crate::grpc::coded!(EventsRequest);
+crate::grpc::coded!(Examination);
+crate::grpc::coded!(ExamineRequest);
+crate::grpc::coded!(ExaminedReply);
+crate::grpc::coded!(ExaminedRequest);
+crate::grpc::coded!(ExplanationList);
+crate::grpc::coded!(FetchBlobRequest);
+crate::grpc::coded!(FoundImage);
+crate::grpc::coded!(GetRootCaReply);
+crate::grpc::coded!(GetRootCaRequest);
+crate::grpc::coded!(GiveWayReply);
+crate::grpc::coded!(GiveWayRequest);
+crate::grpc::coded!(ImageChunk);
+crate::grpc::coded!(ImageDetails);
+crate::grpc::coded!(ImageList);
+crate::grpc::coded!(ImageMade);
+crate::grpc::coded!(ImageProgress);
+crate::grpc::coded!(ImportPart);
+crate::grpc::coded!(InitReply);
+crate::grpc::coded!(InitRequest);
+crate::grpc::coded!(IssueCertificateReply);
+crate::grpc::coded!(IssueCertificateRequest);
+crate::grpc::coded!(JoinReply);
+crate::grpc::coded!(JoinRequest);
+crate::grpc::coded!(JoinTokens);
+crate::grpc::coded!(KillContainerRequest);
+crate::grpc::coded!(LeaveRequest);
+crate::grpc::coded!(ListTasksRequest);
+crate::grpc::coded!(LoadImageReply);
+crate::grpc::coded!(LocalNetwork);
+crate::grpc::coded!(LocalNetworkList);
+crate::grpc::coded!(LoginReply);
+crate::grpc::coded!(LoginRequest);
+crate::grpc::coded!(LogsOfTask);
+crate::grpc::coded!(LogsRequest);
+crate::grpc::coded!(NeededImagesReply);
+crate::grpc::coded!(NeededImagesRequest);
+crate::grpc::coded!(Network);
+crate::grpc::coded!(NetworkList);
+crate::grpc::coded!(NetworkSpec);
+crate::grpc::coded!(NewPayload);
+crate::grpc::coded!(NewestImageReply);
+crate::grpc::coded!(NewestImageRequest);
+crate::grpc::coded!(NodeInfo);
+crate::grpc::coded!(NodeList);
+crate::grpc::coded!(NodeView);
+crate::grpc::coded!(PathChanges);
+crate::grpc::coded!(Payload);
+crate::grpc::coded!(PayloadList);
+crate::grpc::coded!(PayloadRef);
+crate::grpc::coded!(ProposeReply);
+crate::grpc::coded!(ProposeRequest);
+crate::grpc::coded!(PruneBuildCacheRequest);
+crate::grpc::coded!(PruneImagesReply);
+crate::grpc::coded!(PruneImagesRequest);
+crate::grpc::coded!(PullImageRequest);
+crate::grpc::coded!(RaftMessage);
+crate::grpc::coded!(RaftTurn);
+crate::grpc::coded!(ReadIndexReply);
+crate::grpc::coded!(ReadIndexRequest);
+crate::grpc::coded!(ReadyReply);
+crate::grpc::coded!(ReadyRequest);
+crate::grpc::coded!(RebalancePlan);
+crate::grpc::coded!(RebalanceRequest);
+crate::grpc::coded!(Ref);
+crate::grpc::coded!(RelayReply);
+crate::grpc::coded!(RelayRequest);
+crate::grpc::coded!(RemoveContainerRequest);
+crate::grpc::coded!(RemoveImageReply);
+crate::grpc::coded!(RemoveImageRequest);
+crate::grpc::coded!(RemoveLinkRequest);
+crate::grpc::coded!(RemoveNodeRequest);
+crate::grpc::coded!(RemoveVolumeRequest);
+crate::grpc::coded!(RenameContainerRequest);
+crate::grpc::coded!(ResolveImageRequest);
+crate::grpc::coded!(ResolvedImage);
+crate::grpc::coded!(RestorePart);
+crate::grpc::coded!(RotateTokensRequest);
+crate::grpc::coded!(RunContainerRequest);
+crate::grpc::coded!(RunProgress);
+crate::grpc::coded!(SaveImagesRequest);
+crate::grpc::coded!(SearchReply);
+crate::grpc::coded!(SearchRequest);
+crate::grpc::coded!(ServiceAnswer);
+crate::grpc::coded!(ServiceList);
+crate::grpc::coded!(ServiceProgress);
+crate::grpc::coded!(ServiceView);
+crate::grpc::coded!(SetPlaceReply);
+crate::grpc::coded!(SetPlaceRequest);
+crate::grpc::coded!(StackAnswer);
+crate::grpc::coded!(StackChange);
+crate::grpc::coded!(StackPlan);
+crate::grpc::coded!(StartContainerRequest);
+crate::grpc::coded!(StopContainerRequest);
+crate::grpc::coded!(StreamData);
+crate::grpc::coded!(StreamEnd);
+crate::grpc::coded!(StreamTaken);
+crate::grpc::coded!(TagImageRequest);
+crate::grpc::coded!(Task);
+crate::grpc::coded!(TaskList);
+crate::grpc::coded!(TroubleList);
+crate::grpc::coded!(UnlockKey);
+crate::grpc::coded!(UpMessage);
+crate::grpc::coded!(UpdateClusterRequest);
+crate::grpc::coded!(UpdateContainerRequest);
+crate::grpc::coded!(UpdateNodeRequest);
+crate::grpc::coded!(UpdatePayloadRequest);
+crate::grpc::coded!(UpdateServiceRequest);
+crate::grpc::coded!(Volume);
+crate::grpc::coded!(VolumeList);
+crate::grpc::coded!(VolumeNames);
+crate::grpc::coded!(WaitContainerRequest);

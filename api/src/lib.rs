@@ -3,6 +3,7 @@
 mod convert;
 pub mod events;
 pub mod expired;
+pub mod grpc;
 pub mod identity;
 pub mod notice;
 pub mod reason;
@@ -14,8 +15,8 @@ pub mod wire;
 pub use reason::Reason;
 pub use wire::{Wire, WireError};
 
-/// The messages, clients and servers that are defined in `proto/`. After a change there, `cargo test -p rswarm-api`
-/// updates this code.
+/// The messages, clients and servers that are defined in `proto/`. After a change there,
+/// `cargo test -p rswarm-api-generator` updates this code.
 #[expect(clippy::all, reason = "generated")]
 pub mod pb {
     include!("../proto/generated.inc");

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use hyper_util::rt::TokioIo;
 use rswarm_types::examination::Validity;
 use rswarm_types::limits::{SESSION_PING_PERIOD_MS, SESSION_PING_TIMEOUT_MS};
 use rustls::client::ResolvesClientCert;
@@ -27,6 +26,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tonic::transport::{Channel, Endpoint};
 
+use crate::grpc::{self, Duplex, Opening};
 use crate::identity::{Identity, IdentityError, MANAGER_NAME, validity};
 
 /// Maximum duration of a TLS handshake.
@@ -299,9 +299,9 @@ fn lazy(
     config: impl Fn() -> Result<Arc<ClientConfig>, CredentialsError> + Send + Sync + 'static,
 ) -> Channel {
     let config = Arc::new(config);
-    let connector = tower::service_fn(move |_| {
+    let open = move || -> Opening {
         let config = Arc::clone(&config);
-        async move {
+        Box::pin(async move {
             let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
                 .await
                 .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the connection attempt timed out"))??;
@@ -312,15 +312,15 @@ fn lazy(
                 tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
                     .await
                     .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the TLS handshake timed out"))??;
-            Ok::<_, std::io::Error>(TokioIo::new(tls))
-        }
-    });
-    Endpoint::from_static("http://manager.rswarm.invalid")
+            Ok(Box::new(tls) as Box<dyn Duplex>)
+        })
+    };
+    let endpoint = Endpoint::from_static("http://manager.rswarm.invalid")
         .http2_keep_alive_interval(habits.ping_period)
         .keep_alive_timeout(habits.ping_timeout)
         .initial_stream_window_size(habits.window)
-        .initial_connection_window_size(2 * habits.window)
-        .connect_with_connector_lazy(connector)
+        .initial_connection_window_size(2 * habits.window);
+    grpc::channel(&endpoint, Box::new(open))
 }
 
 /// Accepts connections and performs their TLS handshakes, each in its own task. Their number and duration are limited.

@@ -1,11 +1,13 @@
 //! Calls to the daemon. Calls to the cluster are retried while it cannot answer.
 
+use std::convert::Infallible;
 use std::error::Error as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::{BoxFuture, Either, select};
 use rswarm_api::pb;
 use rswarm_client::{Attempts, Control, Daemon, Next, Node, channel};
 use rswarm_types::limits::CONTROL_PORT;
@@ -90,10 +92,10 @@ impl Client {
         F: AsyncFnOnce(Node, Request<Q>) -> std::result::Result<Response<A>, Status>,
     {
         let before = waits_for(self.doing.as_deref().unwrap_or("this node's daemon has not answered yet"));
-        match self.daemon.node(question, |client, request| call(client, request)).await {
+        match call(self.daemon.local(), Request::new(question)).await {
             Ok(answer) => {
                 waits_for(before);
-                Ok(answer)
+                Ok(answer.into_inner())
             }
             Err(status) => Err(self.explain(status)),
         }
@@ -108,11 +110,11 @@ impl Client {
     ///
     /// # Errors
     /// Returns the cluster's error, or the reason why it cannot answer, e.g. that it has no leader.
-    pub async fn read<Q: Clone, A, F>(&self, question: Q, call: F) -> Result<A>
+    pub fn read<Q, A, F>(&self, question: Q, call: F) -> impl Future<Output = Result<A>>
     where
-        F: AsyncFn(Control, Request<Q>) -> std::result::Result<Response<A>, Status>,
+        F: AsyncFnOnce(Control, Request<Q>) -> std::result::Result<Response<A>, Status>,
     {
-        self.repeat(question, false, call).await
+        self.repeat(question, false, call)
     }
 
     /// Changes the cluster, and retries with the same request id while it cannot answer.
@@ -120,64 +122,32 @@ impl Client {
     /// # Errors
     /// Returns the cluster's error, the reason why it cannot answer, or [`Error::OutcomeUnknown`] if the change may
     /// have succeeded.
-    pub async fn change<Q: Clone, A, F>(&self, question: Q, call: F) -> Result<A>
+    pub fn change<Q, A, F>(&self, question: Q, call: F) -> impl Future<Output = Result<A>>
     where
-        F: AsyncFn(Control, Request<Q>) -> std::result::Result<Response<A>, Status>,
+        F: AsyncFnOnce(Control, Request<Q>) -> std::result::Result<Response<A>, Status>,
     {
-        self.repeat(question, true, call).await
+        self.repeat(question, true, call)
     }
 
-    async fn repeat<Q: Clone, A, F>(&self, question: Q, is_change: bool, call: F) -> Result<A>
+    /// The compiler copies this function for each call in the program, so the work is in those that are not generic.
+    async fn repeat<Q, A, F>(&self, question: Q, is_change: bool, call: F) -> Result<A>
     where
-        F: AsyncFn(Control, Request<Q>) -> std::result::Result<Response<A>, Status>,
+        F: AsyncFnOnce(Control, Request<Q>) -> std::result::Result<Response<A>, Status>,
     {
-        let in_vain = || self.in_vain.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = in_vain().clone();
-        if let Some((_, status)) = last.filter(|(at, _)| at.elapsed() < JUST_NOW) {
-            return Err(self.explain(status));
-        }
-        let mut attempts = Attempts::new(is_change).map_err(|status| self.explain(status))?;
-        let (began, mut is_explained) = (Instant::now(), false);
-        let before = waits_for(self.doing.as_deref().unwrap_or(NO_ANSWER));
-        loop {
-            let attempt = call(self.daemon.control(), attempts.request(question.clone()));
-            // A manager without a leader waits for one before it replies. In the meantime, find out the reason.
-            let answer = match is_explained {
-                true => attempt.await,
-                false => {
-                    meanwhile(attempt, began + LOOK_AFTER, async || {
-                        is_explained = true;
-                        waits_for(self.why_no_answer().await);
-                    })
-                    .await
-                }
-            };
-            let status = match answer {
-                Ok(answer) => {
-                    waits_for(before);
-                    return Ok(answer.into_inner());
-                }
-                Err(status) => status,
-            };
-            if ssh_end().is_some() || is_turned_away(&status) {
-                return Err(self.explain(status));
+        let waiting = Waiting::begin(self, is_change)?;
+        let request = waiting.tries().attempts.request(question);
+        let Either::Left((answer, _)) = select(Box::pin(call(waiting.control(), request)), waiting.look()).await;
+        match answer {
+            Ok(answer) => {
+                waits_for(waiting.before.as_str());
+                Ok(answer.into_inner())
             }
-            let pause = match attempts.next(&status) {
-                Next::Retry(pause) => pause,
-                Next::Fail => return Err(self.explain(status)),
-                Next::GiveUp => {
-                    *in_vain() = Some((Instant::now(), status.clone()));
-                    return Err(match self.explain(status) {
-                        Error::OutcomeUnknown(why) => Error::OutcomeUnknown(why),
-                        error if attempts.is_uncertain() => Error::OutcomeUnknown(error.to_string()),
-                        error => error,
-                    });
-                }
-            };
-            waits_for(status.message());
-            is_explained = true;
-            tokio::time::sleep(pause).await;
+            Err(status) => Err(waiting.error(status)),
         }
+    }
+
+    fn in_vain(&self) -> MutexGuard<'_, Option<(Instant, Status)>> {
+        self.in_vain.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the reason why a call has no answer yet, as far as this node knows it.
@@ -218,16 +188,76 @@ impl Client {
     }
 }
 
-/// Waits for an answer. If there is none at the time `at`, runs `look` once and then continues to wait.
-async fn meanwhile<A>(answer: impl Future<Output = A>, at: Instant, look: impl AsyncFnOnce()) -> A {
-    let mut answer = std::pin::pin!(answer);
-    tokio::select! {
-        biased;
-        answer = &mut answer => return answer,
-        () = tokio::time::sleep_until(at) => {}
+/// A call to the cluster that has no answer yet.
+struct Waiting<'a> {
+    client: &'a Client,
+    /// The progress message from before the call.
+    before: String,
+    tries: Arc<Mutex<Tries>>,
+}
+
+struct Tries {
+    attempts: Attempts,
+    /// The decision after the latest failed attempt.
+    last: Option<Next>,
+}
+
+impl<'a> Waiting<'a> {
+    fn begin(client: &'a Client, is_change: bool) -> Result<Self> {
+        let last = client.in_vain().clone();
+        if let Some((_, status)) = last.filter(|(at, _)| at.elapsed() < JUST_NOW) {
+            return Err(client.explain(status));
+        }
+        let attempts = Attempts::new(is_change).map_err(|status| client.explain(status))?;
+        let before = waits_for(client.doing.as_deref().unwrap_or(NO_ANSWER));
+        Ok(Self { client, before, tries: Arc::new(Mutex::new(Tries { attempts, last: None })) })
     }
-    look().await;
-    answer.await
+
+    fn tries(&self) -> MutexGuard<'_, Tries> {
+        self.tries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a client that retries the call, and shows the reason as the progress message.
+    fn control(&self) -> Control {
+        let tries = Arc::clone(&self.tries);
+        self.client.daemon.control().retrying(Arc::new(move |status| {
+            let mut tries = tries.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_hopeless = ssh_end().is_some() || is_turned_away(status);
+            let next = if is_hopeless { Next::Fail } else { tries.attempts.next(status) };
+            tries.last = Some(next);
+            let Next::Retry(pause) = next else { return None };
+            waits_for(status.message());
+            Some(pause)
+        }))
+    }
+
+    /// Finds out why the first attempt takes so long. A manager without a leader waits for one before it replies.
+    fn look(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(async move {
+            tokio::time::sleep(LOOK_AFTER).await;
+            let is_first = || self.tries().last.is_none();
+            if is_first() {
+                let why = self.client.why_no_answer().await;
+                if is_first() {
+                    waits_for(why);
+                }
+            }
+            std::future::pending().await
+        })
+    }
+
+    fn error(&self, status: Status) -> Error {
+        let tries = self.tries();
+        if tries.last != Some(Next::GiveUp) {
+            return self.client.explain(status);
+        }
+        *self.client.in_vain() = Some((Instant::now(), status.clone()));
+        match self.client.explain(status) {
+            Error::OutcomeUnknown(why) => Error::OutcomeUnknown(why),
+            error if tries.attempts.is_uncertain() => Error::OutcomeUnknown(error.to_string()),
+            error => error,
+        }
+    }
 }
 
 /// Repeats a change if the object was changed between reading and writing it. `change` must read the object again.
@@ -338,18 +368,21 @@ mod tests {
         assert!(text.contains("rswarm daemon") && text.contains("systemctl start rswarm"), "{text}");
     }
 
-    #[tokio::test]
-    async fn a_slow_call_prints_a_notice_and_keeps_waiting() {
-        let mut told = 0;
-        assert_eq!(meanwhile(async { 1 }, Instant::now() + Duration::from_secs(1), async || told += 1).await, 1);
-        assert_eq!(told, 0, "an answer in time needs no words");
-        let (answer, receiver) = tokio::sync::oneshot::channel();
-        let got = meanwhile(receiver, Instant::now(), async || {
-            told += 1;
-            answer.send(2).unwrap();
-        });
-        assert_eq!(got.await, Ok(2));
-        assert_eq!(told, 1);
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_call_says_why_it_waits_and_still_returns_its_answer() {
+        let silent = channel(std::future::pending::<std::io::Result<tokio::io::DuplexStream>>);
+        let host = Host::Socket("unused".into());
+        let client = Client { daemon: Daemon::new(silent), host, doing: None, in_vain: Arc::default() };
+        let shown_after = async |time| {
+            let call = async |_, _| {
+                waits_for("nothing new");
+                tokio::time::sleep(time).await;
+                Ok(Response::new(waits_for("")))
+            };
+            client.read((), call).await.unwrap()
+        };
+        assert_eq!(shown_after(LOOK_AFTER / 2).await, "nothing new");
+        assert_eq!(shown_after(SILENCE_MAX).await, NO_ANSWER);
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use hyper_util::rt::TokioIo;
+use rswarm_api::grpc::{self, Duplex, Opening};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
@@ -17,12 +17,12 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     F: Future<Output = io::Result<S>> + Send + 'static,
 {
-    let connector = tower::service_fn(move |_| {
+    let open = move || -> Opening {
         let opened = open();
-        async move { opened.await.map(TokioIo::new) }
-    });
-    // The connector ignores this address.
-    Endpoint::from_static("http://rswarm").connect_with_connector_lazy(connector)
+        Box::pin(async move { Ok(Box::new(opened.await?) as Box<dyn Duplex>) })
+    };
+    // `open` ignores this address.
+    grpc::channel(&Endpoint::from_static("http://rswarm"), Box::new(open))
 }
 
 /// Creates a connection to the socket of a daemon on this machine.

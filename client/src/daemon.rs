@@ -1,5 +1,7 @@
 //! Calls the daemon, and retries while the cluster cannot answer.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use rswarm_api::pb;
 use rswarm_api::pb::control_api_client::ControlApiClient;
 use rswarm_api::pb::node_api_client::NodeApiClient;
@@ -39,6 +41,11 @@ impl Daemon {
         call(self.node.clone(), Request::new(question)).await.map(Response::into_inner)
     }
 
+    /// Returns the client for calls to this node.
+    pub fn local(&self) -> Node {
+        self.node.clone()
+    }
+
     /// Returns the client for calls to the cluster that must not be retried.
     pub fn control(&self) -> Control {
         self.control.clone()
@@ -48,11 +55,15 @@ impl Daemon {
     ///
     /// # Errors
     /// Returns the cluster's error, or an error that there is no leader.
-    pub async fn read<Q: Clone, A, F>(&self, question: Q, call: impl Fn(Control, Request<Q>) -> F) -> Result<A, Status>
+    pub fn read<Q, A, F>(
+        &self,
+        question: Q,
+        call: impl FnOnce(Control, Request<Q>) -> F,
+    ) -> impl Future<Output = Result<A, Status>>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.repeat(question, false, call).await
+        self.repeat(question, false, call)
     }
 
     /// Changes the cluster, and retries with the same request id while no manager can answer.
@@ -60,37 +71,39 @@ impl Daemon {
     /// # Errors
     /// Returns the reason why the cluster rejected the change, or an error that there is no leader or that the outcome
     /// is unknown.
-    pub async fn change<Q: Clone, A, F>(
+    pub fn change<Q, A, F>(
         &self,
         question: Q,
-        call: impl Fn(Control, Request<Q>) -> F,
-    ) -> Result<A, Status>
+        call: impl FnOnce(Control, Request<Q>) -> F,
+    ) -> impl Future<Output = Result<A, Status>>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.repeat(question, true, call).await
+        self.repeat(question, true, call)
     }
 
-    async fn repeat<Q: Clone, A, F>(
+    async fn repeat<Q, A, F>(
         &self,
         question: Q,
         is_change: bool,
-        call: impl Fn(Control, Request<Q>) -> F,
+        call: impl FnOnce(Control, Request<Q>) -> F,
     ) -> Result<A, Status>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let mut attempts = Attempts::new(is_change)?;
-        loop {
-            let status = match call(self.control.clone(), attempts.request(question.clone())).await {
-                Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) => status,
-            };
-            match attempts.next(&status) {
-                Next::Retry(pause) => tokio::time::sleep(pause).await,
-                Next::Fail | Next::GiveUp => return Err(status),
+        let attempts = Attempts::new(is_change)?;
+        let request = attempts.request(question);
+        call(self.retrying(attempts), request).await.map(Response::into_inner)
+    }
+
+    fn retrying(&self, attempts: Attempts) -> Control {
+        let attempts = Mutex::new(attempts);
+        self.control().retrying(Arc::new(move |status| {
+            match attempts.lock().unwrap_or_else(PoisonError::into_inner).next(status) {
+                Next::Retry(pause) => Some(pause),
+                Next::Fail | Next::GiveUp => None,
             }
-        }
+        }))
     }
 
     /// Waits until the managers have applied the cluster's autolock setting to the keys on their disks. Returns the

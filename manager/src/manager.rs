@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rswarm_api::grpc::{self, Accepted};
 use rswarm_api::pb;
 use rswarm_api::tls::{Credentials, CredentialsError, accept, node_of};
 use rswarm_raft::{
@@ -214,8 +215,7 @@ impl Manager {
             )
     }
 
-    /// Serves other nodes until `stop` is cancelled. The future is boxed, so that its code is compiled only in this
-    /// crate.
+    /// Serves other nodes until `stop` is cancelled.
     ///
     /// # Errors
     /// Returns an error if the credentials cannot be used.
@@ -228,14 +228,14 @@ impl Manager {
     ) -> Result<BoxFuture<'static, Result<(), tonic::transport::Error>>, CredentialsError> {
         let core = self.core.clone();
         let accepted = ReceiverStream::new(accept(listener, credentials.server_config()?, tasks));
-        let incoming = accepted.map(move |tls| tls.map(|tls| core.tie(node_of(&tls), tls)));
+        let incoming =
+            accepted.map(move |tls| tls.map(|tls| Box::new(core.tie(node_of(&tls), tls)) as Box<dyn Accepted>));
         let server = tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE))
             .http2_keepalive_timeout(Some(KEEPALIVE))
             .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(8 << 20)
-            .add_routes(self.routes());
-        Ok(Box::pin(server.serve_with_incoming_shutdown(incoming, stop.cancelled_owned())))
+            .initial_connection_window_size(8 << 20);
+        Ok(grpc::serve(server, self.routes(), Box::pin(incoming), stop))
     }
 
     /// Waits until the Raft engine stops, and returns the reason, such as a disk error or an impossible state.

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, TryStreamExt as _};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::Ipv6V6Only;
+use rswarm_api::grpc::{self, Accepted};
 use rswarm_api::pb::node_api_server::NodeApiServer;
 use rswarm_api::tls::{Credentials, CredentialsError};
 use rswarm_docker_api::Engine;
@@ -21,6 +22,8 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
+use tonic::transport::Server;
 
 use crate::docker_doors::DockerDoors;
 use crate::gateway::Gateway;
@@ -136,10 +139,10 @@ pub fn local(
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
     let listener = bind_unix(place).map_err(|source| ServeError::Unix { path: place.0.to_owned(), source })?;
-    let server = tonic::transport::Server::builder()
-        .add_service(NodeApiServer::new(api).max_decoding_message_size(4 << 20).max_encoding_message_size(usize::MAX))
-        .add_service(gateway)
-        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop.clone().cancelled_owned());
+    let api = NodeApiServer::new(api).max_decoding_message_size(4 << 20).max_encoding_message_size(usize::MAX);
+    let incoming = UnixListenerStream::new(listener).map_ok(|stream| Box::new(stream) as Box<dyn Accepted>);
+    let server =
+        grpc::serve(Server::builder(), Routes::new(api).add_service(gateway), Box::pin(incoming), stop.clone());
     let shown = place.0.display().to_string();
     tasks.spawn(
         async move {

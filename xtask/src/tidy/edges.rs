@@ -14,6 +14,7 @@ const LAYERS: &[(&str, u8)] = &[
     (FEATURES, 0),
     ("rswarm-types", 0),
     ("rswarm-dockerfile", 1),
+    ("rswarm-api-generator", 1),
     ("rswarm-api", 2),
     ("rswarm-gossip", 2),
     ("rswarm-metrics", 2),
