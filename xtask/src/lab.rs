@@ -33,10 +33,11 @@ pub fn program() -> Result<Command> {
     Ok(command)
 }
 
-/// Builds all programs at once, like the tests. Building a single package would compile its dependencies again with
-/// other features.
+/// Builds the programs that a lab needs, without the simulator and the benchmarks. Selecting a single package instead of
+/// the workspace would compile its dependencies again, with other features than the tests.
 pub fn build() -> Result<()> {
-    sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))
+    let programs = ["rswarm", "lab", "backend", "xtask"].map(|name| format!("--bin={name}"));
+    sh::run(sh::command("cargo", &["build", "--workspace"]).args(programs))
 }
 
 /// Returns the path of a program in the debug build.
