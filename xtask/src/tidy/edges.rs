@@ -15,6 +15,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-types", 0),
     ("rswarm-copier", 1),
     ("rswarm-dockerfile", 1),
+    ("rswarm-api-generator", 1),
     ("rswarm-api", 2),
     ("rswarm-gossip", 2),
     ("rswarm-metrics", 2),
