@@ -60,42 +60,7 @@ fn main() -> ExitCode {
         }
     };
     if let Command::Daemon(daemon) = cli.command {
-        let daemon = *daemon;
-        return rswarm_node::run_daemon(rswarm_node::DaemonOptions {
-            data_dir: daemon.data_dir,
-            run_dir: daemon.run_dir,
-            config: daemon.config,
-            validate: daemon.validate,
-            insecure_registries: daemon.insecure_registry,
-            max_layer_size: daemon.max_layer_size,
-            build_cache_max_size: daemon.build_cache_max_size,
-            build_cache_max_age: daemon.build_cache_max_age,
-            cgroup_parent: daemon.cgroup_parent,
-            runtime: daemon.runtime,
-            labels: daemon.label,
-            compat_caps: daemon.compat_caps,
-            no_new_privileges: daemon.no_new_privileges,
-            userns_remap: daemon.userns_remap,
-            tunnel_key_life: daemon.tunnel_key_life,
-            user_space_tunnels: daemon.user_space_tunnels,
-            no_fast_path: daemon.no_fast_path,
-            feature_level: daemon.feature_level,
-            advertise_addr: daemon.advertise_addr,
-            metrics_addr: daemon.metrics_addr,
-            docker_sockets: daemon.docker_socket,
-            group: daemon.group,
-            docker: rswarm_node::DockerOptions {
-                hosts: daemon.host,
-                tls_verify: daemon.tlsverify,
-                tls_ca_cert: daemon.tlscacert,
-                tls_cert: daemon.tlscert,
-                tls_key: daemon.tlskey,
-            },
-            log_level: daemon.log_level,
-            log_driver: daemon.log_driver,
-            log_opts: daemon.log_opt,
-            generic_resources: daemon.node_generic_resource,
-        });
+        return rswarm_node::run_daemon(*daemon);
     }
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,

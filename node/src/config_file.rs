@@ -1,49 +1,13 @@
 //! Reads `/etc/rswarm/config.toml`, which contains the daemon's permanent settings. docs/daemon.md describes them.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use rswarm_types::parse::nearest;
-use serde::Deserialize;
+
+use crate::DaemonOptions;
 
 /// Maximum size of the file in bytes.
 const BYTES_MAX: u64 = 1 << 20;
-
-/// Content of the file. An unknown key is an error, so that a typo cannot silently select the default.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-pub struct ConfigFile {
-    pub data_dir: Option<PathBuf>,
-    pub run_dir: Option<PathBuf>,
-    pub insecure_registries: Vec<String>,
-    pub max_layer_size: Option<String>,
-    pub build_cache_max_size: Option<String>,
-    pub build_cache_max_age: Option<String>,
-    pub cgroup_parent: Option<String>,
-    pub runtime: Option<String>,
-    pub labels: Vec<String>,
-    pub compat_caps: Option<String>,
-    pub no_new_privileges: Option<bool>,
-    pub userns_remap: Option<String>,
-    pub tunnel_key_life: Option<String>,
-    pub user_space_tunnels: Option<bool>,
-    pub no_fast_path: Option<bool>,
-    pub feature_level: Option<u32>,
-    pub advertise_addr: Option<String>,
-    pub metrics_addr: Option<String>,
-    pub docker_sockets: Vec<PathBuf>,
-    pub group: Option<String>,
-    /// From here to `tlskey`, the settings are the same as in the configuration file of Docker's daemon.
-    pub hosts: Vec<String>,
-    pub tlsverify: Option<bool>,
-    pub tlscacert: Option<PathBuf>,
-    pub tlscert: Option<PathBuf>,
-    pub tlskey: Option<PathBuf>,
-    pub log_level: Option<String>,
-    pub log_driver: Option<String>,
-    pub log_opts: BTreeMap<String, String>,
-    pub node_generic_resources: Vec<String>,
-}
 
 /// The file is not valid.
 #[derive(Debug, thiserror::Error)]
@@ -60,13 +24,13 @@ pub enum FileError {
     Line { path: PathBuf, line: usize, reason: String },
 }
 
-impl ConfigFile {
-    /// Reads the file.
+impl DaemonOptions {
+    /// Reads a configuration file.
     ///
     /// # Errors
     ///
     /// Describes the problem and the line.
-    pub fn read(path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn read(path: &Path) -> Result<Self, FileError> {
         let read_error = |source| FileError::Read { path: path.to_owned(), source };
         let length = std::fs::metadata(path).map_err(read_error)?.len();
         if length > BYTES_MAX {
@@ -77,7 +41,7 @@ impl ConfigFile {
     }
 
     /// Parses the content of the file. On an error, returns the number of the line, starting with 1, and the reason.
-    pub fn parse(text: &str) -> Result<Self, (usize, String)> {
+    pub(crate) fn parse(text: &str) -> Result<Self, (usize, String)> {
         toml::from_str(text).map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             let number = before.matches('\n').count();
@@ -168,6 +132,8 @@ mod tests {
             ("run-dir = \"/a\"\ndata_dir = \"/a\"", 2, "unknown key \"data_dir\"; did you mean \"data-dir\"?"),
             ("\n\n[log-opt]\nmax-size = \"1m\"", 3, "unknown key \"log-opt\"; did you mean \"log-opts\"?"),
             ("colour = 1", 1, "unknown key \"colour\"\n       allowed: data-dir, run-dir, "),
+            ("validate = true", 1, "unknown key \"validate\""),
+            ("config = \"/a\"", 1, "unknown key \"config\""),
             ("labels = \"a=1\"", 1, "labels is a list: labels = [\"a=1\"]"),
             ("labels = {a = \"1\"}", 1, "labels is a list: labels = [\"KEY=VALUE\"]"),
             (
@@ -193,7 +159,7 @@ mod tests {
             ("group =", 1, "group has no value"),
             ("group = \"a\"\ngroup = \"b\"", 2, "group is set twice"),
         ] {
-            let (at, why) = ConfigFile::parse(text).expect_err(text);
+            let (at, why) = DaemonOptions::parse(text).expect_err(text);
             assert!(at == line && why.starts_with(reason), "{text}: {at}: {why}");
         }
     }
@@ -201,7 +167,7 @@ mod tests {
     #[test]
     fn the_manual_has_every_key_and_no_other() {
         const PAGE: &str = include_str!("../../docs/daemon.md");
-        let (_, reason) = ConfigFile::parse("colour = 1").expect_err("no such key");
+        let (_, reason) = DaemonOptions::parse("colour = 1").expect_err("no such key");
         let known: BTreeSet<&str> = reason.split_once("allowed: ").expect("a list").1.split(", ").collect();
         let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `"));
         let shown: BTreeSet<&str> = rows.filter_map(|row| row.split('`').next()).collect();
@@ -213,10 +179,10 @@ mod tests {
         const PAGE: &str = include_str!("../../docs/daemon.md");
         const PACKAGED: &str = include_str!("../../dist/package/config.toml");
         let example = PAGE.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example");
-        ConfigFile::parse(example).expect("the manual's");
+        DaemonOptions::parse(example).expect("the manual's");
         let settings = |line: &str| line.strip_prefix('#').filter(|line| !line.starts_with(' ')).map(str::to_owned);
         let packaged: Vec<String> = PACKAGED.lines().filter_map(settings).collect();
         assert!(packaged.len() > 3, "{packaged:?}");
-        ConfigFile::parse(&packaged.join("\n")).expect("the packages'");
+        DaemonOptions::parse(&packaged.join("\n")).expect("the packages'");
     }
 }

@@ -31,10 +31,10 @@ use crate::local::LocalApi;
 use crate::membership::owner::Owner;
 use crate::membership::requests::{Membership, Message};
 use crate::membership::resume;
-use crate::options::{DaemonOptions, Settings};
+use crate::options::Settings;
 use crate::recovery::finding::look_up_managers;
 use crate::remap::Remap;
-use crate::{open_files, serve, shutdown};
+use crate::{DaemonOptions, open_files, serve, shutdown};
 
 /// Log targets of this program's crates.
 const OUR_CRATES: &str = "rswarm_node=LEVEL,rswarm_manager=LEVEL,rswarm_worker=LEVEL,rswarm_overlay=LEVEL,rswarm_edge=LEVEL,\

@@ -44,18 +44,6 @@ pub enum DoorsError {
 }
 
 impl DockerOptions {
-    /// Merges the flags with the configuration file. Flags override the file, but the hosts of both are used.
-    #[must_use]
-    pub fn over(self, file: Self) -> Self {
-        Self {
-            hosts: [file.hosts, self.hosts].concat(),
-            tls_verify: self.tls_verify.or(file.tls_verify),
-            tls_ca_cert: self.tls_ca_cert.or(file.tls_ca_cert),
-            tls_cert: self.tls_cert.or(file.tls_cert),
-            tls_key: self.tls_key.or(file.tls_key),
-        }
-    }
-
     /// Validates the addresses and the TLS settings.
     ///
     /// # Errors

@@ -15,7 +15,8 @@ pub fn ensure() -> Result<(), MembershipError> {
     }
 }
 
-fn too_old(release: &str) -> Option<String> {
+/// Describes the problem if a kernel with this release is too old.
+pub fn too_old(release: &str) -> Option<String> {
     let (major, minor) = OLDEST;
     let is_old = version(release).is_some_and(|version| version < OLDEST);
     is_old.then(|| {

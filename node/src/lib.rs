@@ -6,6 +6,7 @@ pub mod life;
 
 mod config_file;
 mod daemon;
+mod daemon_options;
 mod docker_doors;
 mod options;
 
@@ -38,9 +39,10 @@ mod serve;
 mod shutdown;
 
 pub use daemon::run_daemon;
+pub use daemon_options::DaemonOptions;
 pub use describe::VERSION;
-pub use docker_doors::DockerOptions;
+pub use kernel::too_old as kernel_problem;
 pub use membership::leaving::ask_for_role;
 pub use membership::runner;
-pub use options::{CONFIG_FILE, ConfigProblem, DATA_DIR, DaemonOptions, RUN_DIR, check_config};
+pub use options::{CONFIG_FILE, ConfigProblem, DATA_DIR, RUN_DIR, check_config};
 pub use recovery::force::refuse_if_led;

@@ -14,8 +14,9 @@ use rswarm_types::node::GenericResource;
 use rswarm_types::parse::{format_duration, parse_bytes, parse_duration};
 use rswarm_types::spec::LogDriver;
 
+use crate::DaemonOptions;
 use crate::address::{self, AddressError};
-use crate::config_file::{ConfigFile, FileError};
+use crate::config_file::FileError;
 use crate::docker_doors::{DockerDoors, DockerOptions, DoorsError};
 use crate::remap::{Remap, RemapError};
 
@@ -35,61 +36,6 @@ const KEY_LIFE_MIN: Duration = Duration::from_secs(8);
 const LOG_LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
 /// Default group whose members may use the daemon's sockets, if it exists.
 const GROUP: &str = "rswarm";
-
-/// Flags of `rswarm daemon`. `None` and empty values mean that the flag was not given.
-#[derive(Clone, Debug, Default)]
-pub struct DaemonOptions {
-    pub data_dir: Option<PathBuf>,
-    pub run_dir: Option<PathBuf>,
-    pub config: Option<PathBuf>,
-    /// Only validate the flags and the file.
-    pub validate: bool,
-    /// Insecure registries, each as `HOST[:PORT]` or a network. Loopback addresses are always allowed.
-    pub insecure_registries: Vec<String>,
-    /// Maximum size of an unpacked image layer, e.g. `100g`.
-    pub max_layer_size: Option<String>,
-    /// Maximum size of the build cache, e.g. `20g`.
-    pub build_cache_max_size: Option<String>,
-    /// Time after which unused records of the build cache are removed, e.g. `168h`.
-    pub build_cache_max_age: Option<String>,
-    pub cgroup_parent: Option<String>,
-    /// Container runtime: empty for the embedded one, `runc`, `crun`, or a path.
-    pub runtime: Option<String>,
-    /// `KEY=VALUE`.
-    pub labels: Vec<String>,
-    /// Set of default capabilities: `docker` means Docker's 14.
-    pub compat_caps: Option<String>,
-    /// Whether programs in containers are prevented from gaining privileges.
-    pub no_new_privileges: Option<bool>,
-    /// Owner of the ids for containers' users: `default`, `USER` or `USER:GROUP`; empty means no user namespaces.
-    pub userns_remap: Option<String>,
-    /// Lifetime of keys for encrypted networks, e.g. `168h`.
-    pub tunnel_key_life: Option<String>,
-    /// Whether encrypted networks use the implementation in user space instead of the kernel's WireGuard.
-    pub user_space_tunnels: Option<bool>,
-    /// Whether container networks do without eBPF programs.
-    pub no_fast_path: Option<bool>,
-    /// Maximum feature level that the node reports.
-    pub feature_level: Option<u32>,
-    /// Advertised address, if `init` or `join` did not set one, or if that one is outdated.
-    pub advertise_addr: Option<String>,
-    /// Address for Prometheus, as `IP:PORT`; empty means none.
-    pub metrics_addr: Option<String>,
-    /// Additional sockets for Docker's clients, besides the one in `run_dir`.
-    pub docker_sockets: Vec<PathBuf>,
-    /// Name or id of the group whose members may use the sockets; empty means only root.
-    pub group: Option<String>,
-    /// Additional addresses of the Docker API.
-    pub docker: DockerOptions,
-    /// Log level (`error`, `warn`, `info`, `debug`, `trace` or `off`), or a filter for `tracing`.
-    pub log_level: Option<String>,
-    /// Default log driver for containers.
-    pub log_driver: Option<String>,
-    /// `KEY=VALUE`.
-    pub log_opts: Vec<String>,
-    /// Generic resources, each as `KIND=COUNT` or `KIND=NAME`.
-    pub generic_resources: Vec<String>,
-}
 
 /// A flag or the configuration file is not valid.
 #[derive(Debug, thiserror::Error)]
@@ -212,10 +158,10 @@ impl Settings {
     /// Returns the first invalid setting.
     pub fn load(options: DaemonOptions) -> Result<Self, OptionsError> {
         let path = options.config.clone().or_else(|| Some(CONFIG_FILE.into()).filter(|path: &PathBuf| path.exists()));
-        let Some(path) = path else { return merge(options, ConfigFile::default()) };
-        let file = ConfigFile::read(&path)?;
+        let Some(path) = path else { return merge(options, DaemonOptions::default()) };
+        let file = DaemonOptions::read(&path)?;
         let flags = options.clone();
-        merge(options, file).map_err(|error| match merge(flags, ConfigFile::default()) {
+        merge(options, file).map_err(|error| match merge(flags, DaemonOptions::default()) {
             Ok(_) => OptionsError::InFile { path, problem: Box::new(error) },
             Err(_) => error,
         })
@@ -233,16 +179,16 @@ fn key_life(text: Option<&str>) -> Result<Duration, OptionsError> {
     }
 }
 
-fn merge(options: DaemonOptions, file: ConfigFile) -> Result<Settings, OptionsError> {
-    let mut registries = file.insecure_registries;
-    registries.extend(options.insecure_registries);
+fn merge(options: DaemonOptions, file: DaemonOptions) -> Result<Settings, OptionsError> {
+    let mut registries = file.insecure_registry;
+    registries.extend(options.insecure_registry);
     if let Some(wrong) = registries.iter().find(|registry| !RegistryPolicy::is_valid_insecure(registry)) {
         return Err(OptionsError::Registry(wrong.clone()));
     }
     let max_layer_size = options.max_layer_size.or(file.max_layer_size).map(|text| parse_bytes(&text)).transpose();
     let max_layer_size = max_layer_size.map_err(|e| OptionsError::MaxLayerSize(e.to_string()))?.map(|size| size.0);
     let mut labels = BTreeMap::new();
-    for text in file.labels.iter().chain(&options.labels) {
+    for text in file.label.iter().chain(&options.label) {
         let (key, value) = text.split_once('=').unwrap_or((text, ""));
         if key.is_empty() {
             return Err(OptionsError::Label(text.clone()));
@@ -255,9 +201,9 @@ fn merge(options: DaemonOptions, file: ConfigFile) -> Result<Settings, OptionsEr
     }
     let log_level = options.log_level.or(file.log_level).unwrap_or_else(|| "info".into());
     check_log_level(&log_level)?;
-    let mut generic = file.node_generic_resources;
-    generic.extend(options.generic_resources);
-    let log_driver = log_driver(options.log_driver.or(file.log_driver), file.log_opts, &options.log_opts)?;
+    let mut generic = file.node_generic_resource;
+    generic.extend(options.node_generic_resource);
+    let log_driver = log_driver(options.log_driver.or(file.log_driver), file.log_opts, &options.log_opt)?;
     let default_capabilities = match options.compat_caps.or(file.compat_caps).as_deref() {
         None => DefaultCapabilities::Own,
         Some("docker") => DefaultCapabilities::Docker,
@@ -276,19 +222,19 @@ fn merge(options: DaemonOptions, file: ConfigFile) -> Result<Settings, OptionsEr
     let metrics_addr = options.metrics_addr.or(file.metrics_addr).filter(|text| !text.is_empty());
     let parse = |text: String| rswarm_metrics::parse_address(&text).ok_or(OptionsError::MetricsAddr(text));
     let metrics_addr = metrics_addr.map(parse).transpose()?;
-    let mut docker_sockets = [file.docker_sockets, options.docker_sockets].concat();
+    let mut docker_sockets = [file.docker_socket, options.docker_socket].concat();
     if let Some(wrong) = docker_sockets.iter().find(|path| !path.is_absolute()) {
         return Err(OptionsError::DockerSocket(wrong.clone()));
     }
     let group = socket_group(options.group.or(file.group))?;
-    let of_file = DockerOptions {
-        hosts: file.hosts,
-        tls_verify: file.tlsverify,
-        tls_ca_cert: file.tlscacert,
-        tls_cert: file.tlscert,
-        tls_key: file.tlskey,
+    let docker = DockerOptions {
+        hosts: [file.host, options.host].concat(),
+        tls_verify: options.tlsverify.or(file.tlsverify),
+        tls_ca_cert: options.tlscacert.or(file.tlscacert),
+        tls_cert: options.tlscert.or(file.tlscert),
+        tls_key: options.tlskey.or(file.tlskey),
     };
-    let mut docker = options.docker.over(of_file).doors()?;
+    let mut docker = docker.doors()?;
     docker_sockets.append(&mut docker.sockets);
     docker.sockets = docker_sockets;
     let tunnel_key_life = key_life(options.tunnel_key_life.or(file.tunnel_key_life).as_deref())?;
@@ -339,7 +285,7 @@ pub enum ConfigProblem {
 ///
 /// See [`ConfigProblem`].
 pub fn check_config(text: &str) -> Result<(), ConfigProblem> {
-    let file = ConfigFile::parse(text).map_err(|(_, reason)| ConfigProblem::Key(reason))?;
+    let file = DaemonOptions::parse(text).map_err(|(_, reason)| ConfigProblem::Key(reason))?;
     let merged = merge(DaemonOptions::default(), file);
     merged.map(drop).map_err(|error| ConfigProblem::Value(error.to_string().replacen("--", "", 1)))
 }
@@ -399,8 +345,8 @@ fn find_runtime(name: &str) -> Result<Option<PathBuf>, OptionsError> {
 mod tests {
     use super::*;
 
-    fn file(text: &str) -> Result<ConfigFile, String> {
-        ConfigFile::parse(text).map_err(|(line, reason)| format!("{line}: {reason}"))
+    fn file(text: &str) -> Result<DaemonOptions, String> {
+        DaemonOptions::parse(text).map_err(|(line, reason)| format!("{line}: {reason}"))
     }
 
     #[test]
@@ -409,8 +355,8 @@ mod tests {
             .expect("valid");
         let options = DaemonOptions {
             data_dir: Some("/b".into()),
-            insecure_registries: vec!["two".into()],
-            labels: vec!["b=3".into()],
+            insecure_registry: vec!["two".into()],
+            label: vec!["b=3".into()],
             ..DaemonOptions::default()
         };
         let settings = merge(options, parsed).expect("valid");
@@ -430,14 +376,14 @@ mod tests {
         let options = DaemonOptions { config: Some(path.clone()), ..DaemonOptions::default() };
         let begin = format!("{}: invalid log-level \"loud\"", path.display());
         assert!(load(options.clone()).starts_with(&begin));
-        let flag = load(DaemonOptions { labels: vec!["=1".into()], ..options });
+        let flag = load(DaemonOptions { label: vec!["=1".into()], ..options });
         assert!(flag.starts_with("invalid --label \"=1\""), "{flag}");
     }
 
     #[test]
     fn the_socket_group_must_exist() {
         let group = |name: &str| {
-            merge(DaemonOptions { group: Some(name.into()), ..DaemonOptions::default() }, ConfigFile::default())
+            merge(DaemonOptions { group: Some(name.into()), ..DaemonOptions::default() }, DaemonOptions::default())
                 .map(|settings| settings.group)
                 .map_err(|error| error.to_string())
         };
@@ -453,19 +399,19 @@ mod tests {
         let with = |change: fn(&mut DaemonOptions)| {
             let mut options = DaemonOptions::default();
             change(&mut options);
-            merge(options, ConfigFile::default()).expect_err("wrong").to_string()
+            merge(options, DaemonOptions::default()).expect_err("wrong").to_string()
         };
         assert!(with(|o| o.cgroup_parent = Some("x".into())).contains("--cgroup-parent \"x\""));
-        assert!(with(|o| o.insecure_registries = vec!["http://x".into()]).contains("--insecure-registry"));
-        assert!(with(|o| o.insecure_registries = vec!["10.0.0.0/99".into()]).contains("10.0.0.0/99"));
+        assert!(with(|o| o.insecure_registry = vec!["http://x".into()]).contains("--insecure-registry"));
+        assert!(with(|o| o.insecure_registry = vec!["10.0.0.0/99".into()]).contains("10.0.0.0/99"));
         assert!(with(|o| o.max_layer_size = Some("much".into())).contains("--max-layer-size"));
         assert!(with(|o| o.runtime = Some("no-such-runtime".into())).contains("--runtime"));
         assert!(with(|o| o.feature_level = Some(0)).contains("--feature-level 0: this version knows the levels 1 to"));
         assert!(with(|o| o.feature_level = Some(99)).contains("--feature-level 99"));
-        assert!(with(|o| o.labels = vec!["=1".into()]).contains("--label"));
+        assert!(with(|o| o.label = vec!["=1".into()]).contains("--label"));
         assert!(with(|o| o.advertise_addr = Some("eth0:x".into())).contains("--advertise-addr \"eth0:x\""));
         assert!(with(|o| o.metrics_addr = Some("9323".into())).contains("--metrics-addr \"9323\": must be IP:PORT"));
-        assert!(with(|o| o.docker_sockets = vec!["docker.sock".into()]).contains("--docker-socket \"docker.sock\""));
+        assert!(with(|o| o.docker_socket = vec!["docker.sock".into()]).contains("--docker-socket \"docker.sock\""));
         assert!(with(|o| o.compat_caps = Some("podman".into())).contains("--compat-caps \"podman\""));
         assert!(
             with(|o| o.tunnel_key_life = Some("1s".into())).contains("--tunnel-key-life \"1s\": must be at least 8s")
@@ -473,7 +419,7 @@ mod tests {
         assert!(with(|o| o.tunnel_key_life = Some("soon".into())).contains("--tunnel-key-life \"soon\""));
         for (level, word) in [("loud", "loud"), ("info,loud", "loud"), ("", ""), ("4", "4"), ("debug,", "")] {
             let error =
-                merge(DaemonOptions { log_level: Some(level.into()), ..Default::default() }, ConfigFile::default());
+                merge(DaemonOptions { log_level: Some(level.into()), ..Default::default() }, DaemonOptions::default());
             let text = error.expect_err(level).to_string();
             assert!(text.contains(&format!("invalid --log-level \"{level}\": \"{word}\" is no level")), "{text}");
             assert!(text.contains("error, warn, info, debug, trace, off, or a filter"), "{text}");
@@ -484,7 +430,7 @@ mod tests {
     fn log_levels_and_filters_are_accepted() {
         for level in ["error", "WARN", "off", "info,rswarm_raft=debug", "rswarm_raft[span]=trace", "info, h2=off"] {
             let options = DaemonOptions { log_level: Some(level.into()), ..Default::default() };
-            assert_eq!(merge(options, ConfigFile::default()).expect(level).log_level, level);
+            assert_eq!(merge(options, DaemonOptions::default()).expect(level).log_level, level);
         }
     }
 

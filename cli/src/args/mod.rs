@@ -13,7 +13,6 @@ pub mod completion;
 pub mod container;
 pub mod container_flags;
 pub mod context;
-pub mod daemon;
 pub mod edge;
 pub mod enter;
 pub mod events;
@@ -111,7 +110,7 @@ impl Addressee {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    Daemon(Box<daemon::Daemon>),
+    Daemon(Box<rswarm_node::DaemonOptions>),
     Init(cluster::Init),
     Join(cluster::Join),
     JoinToken(cluster::JoinToken),

@@ -1,13 +1,18 @@
-//! Arguments of `rswarm daemon`.
+//! The daemon's settings as the user wrote them. Each field is both a flag of `rswarm daemon` and a key of the
+//! configuration file, and its comment is the flag's help. `None` and empty lists mean "not set".
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
+use serde::Deserialize;
 
 /// Run the daemon
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default, Deserialize)]
 #[command(after_help = "Example:\n  rswarm daemon --label zone=a --insecure-registry registry:5000")]
-pub struct Daemon {
+// An unknown key is an error, so that a typo cannot silently select the default.
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+pub struct DaemonOptions {
     /// Folder for images, volumes and the cluster's state [default: /var/lib/rswarm]
     #[arg(long, value_name = "PATH")]
     pub data_dir: Option<PathBuf>,
@@ -16,12 +21,15 @@ pub struct Daemon {
     pub run_dir: Option<PathBuf>,
     /// Configuration file, which flags override [default: /etc/rswarm/config.toml, if it exists]
     #[arg(long, value_name = "PATH")]
+    #[serde(skip)]
     pub config: Option<PathBuf>,
     /// Validate the flags and the configuration file, and exit
     #[arg(long)]
+    #[serde(skip)]
     pub validate: bool,
     /// Allow plain HTTP and untrusted certificates for a registry or a network; loopback addresses are always allowed
     #[arg(long, value_name = "HOST[:PORT]|CIDR")]
+    #[serde(rename = "insecure-registries")]
     pub insecure_registry: Vec<String>,
     /// Maximum size of an unpacked image layer, e.g. 100g [default: the size of the disk]
     #[arg(long, value_name = "SIZE")]
@@ -40,6 +48,7 @@ pub struct Daemon {
     pub runtime: Option<String>,
     /// Add a label to this node; constraints use it as engine.labels.KEY
     #[arg(long, value_name = "KEY=VALUE")]
+    #[serde(rename = "labels")]
     pub label: Vec<String>,
     /// Set the default capabilities of containers; docker adds AUDIT_WRITE and MKNOD
     #[arg(long, value_name = "ENGINE")]
@@ -70,6 +79,7 @@ pub struct Daemon {
     pub metrics_addr: Option<String>,
     /// Additional socket for Docker's clients, e.g. /var/run/docker.sock
     #[arg(long, value_name = "PATH")]
+    #[serde(rename = "docker-sockets")]
     pub docker_socket: Vec<PathBuf>,
     /// Group whose members may use the daemon's sockets, and thereby become root; "" = only root [default: rswarm, if
     /// it exists]
@@ -77,6 +87,7 @@ pub struct Daemon {
     pub group: Option<String>,
     /// Additional address for Docker's clients, as in dockerd: tcp://IP[:PORT] or unix:///PATH
     #[arg(long, short = 'H', value_name = "HOST")]
+    #[serde(rename = "hosts")]
     pub host: Vec<String>,
     /// Require client certificates on tcp:// addresses; with =false, anyone who can reach the port has full access
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
@@ -93,13 +104,18 @@ pub struct Daemon {
     /// Log level: error, warn, info, debug, trace, off, or a filter such as info,rswarm_raft=debug [default: info]
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Add a generic resource for "service create --generic-resource", e.g. ssd=2, or gpu=NAME once for each device
-    #[arg(long, value_name = "KIND=VALUE")]
-    pub node_generic_resource: Vec<String>,
     /// Default log driver for containers [default: json-file]
-    #[arg(long, value_name = "DRIVER")]
+    #[arg(long, value_name = "DRIVER", display_order = 100)]
     pub log_driver: Option<String>,
     /// Default log driver option
-    #[arg(long, value_name = "KEY=VALUE")]
+    #[arg(long, value_name = "KEY=VALUE", display_order = 101)]
+    #[serde(skip)]
     pub log_opt: Vec<String>,
+    /// The file has the options of the log driver as a table.
+    #[arg(skip)]
+    pub log_opts: BTreeMap<String, String>,
+    /// Add a generic resource for "service create --generic-resource", e.g. ssd=2, or gpu=NAME once for each device
+    #[arg(long, value_name = "KIND=VALUE")]
+    #[serde(rename = "node-generic-resources")]
+    pub node_generic_resource: Vec<String>,
 }
