@@ -47,7 +47,7 @@ async fn find(
         // As in Docker, an image of another platform is used unless the build asks for a certain one.
         let is_asked = !build.request.platform.is_empty() || !is_native;
         let fits = |image: &BaseImage| !is_asked || is_same_platform(&image.platform(), &name.platform);
-        let newest = match build.worker.cluster_images() {
+        let newest = match (build.here.cluster_images)() {
             Some(cluster) => {
                 cluster.fetch(full, ImageUse::Build(&name.platform), |step| report(log, step)).boxed().await
             }

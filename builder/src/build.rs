@@ -9,7 +9,6 @@ use rswarm_api::pb::build_output::Output;
 use rswarm_client::now_ns;
 use rswarm_dockerfile::{ImageName, Lines, Plan, Planned};
 use rswarm_image::{Digest, Layer};
-use rswarm_worker::Worker;
 use tokio::sync::Barrier;
 
 use crate::base_image::{self, BaseImage};
@@ -24,12 +23,13 @@ use crate::failure::{Failure, Result, blocking};
 use crate::progress::StepLog;
 use crate::request::{Settings, check_entitlements};
 use crate::stage::Stages;
+use crate::this_node::ThisNode;
 use crate::{emulator, export};
 
 /// A running build for one platform.
 pub struct Build {
     pub shared: Arc<Shared>,
-    pub worker: Worker,
+    pub here: ThisNode,
     pub client: Client,
     pub request: pb::BuildRequest,
     pub settings: Settings,
@@ -50,14 +50,14 @@ impl Build {
     /// Returns the result, with the layers of all steps.
     pub async fn run(
         shared: &Arc<Shared>,
-        worker: Worker,
+        here: ThisNode,
         request: pb::BuildRequest,
         client: &Client,
         gate: Option<Arc<Barrier>>,
     ) -> std::result::Result<(pb::BuildResult, Vec<Layer>), pb::BuildFailure> {
         let build = Self {
             shared: Arc::clone(shared),
-            worker,
+            here,
             client: client.clone(),
             settings: Settings::of(&request)?,
             contexts: Contexts::new(&request)?,

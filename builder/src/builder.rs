@@ -27,6 +27,7 @@ use crate::failure::Failure;
 use crate::limits::{CACHE_DISK_SHARE, RUNS_AT_ONCE, TRIM_PAUSE, TRIM_PERIOD};
 use crate::scratch::{Scratch, ScratchSpace};
 use crate::seen::SeenInstructions;
+use crate::this_node::ThisNode;
 use crate::{forward, platforms, run};
 
 /// The parts and settings of a node that builds need.
@@ -140,13 +141,13 @@ impl Builder {
         request: pb::BuildRequest,
         input: BoxStream<'static, pb::BuildInput>,
     ) -> BoxStream<'static, pb::BuildOutput> {
-        self.start(worker, request, input, true)
+        self.start(ThisNode::of(worker), request, input, true)
     }
 
     /// With `may_forward`, another node builds if the request names it or needs its platform.
     pub(crate) fn start(
         &self,
-        worker: Worker,
+        here: ThisNode,
         request: pb::BuildRequest,
         input: BoxStream<'static, pb::BuildInput>,
         may_forward: bool,
@@ -155,10 +156,9 @@ impl Builder {
         let (client, messages) = Client::new(shared.config.stop.child_token());
         let building = async move {
             let names = if request.keeps_image && !request.is_check { request.tags.clone() } else { Vec::new() };
-            let publisher = worker.clone();
             let work = async {
                 tokio::select! {
-                    ended = platforms::build(&shared, &worker, request, &client, may_forward).boxed() => ended,
+                    ended = platforms::build(&shared, &here, request, &client, may_forward).boxed() => ended,
                     () = client.listen(input) => Err(Failure::cancelled().into()),
                 }
             };
@@ -171,7 +171,7 @@ impl Builder {
             };
             client.ended().cancel();
             if let Ok(result) = &ended {
-                shared.cluster.publish(&publisher, &names, &result.digest).await;
+                shared.cluster.publish(&here, &names, &result.digest).await;
             }
             match &ended {
                 Ok(result) => tracing::info!(image = result.id, "build succeeded"),

@@ -22,7 +22,7 @@ use rswarm_image::{
 use rswarm_types::NodeId;
 use rswarm_types::level::{BUILD_LEVEL, CACHE_LOCATION_LEVEL};
 use rswarm_types::parse::ImageName;
-use rswarm_worker::{Caller, NewestError, Worker};
+use rswarm_worker::{Caller, NewestError};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -39,6 +39,7 @@ use crate::failure::{Failure, Result, blocking};
 use crate::limits::{CACHE_NODES_MAX, CLUSTER_TIMEOUT, IMAGE_POLL, PIECE_BYTES, TRANSFER_SILENCE_MAX};
 use crate::progress::StepLog;
 use crate::request::platform;
+use crate::this_node::ThisNode;
 
 /// The other nodes of the cluster. Cheap to clone.
 #[derive(Clone)]
@@ -121,7 +122,7 @@ impl Cluster {
     }
 
     /// Returns the node that builds an image, or `None` for this node.
-    pub async fn choose(&self, worker: &Worker, request: &pb::BuildRequest) -> Result<Option<Node>> {
+    pub async fn choose(&self, here: &ThisNode, request: &pb::BuildRequest) -> Result<Option<Node>> {
         let platform = platform(request)?;
         if !request.node.is_empty() {
             let found = self
@@ -131,7 +132,7 @@ impl Cluster {
             let node =
                 Node::of(found.map_err(|status| Failure::invalid(format!("invalid --on: {}", status.message())))?);
             let node = node.ok_or_else(|| Failure::new(format!("node {} has never connected", request.node)))?;
-            return Ok(Some(node).filter(|node| node.id != worker.node().to_string()));
+            return Ok(Some(node).filter(|node| node.id != here.id.to_string()));
         }
         if can_run(&platform) {
             return Ok(None);
@@ -144,8 +145,8 @@ impl Cluster {
 
     /// Waits until the managers know the names of a new image. Otherwise, a service that is updated right after the
     /// build could get the previous image with such a name.
-    pub async fn publish(&self, worker: &Worker, names: &[String], digest: &str) {
-        let (Some(images), Some(first)) = (worker.cluster_images(), names.first()) else { return };
+    pub async fn publish(&self, here: &ThisNode, names: &[String], digest: &str) {
+        let (Some(images), Some(first)) = ((here.cluster_images)(), names.first()) else { return };
         match Box::pin(images.publish(names)).await {
             Ok(()) => {}
             Err(NewestError::Unsupported) => self.await_image(first, digest).await,

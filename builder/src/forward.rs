@@ -19,6 +19,7 @@ use crate::cluster::Node;
 use crate::failure::{Failure, Result, blocking};
 use crate::limits::CHANNEL_QUEUE;
 use crate::progress::Step;
+use crate::this_node::ThisNode;
 
 /// Runs a build on a node. Afterwards, this node has the image too, as after any other build.
 pub async fn build_on(
@@ -110,7 +111,7 @@ pub async fn serve(builder: &Builder, worker: Worker, caller: Caller) {
     let outward = async move {
         let mut input = ReceiverStream::new(input).boxed();
         let Some(pb::BuildInput { input: Some(Input::Request(request)) }) = input.next().await else { return };
-        let output = builder.start(worker, request, input, false).take_until(disconnected);
+        let output = builder.start(ThisNode::of(worker), request, input, false).take_until(disconnected);
         let messages = output.map(|message| Message::Output(message.encode_to_vec().into()));
         let mut messages = messages.chain(stream::iter([Message::End(End::default())]));
         while let Some(message) = messages.next().await {

@@ -34,6 +34,10 @@ mod limits;
 mod progress;
 mod scratch;
 mod seen;
+mod this_node;
+
+#[cfg(test)]
+mod tests;
 
 pub use builder::{Builder, BuilderConfig};
 pub use limits::CACHE_AGE_DEFAULT;

@@ -10,7 +10,6 @@ use rswarm_api::pb;
 use rswarm_api::pb::build_context::Source;
 use rswarm_image::{ImageId, Layer, can_run};
 use rswarm_types::level::{CACHE_LOCATION_LEVEL, version_of};
-use rswarm_worker::Worker;
 use tokio::sync::Barrier;
 
 use crate::build::Build;
@@ -21,6 +20,7 @@ use crate::failure::{Failure, Result, blocking};
 use crate::limits::PLATFORMS_MAX;
 use crate::progress::Step;
 use crate::request::{Settings, platform};
+use crate::this_node::ThisNode;
 use crate::{cache, forward, push};
 
 type Ended<T> = std::result::Result<T, pb::BuildFailure>;
@@ -37,25 +37,25 @@ pub struct Part {
 /// Without `may_forward`, another node has sent the request, and this one only builds.
 pub async fn build(
     shared: &Arc<Shared>,
-    worker: &Worker,
+    here: &ThisNode,
     mut request: pb::BuildRequest,
     client: &Client,
     may_forward: bool,
 ) -> Ended<pb::BuildResult> {
     if !may_forward {
-        return Ok(Build::run(shared, worker.clone(), request, client, None).boxed().await?.0);
+        return Ok(Build::run(shared, here.clone(), request, client, None).boxed().await?.0);
     }
     let requests = split(&mut request)?;
     let gate = (requests.len() > 1).then(|| Arc::new(Barrier::new(requests.len())));
     let mut running = Vec::new();
     for mut own in requests {
-        let node = shared.cluster.choose(worker, &own).await?;
+        let node = shared.cluster.choose(here, &own).await?;
         check_version(node.as_ref(), &own, client)?;
         if gate.is_some() {
             // A name must not mean another image on each node.
             own.tags.clear();
         }
-        running.push(build_part(shared, worker, own, node, client, gate.clone()).boxed());
+        running.push(build_part(shared, here, own, node, client, gate.clone()).boxed());
     }
     let parts = try_join_all(running).await?;
     Ok(publish(shared, &request, client, &parts).await?)
@@ -120,7 +120,7 @@ fn check_version(node: Option<&Node>, request: &pb::BuildRequest, client: &Clien
 /// Builds for one platform. There is a gate if the request has several.
 async fn build_part(
     shared: &Arc<Shared>,
-    worker: &Worker,
+    here: &ThisNode,
     request: pb::BuildRequest,
     node: Option<Node>,
     client: &Client,
@@ -135,7 +135,7 @@ async fn build_part(
         Some(_) => (client.for_platform(&name), format!("{name}: ")),
     };
     let building = async {
-        let Some(node) = &node else { return Build::run(shared, worker.clone(), request, &client, gate).boxed().await };
+        let Some(node) = &node else { return Build::run(shared, here.clone(), request, &client, gate).boxed().await };
         if let Some(gate) = gate {
             gate.wait().await;
         }

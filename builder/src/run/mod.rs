@@ -192,8 +192,7 @@ impl<'a> Running<'a> {
 
     async fn open_network(&self, name: &str) -> Result<Arc<BuildSandbox>> {
         let build = self.stages.build;
-        let sandbox = build.worker.build_sandbox(name, &build.settings.spec).await;
-        sandbox.map(Arc::new).map_err(|error| Failure::new(error.to_string()))
+        (build.here.open_network)(name.to_owned(), build.settings.spec.clone()).await.map(Arc::new)
     }
 
     fn plan(&self, below: &Snapshot, mounts: &Mounts, sandbox: &Sandbox) -> Result<ContainerPlan> {

@@ -41,6 +41,11 @@ const GROUPS: &[Group] = &[
         rights: Rights::Namespaces,
         programs: &["kernel", "package", "process", "tunnel"],
         tests: &[
+            "tests::builds_never_use_a_file_whose",
+            "tests::builds_release_their_locks",
+            "tests::builds_take_turns_at",
+            "tests::builds_transfer_only_changed",
+            "tests::builds_wait_for_a_",
             "capability::tests::adds_and_drops_combine_as_docker_does",
             "docker_archives_are_loaded_plain_and_packed_and_can_be_mounted",
             "layer::changed::tests::a_recreated_folder_hides_its_old_content_and_no_change_is_listed_twice",
