@@ -10,6 +10,7 @@ use serde::Deserialize;
 /// Run the daemon
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[command(after_help = "Example:\n  rswarm daemon --label zone=a --insecure-registry registry:5000")]
+#[expect(rustdoc::broken_intra_doc_links, reason = "the comments are help texts, whose brackets are no links")]
 // An unknown key is an error, so that a typo cannot silently select the default.
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct DaemonOptions {
