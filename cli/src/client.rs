@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 pub use rswarm_client::reference;
 
 use crate::errors::{Error, Result};
-use crate::host::{Host, ssh_end};
+use crate::host::{Host, Stream, ssh_end};
 use crate::patience::{SILENCE_MAX, waits_for};
 
 /// Time after which the client asks this node why the cluster has not answered yet.
@@ -65,6 +65,21 @@ impl Client {
             async move { to.open().await }
         });
         Ok(Self { daemon: Daemon::new(channel), host: host.clone(), doing: None, in_vain: Arc::default() })
+    }
+
+    /// Uses a connection that is already open. If it breaks, all further calls fail.
+    pub fn over(host: Host, stream: Box<dyn Stream>) -> Self {
+        let stream = Mutex::new(Some(stream));
+        let channel = channel(move || {
+            let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
+            std::future::ready(stream.ok_or_else(|| std::io::Error::other("the connection was lost")))
+        });
+        Self { daemon: Daemon::new(channel), host, doing: None, in_vain: Arc::default() }
+    }
+
+    /// Returns the address of the daemon.
+    pub fn host(&self) -> &Host {
+        &self.host
     }
 
     /// Returns a client that shows this progress message during its calls, e.g. `db stops`.

@@ -214,11 +214,8 @@ impl Host {
             }
             Self::Ssh { target, port } => (target, port),
         };
-        let mut command = Command::new("ssh");
-        if let Some(port) = port {
-            command.arg("-p").arg(port.to_string());
-        }
-        command.args(["-T", "-o", "ConnectTimeout=30", "--", target, "rswarm", "system", "dial-stdio"]);
+        let mut command = ssh(target, *port, &[]);
+        command.args(["rswarm", "system", "dial-stdio"]);
         let mut ssh = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let (Some(reader), Some(writer)) = (ssh.stdout.take(), ssh.stdin.take()) else {
             return Err(io::ErrorKind::BrokenPipe.into());
@@ -226,6 +223,16 @@ impl Host {
         let reader = SshOutput { reader, ssh: Some(ssh), end: None };
         Ok(Box::new(tokio::io::join(reader, writer)))
     }
+}
+
+/// Returns the user's own `ssh` with a destination. The caller adds the command for the other machine.
+pub fn ssh(target: &str, port: Option<u16>, options: &[&str]) -> Command {
+    let mut command = Command::new("ssh");
+    if let Some(port) = port {
+        command.arg("-p").arg(port.to_string());
+    }
+    command.args(options).args(["-T", "-o", "ConnectTimeout=30", "--", target]);
+    command
 }
 
 thread_local! {

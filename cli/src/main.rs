@@ -21,6 +21,7 @@ mod filter;
 mod host;
 mod human;
 mod inspect;
+mod install;
 mod listing;
 mod logs;
 mod output;

@@ -35,6 +35,14 @@ pub fn hush() {
     IS_HUSHED.set(true);
 }
 
+/// Turns off these messages while another program may ask questions on the terminal.
+pub async fn silent<T>(work: impl Future<Output = T>) -> T {
+    let before = IS_HUSHED.replace(true);
+    let result = work.await;
+    IS_HUSHED.set(before);
+    result
+}
+
 /// Runs a command, and prints a message whenever the command has been silent for too long.
 pub async fn during<T>(command: impl Future<Output = T>) -> T {
     with(Reader::new(io::stderr().is_terminal()), command).await

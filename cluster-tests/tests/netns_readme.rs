@@ -1,10 +1,10 @@
-//! Runs the commands that the README shows for a first machine, a second one and a first stack, exactly as they are
+//! Runs the commands that the README shows for a cluster of two machines and a first stack, exactly as they are
 //! written.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 
-use rswarm_cluster_tests::lab::{Host, Lab, image, until};
+use rswarm_cluster_tests::lab::{Host, Lab, image, ssh, until};
 
 const README: &str = include_str!("../../README.md");
 const MACHINES: &str = "\n## On your own machines\n";
@@ -24,46 +24,25 @@ fn lines(block: &str) -> Vec<&str> {
     block.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
 }
 
-/// Runs a command on a host. If it ends with `&`, runs it in the background and waits until the daemon answers.
-fn type_line(host: &Host, line: &str) -> String {
-    if let Some(line) = line.strip_suffix(" &") {
-        host.spawn("daemon", &["sh", "-c", &format!("exec {line}")]).unwrap();
-        host.await_socket(Duration::from_secs(30)).unwrap();
-        return String::new();
-    }
-    host.exec(&["sh", "-c", line]).unwrap().text().unwrap()
-}
-
 #[test]
 fn the_readme_commands_create_a_working_cluster_of_two_machines() {
     let all: Vec<Vec<&str>> = blocks(MACHINES).into_iter().map(lines).collect();
-    let [build, first, second] = &all[..] else { panic!("three blocks are expected: {all:?}") };
+    let [build, cluster] = &all[..] else { panic!("two blocks are expected: {all:?}") };
     assert!(build.iter().any(|line| line.contains("cargo build --release")), "{build:?}");
     let images = image("nginx").unwrap().parent().unwrap().display().to_string() + "/";
 
     let lab = Lab::builder().hosts(["one", "two"]).build().unwrap();
     let (one, two) = (lab.host("one"), lab.host("two"));
-    let mut joins = String::new();
-    for line in first {
-        let said = type_line(one, &line.replace(IMAGES, &images));
+    ssh::serve(&[one, two]).unwrap();
+    for line in cluster {
+        let line = line.replace(IMAGES, &images).replace("target/release/", "").replace("SECOND", two.name());
+        let said = one.exec_within(&["sh", "-c", &line], Duration::from_secs(180)).unwrap().text().unwrap();
         if line.starts_with("curl") {
             assert!(said.contains("nginx"), "{said}");
-        }
-        joins = said;
-    }
-    // The last command prints the command for the second machine, with the token and the address.
-    let join = joins.lines().map(str::trim).find(|line| line.starts_with("rswarm join ")).unwrap();
-    let words: Vec<&str> = join.split(' ').collect();
-    assert_eq!(words.len(), 5, "{join}");
-    assert!(second.contains(&"rswarm join --token TOKEN ADDRESS:2377"), "{second:?}");
-    let address = words[4].strip_suffix(":2377").unwrap();
-    for line in second {
-        let said = type_line(two, &line.replace("TOKEN", words[3]).replace("ADDRESS", address));
-        if line.starts_with("curl") {
-            assert!(said.contains("nginx"), "{said}");
+            assert!(two.curl("http://localhost:8080").unwrap().contains("nginx"));
         }
     }
-    assert_eq!(type_line(one, "rswarm node ls --quiet").lines().count(), 2);
+    assert_eq!(one.rswarm(&["node", "ls", "--quiet"]).unwrap().text().unwrap().lines().count(), 2);
     type_stack(one, two);
 }
 

@@ -40,7 +40,7 @@ const ELSEWHERE: [(&str, &[&str], &str); 26] = [
         &["inspect", "status"],
         "a stack's services are listed by: rswarm stack services NAME, its tasks by: rswarm stack ps NAME",
     ),
-    ("node", &["add", "join", "create"], "the command that joins a machine is printed by: rswarm join-token worker"),
+    ("node", &["join", "create"], "add a machine with: rswarm node add USER@HOST"),
     ("node", &["drain", "evict"], "a node is emptied with: rswarm node update --availability drain NAME"),
     (
         "node",

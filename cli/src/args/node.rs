@@ -1,5 +1,7 @@
 //! Arguments of `rswarm node`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 use super::{InspectArgs, TaskList};
@@ -16,6 +18,62 @@ pub enum Node {
     #[command(visible_alias = "remove")]
     Rm(Rm),
     Ps(Ps),
+    Add(Add),
+    Upgrade(Upgrade),
+}
+
+/// Install rswarm on hosts over SSH, and add them to the cluster
+///
+/// The command checks all hosts before it changes one. It then installs the program and a systemd unit, joins each host,
+/// and runs "doctor". You can repeat it: hosts that are already nodes only get the labels and the role.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm node add --label zone=a root@203.0.113.7 admin@203.0.113.8")]
+pub struct Add {
+    /// Create a new cluster, with the first host as its manager, instead of using the current daemon or context
+    #[arg(long)]
+    pub init: bool,
+    /// Add the hosts as managers
+    #[arg(long)]
+    pub manager: bool,
+    /// Add a node label; constraints use it as node.labels.KEY
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub label: Vec<String>,
+    /// Advertised address: one interface for all hosts, or repeated for each host in order
+    #[arg(long, value_name = "IP|INTERFACE[:PORT]")]
+    pub advertise_addr: Vec<String>,
+    #[command(flatten)]
+    pub ssh: Installation,
+    /// [USER@]HOST[:PORT], a name from ~/.ssh/config, or "localhost" for this machine without SSH
+    #[arg(value_name = "DESTINATION", required = true)]
+    pub destinations: Vec<String>,
+}
+
+/// Install this version of rswarm on nodes over SSH, one at a time
+///
+/// Workers come first, and the leader last. Containers keep running. The command stops at the first node that is not
+/// healthy afterwards. It reaches each node at the destination in its label rswarm.ssh, or else at its address.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm node upgrade --program ./rswarm-arm64")]
+pub struct Upgrade {
+    /// SSH user for nodes without the label rswarm.ssh [default: as in ~/.ssh/config]
+    #[arg(long, short, value_name = "USER")]
+    pub user: Option<String>,
+    #[command(flatten)]
+    pub ssh: Installation,
+    /// Name or ID of a node, or self [default: all nodes]
+    #[arg(value_name = "NODE")]
+    pub nodes: Vec<String>,
+}
+
+/// Flags for installing rswarm on other machines.
+#[derive(Args, Debug)]
+pub struct Installation {
+    /// Program to install on hosts with its processor; can be repeated [default: this program]
+    #[arg(long, value_name = "FILE")]
+    pub program: Vec<PathBuf>,
+    /// Read the password for sudo from standard input instead of asking for it
+    #[arg(long)]
+    pub sudo_password_stdin: bool,
 }
 
 /// List nodes

@@ -80,7 +80,7 @@ pub async fn apply(client: &Client, is_locked: bool) -> Result<()> {
     Ok(())
 }
 
-async fn keys(client: &Client) -> Result<pb::UnlockKey> {
+pub async fn keys(client: &Client) -> Result<pb::UnlockKey> {
     client.read(pb::Empty {}, async |mut c, r| c.get_unlock_key(r).await).await
 }
 

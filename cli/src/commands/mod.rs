@@ -9,6 +9,7 @@ use crate::args::backup::Backup;
 use crate::args::cluster::Swarm;
 use crate::args::container::Container;
 use crate::args::image::Image;
+use crate::args::node::Node;
 use crate::args::prune::System;
 use crate::args::stack::Stack;
 use crate::args::{Cli, Command};
@@ -45,6 +46,8 @@ mod local_networks;
 mod login;
 mod network;
 mod node;
+mod node_add;
+mod node_upgrade;
 mod payload;
 mod placement;
 mod prune;
@@ -82,6 +85,7 @@ pub async fn run(cli: Cli) -> Result<()> {
         Command::Logout(args) => login::logout(&args),
         Command::Completion(args) => complete::print(&args),
         Command::Manual(args) => complete::write_manual(&args.folder),
+        Command::Node(Node::Add(args)) => Box::pin(node_add::run(&host, &args)).await,
         Command::Stack(Stack::Config(args)) => stack::config(&args),
         Command::Backup(Backup::Inspect(args)) => backup::inspect(&args),
         Command::Import(args) if let Some(file) = docker_settings::file_in(&args) => {

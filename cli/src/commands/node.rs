@@ -10,7 +10,7 @@ use rswarm_types::task::{Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use tokio::time::{Instant, sleep};
 
-use super::{names_for, nodes, placement, services};
+use super::{names_for, node_add, node_upgrade, nodes, placement, services};
 use crate::args::node::{Inspect, Ls, Node, Ps, Rm, Update};
 use crate::client::{Client, reference, retry_stale};
 use crate::docker_json;
@@ -31,6 +31,8 @@ const DEMOTION_PATIENCE: Duration = Duration::from_secs(5);
 
 pub async fn run(client: &Client, command: Node) -> Result<()> {
     match command {
+        Node::Add(args) => Box::pin(node_add::run(client.host(), &args)).await,
+        Node::Upgrade(args) => Box::pin(node_upgrade::run(client, &args)).await,
         Node::Ls(args) => ls(client, args).await,
         Node::Inspect(args) => inspect(client, args).await,
         Node::Update(args) => update(client, args).await,
@@ -76,7 +78,7 @@ pub async fn trusts(client: &Client) -> Option<Trusts> {
 }
 
 /// Changes a node's spec. If the node was changed in the meantime, tries again with its new version.
-async fn change(
+pub async fn change(
     client: &Client,
     name: &str,
     change: impl Fn(&NodeView, &mut NodeSpec) -> Result<bool>,
@@ -207,7 +209,7 @@ fn not_replaced(tasks: &[Task]) -> Option<(String, bool)> {
 /// time runs out.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
-async fn set_role(client: &Client, name: &str, role: Role) -> Result<bool> {
+pub async fn set_role(client: &Client, name: &str, role: Role) -> Result<bool> {
     let set = |view: &NodeView, spec: &mut NodeSpec| {
         spec.role = role;
         Ok(view.node.spec.role != role)
@@ -236,7 +238,7 @@ async fn change_role(client: &Client, nodes: &[String], role: Role) -> Result<()
 }
 
 /// Waits until a promoted node is a manager. If the promotion fails, the node stays a worker.
-async fn until_it_votes(client: &Client, name: &str) -> Result<()> {
+pub async fn until_it_votes(client: &Client, name: &str) -> Result<()> {
     let (mut told, mut since) = (String::new(), Instant::now());
     loop {
         let view = node_named(client, name).await?;

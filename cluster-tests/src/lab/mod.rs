@@ -14,6 +14,7 @@ mod outside;
 pub mod page;
 mod process;
 mod remove;
+pub mod ssh;
 mod switch;
 mod wait;
 

@@ -1,0 +1,42 @@
+# Prints the facts about a machine as lines of KEY=VALUE, and changes nothing. facts.rs reads them.
+# $ports lists the ports to look at, such as tcp/2377.
+set +e
+echo "machine=$(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"
+echo "hostname=$(uname -n)"
+echo "system=$(uname -s)"
+echo "kernel=$(uname -r)"
+echo "processor=$(uname -m)"
+
+pid=0
+if [ -d /run/systemd/system ]; then
+    property() { systemctl show --property "$1" --value rswarm.service; }
+    echo "unit=$(property LoadState)"
+    pid=$(property MainPID)
+    started=$(property ExecStart | sed -n 's/^{ path=\([^;]*\) ;.*/\1/p')
+    program=${started:-$program}
+fi
+echo "program=$program"
+echo "pid=$pid"
+[ -f "$program" ] && echo "checksum=$(sha256sum < "$program" | cut -c 1-64)"
+[ "/proc/$pid/exe" -ef "$program" ] && echo "runs_program=yes"
+
+client=$program
+[ -x "$client" ] || client=$(command -v rswarm)
+echo "client=$client"
+if folder=$(timeout 30 "$client" info --format '{{.DockerRootDir}}' 2> /dev/null); then
+    echo "answers=yes"
+    data_dir=$folder
+fi
+if [ -e "$data_dir/node.json" ]; then
+    echo "node=$(tr -d '\n' < "$data_dir/node.json")"
+elif command -v docker > /dev/null; then
+    echo "docker=$(timeout 30 docker --host unix:///var/run/docker.sock info --format '{{.Swarm.LocalNodeState}}' 2> /dev/null)"
+fi
+
+for port in $ports; do
+    # A socket without a peer has the remote port 0.
+    socket="^ *[0-9]*: [0-9A-F]*:$(printf %04X "${port#*/}") [0-9A-F]*:0000 "
+    grep -qs "$socket" "/proc/net/${port%/*}" "/proc/net/${port%/*}6" && echo "used=${port#*/}/${port%/*}"
+done
+# This line is the last one, so that the time is still right when it arrives.
+echo "time=$(date +%s)"
