@@ -56,6 +56,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("jq", "jq"),
     package("knot", "knotd"),
     package("openssh-client", "ssh-keygen"),
+    package("openssh-server", "sshd"),
     package("openssl", "openssl"),
     package("pebble", "pebble"),
     package("prometheus", "prometheus"),
@@ -63,6 +64,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("rpm", "rpmbuild"),
     package("runc", "runc"),
     package("strace", "strace"),
+    package("sudo", "sudo"),
     package("tcpdump", "tcpdump"),
     package("ufw", "ufw"),
 ];
@@ -78,6 +80,10 @@ pub const MACHINE: &[Package] = &[
 
 /// Additional packages for the tests with virtual machines.
 pub const VM: &[Package] = &[package("wireguard-tools", "wg")];
+
+/// Additional packages for virtual machines with systemd.
+pub const SYSTEMD_VM: &[Package] =
+    &[package("binutils", "strip"), package("mmdebstrap", "mmdebstrap"), package("openssh-client", "ssh")];
 
 /// Additional packages for the benchmark.
 pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
@@ -115,6 +121,7 @@ const SERVICES: &[(&str, &[&str])] = &[
     ("firewalld", &["firewalld"]),
     ("haproxy", &["haproxy"]),
     ("nginx", &["nginx"]),
+    ("openssh-server", &["ssh"]),
     ("prometheus", &["prometheus"]),
 ];
 

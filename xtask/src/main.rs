@@ -66,6 +66,9 @@ cargo xtask COMMAND
   vm [--kernel VERSION] exec [--memory MIB] [--cpus N] [--] COMMAND…
                       run a command in a virtual machine with Debian's kernel, which can
                       read but not change the files of this machine; needs no root
+  vm [--kernel VERSION] systemd
+                      test `node add` and `node upgrade` on two virtual machines with a
+                      fresh Debian, systemd and sshd
   lab up [--hosts N]  create N hosts as network namespaces and start a daemon on each
   lab exec HOST CMD…  run a command on a host of the lab
   lab down            remove the lab

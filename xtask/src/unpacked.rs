@@ -43,7 +43,7 @@ impl Lists {
 }
 
 /// Returns the package sources of a release, on the mirrors that this machine uses.
-fn sources(release: &str) -> Result<String> {
+pub fn sources(release: &str) -> Result<String> {
     let format = "$(ORIGIN) $(CODENAME) $(REPO_URI) $(COMPONENT)";
     let targets =
         sh::output(&mut sh::command("apt-get", &["indextargets", "--format", format, "Created-By: Packages"]))?;

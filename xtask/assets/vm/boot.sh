@@ -47,6 +47,9 @@ for entry in $(echo "$vm_hosts" | tr , ' '); do
 done
 : > /etc/resolv.conf
 
+# A disk with a system of its own takes over from here.
+[ ! -e /disk/lib/systemd/systemd ] || exec sh "${vm_boot%/*}/systemd.sh"
+
 # Run the daemon like its systemd unit: in its own cgroup, and restarted when it ends.
 if [ -e "$vm_daemon" ]; then
     ln -s "$vm_daemon" /usr/local/bin/rswarm

@@ -84,7 +84,7 @@ impl Machine {
         format!("tap{}", self.number)
     }
 
-    fn disk(&self, lan: &Lan) -> PathBuf {
+    pub fn disk(&self, lan: &Lan) -> PathBuf {
         lan.folder.join(format!("{}.disk", self.name))
     }
 

@@ -13,6 +13,7 @@ mod machine;
 mod near;
 mod steps;
 mod suite;
+mod systemd;
 mod wire;
 
 use std::process::ExitCode;
@@ -37,9 +38,10 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         [] => tests(kernel, &[Part::Cluster, Part::Suite]),
         ["cluster"] => tests(kernel, &[Part::Cluster]),
         ["suite"] => tests(kernel, &[Part::Suite]),
+        ["systemd"] => systemd::run(kernel),
         ["exec", rest @ ..] => exec(kernel, rest),
         _ => Err("usage: cargo xtask vm [--kernel 5.10|6.1|6.12] \
-                  [cluster | suite | exec [--memory MIB] [--cpus N] [--] COMMAND…]"
+                  [cluster | suite | systemd | exec [--memory MIB] [--cpus N] [--] COMMAND…]"
             .into()),
     }
 }
