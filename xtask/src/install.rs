@@ -58,6 +58,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("jq", "jq"),
     package("knot", "knotd"),
     package("openssh-client", "ssh-keygen"),
+    package("openssh-server", "sshd"),
     package("openssl", "openssl"),
     package("pebble", "pebble"),
     package("prometheus", "prometheus"),
@@ -66,6 +67,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("rpm", "rpmbuild"),
     package("runc", "runc"),
     package("strace", "strace"),
+    package("sudo", "sudo"),
     package("tcpdump", "tcpdump"),
     package("ufw", "ufw"),
     package("xfsprogs", "mkfs.xfs"),
@@ -82,6 +84,10 @@ pub const MACHINE: &[Package] = &[
 
 /// Additional packages for the tests with virtual machines.
 pub const VM: &[Package] = &[package("wireguard-tools", "wg")];
+
+/// Additional packages for virtual machines with systemd.
+pub const SYSTEMD_VM: &[Package] =
+    &[package("binutils", "strip"), package("mmdebstrap", "mmdebstrap"), package("openssh-client", "ssh")];
 
 /// Additional packages for the benchmark.
 pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
@@ -127,6 +133,7 @@ const SERVICES: &[(&str, &[&str])] = &[
     ("haproxy", &["haproxy"]),
     ("nginx", &["nginx"]),
     ("postgresql-15", &["postgresql"]),
+    ("openssh-server", &["ssh"]),
     ("prometheus", &["prometheus"]),
 ];
 

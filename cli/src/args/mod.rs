@@ -15,7 +15,6 @@ pub mod completion;
 pub mod container;
 pub mod container_flags;
 pub mod context;
-pub mod daemon;
 pub mod edge;
 pub mod enter;
 pub mod events;
@@ -113,7 +112,7 @@ impl Addressee {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    Daemon(Box<daemon::Daemon>),
+    Daemon(Box<rswarm_node::DaemonOptions>),
     Init(cluster::Init),
     Join(cluster::Join),
     JoinToken(cluster::JoinToken),

@@ -16,6 +16,7 @@ pub mod page;
 pub mod postgres;
 mod process;
 mod remove;
+pub mod ssh;
 mod switch;
 pub mod volume;
 mod wait;
