@@ -1,5 +1,5 @@
 # The tests need Debian 12. The version of Rust is fixed, because a new clippy can reject code that passes today.
-FROM rust:1.95-bookworm
+FROM rust:1.94-bookworm
 
 RUN rustup component add clippy rustfmt rust-src
 RUN cargo install --locked cargo-nextest@0.9.143

@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.94-bookworm
       # .devcontainer/devcontainer.json explains these options and volumes.
       options: --privileged --cgroupns=host --init
       volumes:

@@ -63,27 +63,34 @@ impl Channel {
 
     /// Sends everything but the last message, and returns that.
     async fn answer(self, wants: Option<Wants>, offer: &Offer) -> io::Result<Option<Message>> {
+        let missing = Ok(Some(Message::Missing(Nothing {})));
         match wants {
-            Some(Wants::Folder(wanted)) if let Some(root) = offer.folders.get(&wanted.name).cloned() => {
+            Some(Wants::Folder(wanted)) => {
+                let Some(root) = offer.folders.get(&wanted.name).cloned() else { return missing };
                 tokio::task::spawn_blocking(move || folder::serve(&root, &wanted, self)).await??;
                 return Ok(None);
             }
             Some(Wants::Archive(name)) if offer.has_stdin && name == STDIN => {
                 self.to_node.send_all(tokio::io::stdin()).await?;
             }
-            Some(Wants::Secret(id)) if let Some(secret) = offer.secrets.get(&id) => {
+            Some(Wants::Secret(id)) => {
+                let Some(secret) = offer.secrets.get(&id) else { return missing };
                 self.to_node.send_all(&secret[..]).await?;
             }
             Some(Wants::Credentials(registry)) => {
                 let header = tokio::task::spawn_blocking(move || config::header_for(&format!("{registry}/")));
                 match header.await?.map_err(io::Error::other)? {
-                    header if header.is_empty() => return Ok(Some(Message::Missing(Nothing {}))),
+                    header if header.is_empty() => return missing,
                     header => self.to_node.send_all(header.as_bytes()).await?,
                 }
             }
             Some(Wants::HasAgent(id)) if offer.agents.contains_key(&id) => {}
-            Some(Wants::Agent(id)) if let Some(socket) = offer.agents.get(&id) => self.connect(socket).await?,
-            Some(Wants::Export(at)) if let Some(export) = offer.exports.get(at as usize) => {
+            Some(Wants::Agent(id)) => {
+                let Some(socket) = offer.agents.get(&id) else { return missing };
+                self.connect(socket).await?;
+            }
+            Some(Wants::Export(at)) => {
+                let Some(export) = offer.exports.get(at as usize) else { return missing };
                 let stored = export.store(data(self.from_node)).await;
                 let cause = stored.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref());
                 offer.is_output_closed.fetch_or(matches!(cause, Some(Error::OutputClosed)), Ordering::Relaxed);
@@ -91,9 +98,7 @@ impl Channel {
             }
             Some(Wants::ReadBlob(blob)) if offer.cache_sources.contains(&blob.folder) => {
                 match tokio::fs::File::open(Blob::of(&blob)?.path).await {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                        return Ok(Some(Message::Missing(Nothing {})));
-                    }
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => return missing,
                     file => self.to_node.send_all(file?).await?,
                 }
             }
@@ -103,7 +108,7 @@ impl Channel {
                 }
                 self.receive(Blob::of(&blob)?).await?;
             }
-            _ => return Ok(Some(Message::Missing(Nothing {}))),
+            _ => return missing,
         }
         Ok(Some(Message::End(Nothing {})))
     }

@@ -84,9 +84,10 @@ pub async fn run(cli: Cli) -> Result<()> {
         Command::Manual(args) => complete::write_manual(&args.folder),
         Command::Stack(Stack::Config(args)) => stack::config(&args),
         Command::Backup(Backup::Inspect(args)) => backup::inspect(&args),
-        Command::Import(args) if let Some(file) = docker_settings::file_in(&args) => {
-            docker_settings::import(&host, &file, &args)
-        }
+        Command::Import(args) => match docker_settings::file_in(&args) {
+            Some(file) => docker_settings::import(&host, &file, &args),
+            None => with_daemon(host, Command::Import(args)).await,
+        },
         command => with_daemon(host, command).await,
     }
 }

@@ -207,10 +207,12 @@ impl Tracker {
                     self.stable_since = None;
                     return (frame, Verdict::Failed(trouble::paused(view, status, &self.present.tasks)));
                 }
-                UpdateState::RollbackCompleted if let Some(why) = &self.undone => {
-                    return (frame, Verdict::Failed(why.clone()));
+                UpdateState::RollbackCompleted => {
+                    if let Some(why) = &self.undone {
+                        return (frame, Verdict::Failed(why.clone()));
+                    }
                 }
-                UpdateState::Updating | UpdateState::Completed | UpdateState::RollbackCompleted => {}
+                UpdateState::Updating | UpdateState::Completed => {}
             }
         }
         let since = self.good.filter(|(count, _)| *count == good).map_or(now, |(_, since)| since);
