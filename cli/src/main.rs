@@ -37,6 +37,13 @@ mod visible;
 mod wait;
 
 fn main() -> ExitCode {
+    #[cfg(target_env = "gnu")]
+    if cfg!(target_feature = "crt-static")
+        && let Err(error) = rswarm_runtime::use_built_in_lookups()
+    {
+        output::note(&errors::Error::Failed(format!("cannot set up name resolution: {error}")).report());
+        return ExitCode::FAILURE;
+    }
     let line: Vec<OsString> = std::env::args_os().collect();
     // The daemon starts this program as `rswarm shim`, `rswarm netd` and `rswarm edge --run-dir`. They fork or give up
     // rights, so they must start before any other thread exists.

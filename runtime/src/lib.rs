@@ -48,6 +48,8 @@ pub use runtime::{
 pub use shim::shim_main;
 pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, container_plan, stop_signal};
 pub use state::Backend;
+#[cfg(target_env = "gnu")]
+pub use sys::use_built_in_lookups;
 pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;

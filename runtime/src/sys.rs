@@ -24,6 +24,28 @@ pub(crate) fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Makes glibc look up users and groups only in their files, and host names in /etc/hosts and in DNS.
+///
+/// A statically linked program must call this before its first lookup. Otherwise, glibc loads the modules that the
+/// host's nsswitch.conf names, such as `systemd`, and they crash.
+///
+/// # Errors
+/// Returns an error if glibc refuses the setting.
+#[cfg(target_env = "gnu")]
+pub fn use_built_in_lookups() -> io::Result<()> {
+    unsafe extern "C" {
+        /// Declared in `nss.h`.
+        fn __nss_configure_lookup(database: *const libc::c_char, sources: *const libc::c_char) -> libc::c_int;
+    }
+    for (database, sources) in [(c"passwd", c"files"), (c"group", c"files"), (c"hosts", c"files dns")] {
+        // SAFETY: both strings end with a null byte and are never freed.
+        if unsafe { __nss_configure_lookup(database.as_ptr(), sources.as_ptr()) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
 /// Restores the default action of all signals. Rust programs ignore SIGPIPE, glibc's `posix_spawn` makes new processes
 /// ignore signals 32 and 33, and child processes inherit both.
 pub(crate) fn default_signals() -> io::Result<()> {
