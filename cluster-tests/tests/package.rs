@@ -79,7 +79,19 @@ fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
         .output()
         .unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    assert_eq!(std::fs::read_dir(out.path()).unwrap().count(), 3, "{}", String::from_utf8_lossy(&made.stdout));
+    assert_eq!(std::fs::read_dir(out.path()).unwrap().count(), 5, "{}", String::from_utf8_lossy(&made.stdout));
+    let checked = Command::new("sha256sum")
+        .args(["--check", "SHA256SUMS"])
+        .env("LC_ALL", "C")
+        .current_dir(out.path())
+        .output()
+        .unwrap();
+    let checked = String::from_utf8_lossy(&checked.stdout);
+    assert_eq!(
+        checked.lines().filter(|line| line.starts_with("rswarm") && line.ends_with(": OK")).count(),
+        4,
+        "{checked}"
+    );
     assert_eq!(
         on_a_copy(out.path(), DEB).lines().collect::<Vec<_>>(),
         [

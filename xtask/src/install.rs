@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::arch::Arch;
 use crate::{Result, sh};
 
 /// Debian package, with a program or file that shows whether it is installed.
@@ -97,6 +98,25 @@ pub const PEERS: &[Package] = &[
 /// Packages for building rswarm's own packages.
 pub const PACKAGING: &[Package] =
     &[package("binutils", "strip"), package("dpkg", "dpkg-deb"), package("rpm", "rpmbuild")];
+
+/// Returns the packages that compile, link and strip programs for another processor.
+pub fn cross_compiler(arch: Arch) -> &'static [Package] {
+    const AMD64: &[Package] = &[
+        package("gcc-x86-64-linux-gnu", "x86_64-linux-gnu-gcc"),
+        package("libc6-dev-amd64-cross", "/usr/x86_64-linux-gnu/lib/libc.a"),
+    ];
+    const ARM64: &[Package] = &[
+        package("gcc-aarch64-linux-gnu", "aarch64-linux-gnu-gcc"),
+        package("libc6-dev-arm64-cross", "/usr/aarch64-linux-gnu/lib/libc.a"),
+    ];
+    match arch {
+        Arch::Amd64 => AMD64,
+        Arch::Arm64 => ARM64,
+    }
+}
+
+/// Emulator for single programs of another processor.
+pub const EMULATOR: &[Package] = &[package("qemu-user", "qemu-aarch64")];
 
 /// Packages for the checks of `vagrant/`.
 pub const VAGRANT: &[Package] = &[

@@ -3,8 +3,10 @@
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
 mod advisories;
+mod arch;
 mod bench;
 mod ci;
+mod cross;
 mod demo;
 mod deps;
 mod docker;
@@ -42,8 +44,9 @@ cargo xtask COMMAND
   bench [NAME…] [--peer]
                       measure the release build [default: all groups of measurements];
                       --peer also installs and measures Docker, etcd, dnsmasq, runc and crun
-  ci                  run fmt, tidy, deps, clippy, doc and accept-stacks, report the
-                      program's size, then run all tests
+  ci                  run fmt, tidy, deps, clippy, doc, check-arm64 and accept-stacks, report
+                      the program's size, then run all tests
+  check-arm64         type-check rswarm for arm64; installs the cross compiler
   tidy                check the project's rules that no compiler checks
   deps                check licences, sources and duplicates of all dependencies
   advisories          look for security advisories about the dependencies; needs the
@@ -54,16 +57,20 @@ cargo xtask COMMAND
                       with those of Docker; --docker deploys with Docker's own client
   record-builds       build the Dockerfiles of the tests with Docker, and store the results
   images              build the images for the demo and the tests from Debian packages
-  package [--program FILE] [--out FOLDER] [--level 1-9]
-                      build a .deb, an .rpm and a .tar.gz from the release build, or from
-                      an existing binary [default folder: target/packages]
+  package [--arch amd64,arm64] [--program FILE] [--out FOLDER] [--level 1-9]
+                      build a static program, a .deb, an .rpm and a .tar.gz for each
+                      processor [default: this machine's], and their checksums; --program
+                      packages an existing binary [default folder: target/packages]
   vagrant             check the folder vagrant/ without starting a machine
   vm [--kernel VERSION] [cluster|suite]
                       test a cluster of two virtual machines with Debian's kernel, also
                       after a power failure, then run the network tests in a third one;
                       VERSION is 5.10 (Debian 11), 6.1 (12) or 6.12 (13)
                       [default: the kernel of this machine's release]
-  vm [--kernel VERSION] exec [--memory MIB] [--cpus N] [--] COMMAND…
+  vm --arch arm64 [--kernel VERSION] [cluster|mixed]
+                      test a cluster of two emulated arm64 machines, then one of an arm64
+                      and an x86-64 machine
+  vm [--arch arm64] [--kernel VERSION] exec [--memory MIB] [--cpus N] [--] COMMAND…
                       run a command in a virtual machine with Debian's kernel, which can
                       read but not change the files of this machine; needs no root
   lab up [--hosts N]  create N hosts as network namespaces and start a daemon on each
@@ -92,6 +99,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["test", "--quick"] => test::run(true),
         ["bench", rest @ ..] => bench::run(rest),
         ["ci"] => ci::run(),
+        ["check-arm64"] => cross::check_arm64(),
         ["tidy"] => tidy::run(),
         ["deps"] => deps::run(),
         ["advisories"] => advisories::run(),
@@ -117,6 +125,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "demo",
                 "test",
                 "ci",
+                "check-arm64",
                 "tidy",
                 "deps",
                 "advisories",

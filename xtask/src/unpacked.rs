@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::arch::Arch;
 use crate::{Result, sh};
 
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
@@ -17,7 +18,22 @@ impl Lists {
     /// # Errors
     /// Returns an error if the lists cannot be downloaded.
     pub fn of(release: &str) -> Result<Lists> {
-        let root = sh::target_dir().join("unpacked").join(format!("apt-{release}"));
+        Lists::download(&format!("apt-{release}"), release, &[])
+    }
+
+    /// Like [`Lists::of`], and also for another processor, whose packages have names such as `busybox:arm64`. The default
+    /// release is the one of this machine.
+    ///
+    /// # Errors
+    /// Returns an error if the lists cannot be downloaded.
+    pub fn with(arch: Arch, release: Option<&str>) -> Result<Lists> {
+        let release = release.map_or_else(own_release, |release| Ok(release.to_owned()))?;
+        let both = format!("APT::Architectures={},{}", Arch::own()?.name(), arch.name());
+        Lists::download(&format!("apt-{release}-{}", arch.name()), &release, &[both])
+    }
+
+    fn download(name: &str, release: &str, more_options: &[String]) -> Result<Lists> {
+        let root = sh::target_dir().join("unpacked").join(name);
         for folder in ["lists/partial", "cache/archives/partial"] {
             std::fs::create_dir_all(root.join(folder)).map_err(|e| format!("cannot create {}: {e}", root.display()))?;
         }
@@ -31,7 +47,8 @@ impl Lists {
             option("Dir::Cache", &root.join("cache")),
             AS_ROOT.to_owned(),
         ];
-        let lists = Lists(options.into_iter().flat_map(|option| ["-o".to_owned(), option]).collect());
+        let lists =
+            Lists(options.iter().chain(more_options).flat_map(|option| ["-o".to_owned(), option.clone()]).collect());
         sh::run(lists.add_to(&mut sh::command("apt-get", &["update", "-qq"])))?;
         Ok(lists)
     }
@@ -42,11 +59,23 @@ impl Lists {
     }
 }
 
+fn own_release() -> Result<String> {
+    let text = std::fs::read_to_string("/etc/os-release").map_err(|e| format!("cannot read /etc/os-release: {e}"))?;
+    let name = text.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    Ok(name.ok_or("/etc/os-release names no Debian release")?.to_owned())
+}
+
 /// Returns the package sources of a release, on the mirrors that this machine uses.
 fn sources(release: &str) -> Result<String> {
     let format = "$(ORIGIN) $(CODENAME) $(REPO_URI) $(COMPONENT)";
-    let targets =
-        sh::output(&mut sh::command("apt-get", &["indextargets", "--format", format, "Created-By: Packages"]))?;
+    let list =
+        || sh::output(&mut sh::command("apt-get", &["indextargets", "--format", format, "Created-By: Packages"]));
+    let mut targets = list()?;
+    if targets.is_empty() && sh::is_root() {
+        // The images of containers often have no package lists.
+        sh::run(&mut sh::command("apt-get", &["update", "-qq"]))?;
+        targets = list()?;
+    }
     let sources: String = targets.lines().filter_map(|target| source(target, release)).collect();
     if sources.is_empty() {
         return Err("apt knows no Debian mirror; update its lists: apt-get update".into());
@@ -124,8 +153,16 @@ fn fill(name: &str, packages: &[&str], download: impl FnOnce(&Path) -> Result<()
 /// # Errors
 /// Returns an error if apt does not know the package.
 pub fn with_dependencies(package: &str, rival: &str) -> Result<Vec<String>> {
+    with_dependencies_by(package, rival, &Lists::default())
+}
+
+/// Like [`with_dependencies`], with packages from `lists`.
+///
+/// # Errors
+/// Returns an error if apt does not know the package.
+pub fn with_dependencies_by(package: &str, rival: &str, lists: &Lists) -> Result<Vec<String>> {
     let install = ["install", "--print-uris", "-qq", "--no-install-recommends", "-o", "Debug::NoLocking=1", package];
-    let print = || sh::output(sh::command("apt-get", &install).arg(format!("{rival}-")));
+    let print = || sh::output(lists.add_to(&mut sh::command("apt-get", &install)).arg(format!("{rival}-")));
     let printed = match print() {
         Err(_) if sh::is_root() => {
             // The images of containers often have no package lists.

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Sets up the virtual machine as far as the tests need it, in place of systemd: mounts, host names and the network. Then
 # starts the agent.
+# On a machine with another processor, busybox provides all commands.
 # The kernel passes words on its command line that start with vm_ as environment variables.
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8
 mkdir -p /lib/modules /dev/pts /dev/shm
@@ -9,7 +10,7 @@ mount -t tmpfs -o mode=755 tmpfs /run
 mount -t tmpfs tmpfs /dev/shm
 mount -t devpts -o gid=5,mode=620,ptmxmode=666 devpts /dev/pts
 mkdir -p /run/lock /run/netns
-dmesg --console-level info
+dmesg -n 7
 mount -t cgroup2 -o nsdelegate,memory_recursiveprot cgroup2 /sys/fs/cgroup
 for controller in cpuset cpu io memory pids; do
     echo "+$controller" > /sys/fs/cgroup/cgroup.subtree_control
@@ -30,13 +31,14 @@ mkdir -p -m 1777 /disk/tmp
 export TMPDIR=/disk/tmp
 
 # Apply Debian's kernel settings, then configure the network.
-/lib/systemd/systemd-sysctl
+[ -n "$vm_is_foreign" ] || /lib/systemd/systemd-sysctl
 ip link set lo up
 # A machine without a network gets an interface that leads nowhere, so that it has addresses.
 [ -e /sys/class/net/eth0 ] || ip link add eth0 type dummy
+echo 0 > /proc/sys/net/ipv6/conf/eth0/accept_dad
 ip link set eth0 up
 ip address add "$vm_v4$vm_number/24" dev eth0
-ip address add "$vm_v6$vm_number/64" dev eth0 nodad
+ip address add "$vm_v6$vm_number/64" dev eth0
 ip route add default via "${vm_v4}254"
 ip route add default via "${vm_v6}254"
 rm -f /etc/hosts /etc/resolv.conf
@@ -55,7 +57,7 @@ if [ -e "$vm_daemon" ]; then
     (
         echo 0 > $group/cgroup.procs
         while :; do
-            rswarm daemon < /dev/null
+            sh -c 'echo $$ > /run/daemon.pid; exec rswarm daemon' < /dev/null
             sleep 1
         done
     ) > "$(ls /dev/vport*p2)" 2>&1 &

@@ -12,6 +12,15 @@ done
 $b mount -t 9p -o ro,trans=virtio,version=9p2000.L,msize=512000,cache=loose host /host
 $b mount -t tmpfs tmpfs /layer
 $b mkdir /layer/work
+# A machine with another processor cannot run the host's programs, so busybox replaces them.
+if [ -n "$vm_is_foreign" ]; then
+    for folder in /upper/usr/bin /upper/usr/sbin; do
+        $b mkdir -p $folder
+        $b --install -s $folder
+    done
+    $b rm -f /upper/usr/bin/busybox
+    $b cp $b /upper/usr/bin/busybox
+fi
 $b mv /upper /layer/upper
 $b mount -t overlay -o lowerdir=/host,upperdir=/layer/upper,workdir=/layer/work overlay /new
 for folder in dev proc sys; do

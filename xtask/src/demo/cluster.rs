@@ -70,7 +70,7 @@ impl Cluster {
         let hosts = HOSTS.join(",");
         let insecure = ["--daemon-arg", "--insecure-registry", "--daemon-arg", images::REGISTRY];
         self.lab(&[&["up", "--hosts", &hosts, "--neighbour", "registry"][..], &insecure].concat())?;
-        let config = "version: 0.1\nlog:\n  level: warn\nstorage:\n  filesystem:\n    rootdirectory: /var/lib/rswarm/blobs\nhttp:\n  addr: :5000\n";
+        let config = images::registry_config(Path::new("/var/lib/rswarm/blobs"));
         std::fs::write(Path::new(REGISTRY_DISK).join("registry.yml"), config)?;
         self.lab(&["spawn", "registry", "registry", "docker-registry", "serve", "/var/lib/rswarm/registry.yml"])?;
         let url = format!("http://{}/v2/", images::REGISTRY);

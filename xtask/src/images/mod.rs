@@ -8,7 +8,7 @@ mod rootfs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-pub use recipes::REGISTRY;
+pub use recipes::{BUSYBOX_FILES, REGISTRY};
 use recipes::{Image, Layer};
 
 use crate::{Result, install, sh};
@@ -27,6 +27,12 @@ pub fn archive(name: &str) -> PathBuf {
 pub fn references(names: &[&str]) -> Vec<String> {
     let images = recipes::all().into_iter().filter(|image| names.contains(&image.name));
     images.filter_map(|image| image.tags().into_iter().next()).collect()
+}
+
+/// Returns the configuration of docker-registry for [`REGISTRY`], with its data in the folder `blobs`.
+pub fn registry_config(blobs: &Path) -> String {
+    let storage = format!("storage:\n  filesystem:\n    rootdirectory: {}\n", blobs.display());
+    format!("version: 0.1\nlog:\n  level: warn\n{storage}http:\n  addr: :5000\n")
 }
 
 /// Builds missing or outdated images and lists all of them.

@@ -119,7 +119,8 @@ fn busybox(name: &'static str, health: Option<Health>) -> Image {
     }
 }
 
-const BUSYBOX_FILES: &[(&str, u32, &str)] = &[
+/// Accounts and web pages of the busybox image: path, mode and content.
+pub const BUSYBOX_FILES: &[(&str, u32, &str)] = &[
     ACCOUNTS[0],
     ACCOUNTS[1],
     ACCOUNTS[2],

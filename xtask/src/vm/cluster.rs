@@ -13,9 +13,9 @@ use super::wire::Message;
 use crate::{Result, images, lab};
 
 const SIZE: Size = Size { memory_mib: 1024, cpus: 1, counts_instructions: false };
-/// Names and numbers of the machines, for /etc/hosts.
-const HOSTS: &str = "m1:1,w1:2";
-const IMAGE: &str = "busybox:1.35";
+/// Names and numbers of the machines and the host, for /etc/hosts.
+const HOSTS: &str = "m1:1,w1:2,registry:254";
+pub const IMAGE: &str = "busybox:1.35";
 const PORT: u16 = 8080;
 /// Text that must not be readable on the network.
 const CANARY: &str = "a-canary-in-a-coal-mine";
@@ -27,25 +27,24 @@ const KERNEL: &str = "";
 /// Script that writes the daemon's configuration and kills the daemon. The loop in boot.sh then starts it again.
 const RESTART: &str = r#"
 echo "$0" > /etc/rswarm/config.toml
-pid=$(pgrep -x rswarm)
+pid=$(cat /run/daemon.pid)
 kill "$pid"
 while [ -e "/proc/$pid" ]; do sleep 0.2; done
 "#;
 
 /// Both machines, with everything needed to start them.
-struct Cluster<'a> {
-    lan: &'a Lan,
-    emulator: &'a Emulator,
-    manager: Machine,
-    worker: Machine,
+pub struct Cluster<'a> {
+    pub lan: &'a Lan,
+    manager_emulator: &'a Emulator,
+    worker_emulator: &'a Emulator,
+    pub manager: Machine,
+    pub worker: Machine,
 }
 
 /// Runs all steps in order. Each step depends on the previous ones.
 pub fn run(lan: &mut Lan, emulator: &Emulator) -> Result<()> {
     std::fs::hard_link(lab::binary("rswarm"), lan.daemon())?;
-    let manager = Machine::new(lan, "m1", 1, SIZE)?;
-    let worker = Machine::new(lan, "w1", 2, SIZE)?;
-    let mut cluster = Cluster { lan, emulator, manager, worker };
+    let mut cluster = Cluster::new(lan, emulator, emulator)?;
     step("two machines start, each with a daemon", || cluster.start())?;
     step("the machines use only cgroup v2", || cluster.has_only_cgroup_v2())?;
     step("the worker is configured to encrypt in user space", || cluster.configure())?;
@@ -64,13 +63,37 @@ pub fn run(lan: &mut Lan, emulator: &Emulator) -> Result<()> {
     step("both nodes replace their keys for the encrypted network without packet loss", || cluster.new_keys())
 }
 
-impl Cluster<'_> {
-    fn start(&mut self) -> Result<()> {
-        let (lan, emulator) = (self.lan, self.emulator);
-        let booting = [self.manager.turn_on(lan, emulator, HOSTS)?, self.worker.turn_on(lan, emulator, HOSTS)?];
+impl<'a> Cluster<'a> {
+    /// Creates the machines, without turning them on.
+    pub fn new(lan: &'a mut Lan, manager_emulator: &'a Emulator, worker_emulator: &'a Emulator) -> Result<Self> {
+        let manager = Machine::new(lan, "m1", 1, SIZE)?;
+        let worker = Machine::new(lan, "w1", 2, SIZE)?;
+        Ok(Cluster { lan, manager_emulator, worker_emulator, manager, worker })
+    }
+
+    /// Turns both machines on, and waits until their daemons answer.
+    pub fn turn_on(&mut self) -> Result<()> {
+        let booting = [
+            self.manager.turn_on(self.lan, self.manager_emulator, HOSTS)?,
+            self.worker.turn_on(self.lan, self.worker_emulator, HOSTS)?,
+        ];
         booting.into_iter().try_for_each(|machine| machine.wait().map(drop))?;
+        [&self.manager, &self.worker].into_iter().try_for_each(Self::until_daemon_answers)
+    }
+
+    /// Restarts a machine's daemon with these settings.
+    pub fn restart(machine: &Machine, settings: &str) -> Result<()> {
+        machine.ask(&["sh", "-c", RESTART, settings])?;
+        Self::until_daemon_answers(machine)
+    }
+
+    fn until_daemon_answers(machine: &Machine) -> Result<()> {
+        until(|| machine.ask(&["rswarm", "info"]).map(|_| true))
+    }
+
+    fn start(&mut self) -> Result<()> {
+        self.turn_on()?;
         for machine in [&self.manager, &self.worker] {
-            until(|| machine.ask(&["rswarm", "info"]).map(|_| true))?;
             let archive = images::archive("busybox").display().to_string();
             machine.ask(&["rswarm", "image", "load", "--input", &archive])?;
         }
@@ -92,13 +115,12 @@ impl Cluster<'_> {
         for (machine, settings) in
             [(&self.manager, keys.clone()), (&self.worker, format!("{keys}\nuser-space-tunnels = true"))]
         {
-            machine.ask(&["sh", "-c", RESTART, &settings])?;
-            until(|| machine.ask(&["rswarm", "info"]).map(|_| true))?;
+            Self::restart(machine, &settings)?;
         }
         Ok(())
     }
 
-    fn form(&self) -> Result<()> {
+    pub fn form(&self) -> Result<()> {
         self.manager.ask(&["rswarm", "init"])?;
         let token = self.manager.ask(&["rswarm", "join-token", "--quiet", "worker"])?;
         self.worker.ask(&["rswarm", "join", "--token", token.trim(), &format!("{SUBNET_V4}1:2377")])?;
@@ -115,7 +137,7 @@ impl Cluster<'_> {
         })
     }
 
-    fn deploy(&self) -> Result<()> {
+    pub fn deploy(&self) -> Result<()> {
         self.create_network("back", &["--ipv6"])?;
         let publish = format!("{PORT}:80");
         let service = ["--name", "web", "--replicas", "2", "--network", "back", "--publish", &publish];
@@ -128,7 +150,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    fn create_network(&self, name: &str, options: &[&str]) -> Result<()> {
+    pub fn create_network(&self, name: &str, options: &[&str]) -> Result<()> {
         let command = ["rswarm", "network", "create", "--driver", "overlay", "--attachable"];
         self.manager.ask(&[&command[..], options, &[name]].concat()).map(drop)
     }
@@ -141,7 +163,7 @@ impl Cluster<'_> {
     }
 
     /// Waits until the service's tasks run on exactly these machines.
-    fn until_running(&self, machines: &[&str]) -> Result<()> {
+    pub fn until_running(&self, machines: &[&str]) -> Result<()> {
         let list = ["rswarm", "service", "ps", "--no-trunc", "--filter", "desired-state=running"];
         until(|| {
             let tasks = self
@@ -161,7 +183,7 @@ impl Cluster<'_> {
         machine.ask(&[&run[..], &["timeout", "20", "wget", "-q", "-O", "-", url]].concat())
     }
 
-    fn names(&self) -> Result<()> {
+    pub fn names(&self) -> Result<()> {
         for machine in [&self.manager, &self.worker] {
             let mut seen = BTreeSet::new();
             until(|| {
@@ -172,7 +194,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    fn port(&self) -> Result<()> {
+    pub fn port(&self) -> Result<()> {
         for number in [1, 2] {
             for (url, client) in [
                 (format!("http://{SUBNET_V4}{number}:{PORT}/cgi-bin/client"), format!("{SUBNET_V4}254\n")),
@@ -273,7 +295,7 @@ impl Cluster<'_> {
             until(|| self.visit(&format!("http://{SUBNET_V4}1:{PORT}/")).map(|_| true))
         })?;
         step("turned on again, it is a member as before, with each volume that it had said was made", || {
-            self.worker.turn_on(self.lan, self.emulator, HOSTS)?.wait()?;
+            self.worker.turn_on(self.lan, self.worker_emulator, HOSTS)?.wait()?;
             self.until_ready()?;
             has_all(&self.worker, "rswarm volume ls --quiet", &volumes)
         })?;
@@ -295,7 +317,7 @@ impl Cluster<'_> {
             until(|| self.visit(&format!("http://{SUBNET_V4}2:{PORT}/")).map(|_| true))
         })?;
         step("after a restart, the manager has the cluster, the service and all acknowledged networks", || {
-            self.manager.turn_on(self.lan, self.emulator, HOSTS)?.wait()?;
+            self.manager.turn_on(self.lan, self.manager_emulator, HOSTS)?.wait()?;
             self.until_ready()?;
             has_all(&self.manager, "rswarm network ls --format {{.Name}}", &networks)?;
             self.until_running(&["m1", "w1"])?;

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use super::lan::{Lan, SUBNET_V4, SUBNET_V6};
 use super::{kernel, near};
+use crate::arch::Arch;
 use crate::{Result, sh, unpacked};
 
 const INIT: &str = include_str!("../../assets/vm/init.sh");
@@ -17,6 +18,10 @@ const BOOT: &str = "xtask/assets/vm/boot.sh";
 const FIRST_MODULES: &[&str] = &["virtio_pci", "9pnet_virtio", "9p", "overlay"];
 
 pub struct Emulator {
+    /// Processor of the machines.
+    pub arch: Arch,
+    /// Static busybox for this processor.
+    pub busybox: PathBuf,
     program: PathBuf,
     /// Folder with the emulator's packages, or `/` if they are installed.
     root: PathBuf,
@@ -28,20 +33,30 @@ pub struct Emulator {
 }
 
 impl Emulator {
-    /// Unpacks the emulator and the kernel if they are missing. `version` selects a kernel.
+    /// Unpacks the emulator and the kernel for x86-64 if they are missing. `version` selects a kernel.
     pub fn prepare(version: Option<&str>) -> Result<Emulator> {
-        if std::env::consts::ARCH != "x86_64" {
+        Emulator::prepare_for(Arch::Amd64, version)
+    }
+
+    /// Like [`Emulator::prepare`], for machines with the processor `arch`.
+    pub fn prepare_for(arch: Arch, version: Option<&str>) -> Result<Emulator> {
+        if !Arch::Amd64.is_own() {
             return Err("virtual machines work only on x86-64".into());
         }
+        let program = format!("qemu-system-{}", arch.machine());
+        let (package, folder) = match arch {
+            Arch::Amd64 => ("qemu-system-x86", "qemu"),
+            Arch::Arm64 => ("qemu-system-arm", "qemu-arm"),
+        };
         // On machines that use backports, the installed qemu-utils is often newer than the emulator and conflicts with
         // it.
-        let missing = || unpacked::with_dependencies("qemu-system-x86", "qemu-utils");
-        let packages = if sh::has(PROGRAM) { Vec::new() } else { missing()? };
+        let missing = || unpacked::with_dependencies(package, "qemu-utils");
+        let packages = if sh::has(&program) { Vec::new() } else { missing()? };
         let root = match packages.as_slice() {
             [] => PathBuf::from("/"),
-            names => unpacked::folder("qemu", &names.iter().map(String::as_str).collect::<Vec<_>>())?,
+            names => unpacked::folder(folder, &names.iter().map(String::as_str).collect::<Vec<_>>())?,
         };
-        let kernel = kernel::folder(version)?;
+        let kernel = kernel::folder(arch, version)?;
         // Debian 13 has its modules in /usr/lib, where the `depmod` of Debian 12 does not look.
         if !kernel.join("lib").exists() {
             std::os::unix::fs::symlink("usr/lib", kernel.join("lib"))?;
@@ -52,14 +67,23 @@ impl Emulator {
         if !modules.join("modules.dep").exists() {
             sh::output(sh::command("depmod", &["--basedir"]).arg(&kernel).arg(&version))?;
         }
-        write_initrd(&modules, &initrd)?;
+        let (busybox, near) = if arch.is_own() {
+            (sh::find("busybox"), near::files()?)
+        } else {
+            let places = ["bin/busybox", "usr/bin/busybox"].map(|place| kernel.join(place));
+            (places.into_iter().find(|place| place.is_file()), BTreeSet::new())
+        };
+        let busybox = busybox.ok_or("no busybox")?;
+        write_initrd(&modules, &busybox, &near, &initrd)?;
         Ok(Emulator {
-            program: root.join("usr/bin").join(PROGRAM),
+            arch,
+            busybox,
+            program: root.join("usr/bin").join(program),
             root,
             kernel: kernel.join(format!("boot/vmlinuz-{version}")),
             modules,
             initrd,
-            has_hardware: has_hardware(),
+            has_hardware: arch.is_own() && has_hardware(),
         })
     }
 
@@ -79,12 +103,17 @@ impl Emulator {
         for folder in ["qemu", "seabios"] {
             command.arg("-L").arg(share.join(folder));
         }
-        command.args(["-M", "pc"]);
+        let (board, emulated_cpu) = match self.arch {
+            Arch::Amd64 => ("pc", "max,la57=off"),
+            // This is the processor of a Raspberry Pi 4, which has none of the later instructions.
+            Arch::Arm64 => ("virt", "cortex-a72"),
+        };
+        command.args(["-M", board, "-cpu", if self.has_hardware { "host" } else { emulated_cpu }]);
         command.args(match (self.has_hardware, counts_instructions) {
-            (true, _) => &["-accel", "kvm", "-cpu", "host"][..],
-            (false, false) => &["-accel", "tcg,thread=multi", "-cpu", "max,la57=off"],
+            (true, _) => &["-accel", "kvm"][..],
+            (false, false) => &["-accel", "tcg,thread=multi"],
             // One instruction takes a nanosecond.
-            (false, true) => &["-accel", "tcg,thread=single", "-icount", "shift=0", "-cpu", "max,la57=off"],
+            (false, true) => &["-accel", "tcg,thread=single", "-icount", "shift=0"],
         });
         command.args(["-nodefaults", "-display", "none", "-no-reboot", "-device", "virtio-rng-pci"]);
         command.args(["-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"]);
@@ -98,18 +127,20 @@ impl Emulator {
         // If all processes use the same addresses, the emulator translates each program only once. `tsc=reliable` makes
         // the kernel read the time without a device.
         let speed = if self.has_hardware { "" } else { "norandmaps tsc=reliable " };
+        let words = match self.arch {
+            Arch::Amd64 => "console=ttyS0",
+            Arch::Arm64 => "console=ttyAMA0 vm_is_foreign=1",
+        };
         format!(
-            "{speed}console=ttyS0 loglevel=4 panic=-1 mitigations=off vm_name={name} vm_number={number} vm_hosts={hosts} \
+            "{speed}{words} loglevel=4 panic=-1 mitigations=off vm_name={name} vm_number={number} vm_hosts={hosts} \
              vm_v4={SUBNET_V4} vm_v6={SUBNET_V6} vm_boot={} vm_agent={} vm_modules={} vm_daemon={}",
             boot.display(),
-            lan.agent().display(),
+            lan.agent_for(self.arch).display(),
             modules.display(),
-            lan.daemon().display()
+            lan.daemon_for(self.arch).display()
         )
     }
 }
-
-const PROGRAM: &str = "qemu-system-x86_64";
 
 /// Returns whether KVM works with hardware virtualisation from Intel or AMD.
 ///
@@ -125,14 +156,14 @@ fn only_entry(folder: &Path) -> Result<String> {
     Ok(entry.file_name().to_string_lossy().into_owned())
 }
 
-/// Writes the initial RAM disk: busybox, the first script, the modules that it needs, and programs that are used often.
-fn write_initrd(modules: &Path, initrd: &Path) -> Result<()> {
+/// Writes the initial RAM disk: busybox, the first script, the modules that it needs, and copies of the host's `files`.
+fn write_initrd(modules: &Path, busybox: &Path, files: &BTreeSet<PathBuf>, initrd: &Path) -> Result<()> {
     let dependencies = std::fs::read_to_string(modules.join("modules.dep"))?;
     let mut archive = Cpio::default();
     let mut order = String::new();
     archive.folder("bin");
     archive.folder("modules");
-    archive.file("bin/busybox", &std::fs::read(sh::find("busybox").ok_or("no busybox")?)?);
+    archive.file("bin/busybox", &std::fs::read(busybox)?);
     archive.file("init", INIT.as_bytes());
     let built_in = std::fs::read_to_string(modules.join("modules.builtin"))?;
     let is_module = |name: &&str| !built_in.lines().any(|path| path.ends_with(&format!("/{name}.ko")));
@@ -148,12 +179,11 @@ fn write_initrd(modules: &Path, initrd: &Path) -> Result<()> {
         order.push('\n');
     }
     archive.file("modules/order", order.as_bytes());
-    let files = near::files()?;
     // Folders come before their content.
     let folders: BTreeSet<&Path> = files.iter().flat_map(|file| file.ancestors().skip(1)).collect();
     let name = |path: &Path| format!("upper{}", path.display());
     folders.iter().for_each(|folder| archive.folder(name(folder).trim_end_matches('/')));
-    for file in &files {
+    for file in files {
         archive.file(&name(file), &std::fs::read(file)?);
     }
     std::fs::write(initrd, archive.finish())?;

@@ -2,31 +2,40 @@
 
 use std::path::PathBuf;
 
+use crate::arch::Arch;
 use crate::unpacked::Lists;
 use crate::{Result, sh, unpacked};
 
 /// Kernel versions with their Debian releases.
 const RELEASES: &[(&str, &str)] = &[("5.10", "bullseye"), ("6.1", "bookworm"), ("6.12", "trixie")];
-/// Package that depends on the current kernel.
-const NEWEST: &str = "linux-image-amd64";
 
 /// Returns the folder with a kernel. Without a version, uses the kernel of the release that this machine's apt is
 /// configured for.
-pub fn folder(version: Option<&str>) -> Result<PathBuf> {
-    let Some(version) = version else {
-        let lists = Lists::default();
-        return unpacked::folder_by("linux", &[&package(&lists)?], &lists);
-    };
-    let known = || RELEASES.iter().map(|(version, _)| *version).collect::<Vec<_>>().join(", ");
-    let release = RELEASES.iter().find(|(of, _)| *of == version).map(|(_, release)| *release);
-    let release = release.ok_or_else(|| format!("unknown kernel {version}: must be one of {}", known()))?;
-    let lists = Lists::of(release)?;
-    unpacked::folder_by(&format!("linux-{release}"), &[&package(&lists)?], &lists)
+///
+/// The folder for another processor also contains busybox, because such a machine cannot run the host's programs.
+pub fn folder(arch: Arch, version: Option<&str>) -> Result<PathBuf> {
+    let release = version.map(release_of).transpose()?;
+    let name = release.map_or_else(|| "linux".to_owned(), |release| format!("linux-{release}"));
+    if arch.is_own() {
+        let lists = release.map_or_else(|| Ok(Lists::default()), Lists::of)?;
+        return unpacked::folder_by(&name, &[&package(arch, &lists)?], &lists);
+    }
+    let lists = Lists::with(arch, release)?;
+    let busybox = format!("busybox-static:{}", arch.name());
+    unpacked::folder_by(&format!("{name}-{}", arch.name()), &[&package(arch, &lists)?, &busybox], &lists)
 }
 
-fn package(lists: &Lists) -> Result<String> {
-    let depends = sh::output(lists.add_to(&mut sh::command("apt-cache", &["depends", NEWEST])))?;
+fn release_of(version: &str) -> Result<&'static str> {
+    let known = || RELEASES.iter().map(|(version, _)| *version).collect::<Vec<_>>().join(", ");
+    let release = RELEASES.iter().find(|(of, _)| *of == version).map(|(_, release)| *release);
+    Ok(release.ok_or_else(|| format!("unknown kernel {version}: must be one of {}", known()))?)
+}
+
+fn package(arch: Arch, lists: &Lists) -> Result<String> {
+    // This package depends on the current kernel.
+    let newest = format!("linux-image-{0}:{0}", arch.name());
+    let depends = sh::output(lists.add_to(&mut sh::command("apt-cache", &["depends", &newest])))?;
     let mut packages = depends.lines().filter_map(|line| line.trim().strip_prefix("Depends: "));
     let found = packages.find(|name| name.starts_with("linux-image-"));
-    Ok(found.ok_or_else(|| format!("apt does not know {NEWEST}; update its lists: apt-get update"))?.to_owned())
+    Ok(found.ok_or_else(|| format!("apt does not know {newest}; update its lists: apt-get update"))?.to_owned())
 }

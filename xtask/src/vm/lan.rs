@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use crate::arch::Arch;
 use crate::{Result, sh};
 
 /// Address ranges. They exist only in the namespace.
@@ -38,7 +39,7 @@ while read -r order port; do
     esac
     echo ready
 done
-if [ -n "$is_kept" ]; then rm -f "$1"/*.disk "$1/rswarm" "$1/agent"; else rm -rf "$1"; fi
+if [ -n "$is_kept" ]; then rm -f "$1"/*.disk "$1"/rswarm* "$1"/agent*; else rm -rf "$1"; fi
 "#;
 
 /// Network and folder of the virtual machines. Dropping it removes everything, except logs after [`Lan::show_logs`].
@@ -106,6 +107,16 @@ impl Lan {
     /// Returns the path of the daemon for the machines. They start a daemon only if this file exists.
     pub fn daemon(&self) -> PathBuf {
         self.folder.join("rswarm")
+    }
+
+    /// Like [`Lan::agent`], for machines with any processor. For another processor, the caller creates the file.
+    pub fn agent_for(&self, arch: Arch) -> PathBuf {
+        if arch.is_own() { self.agent() } else { self.agent().with_extension(arch.name()) }
+    }
+
+    /// Like [`Lan::daemon`], for machines with any processor.
+    pub fn daemon_for(&self, arch: Arch) -> PathBuf {
+        if arch.is_own() { self.daemon() } else { self.daemon().with_extension(arch.name()) }
     }
 
     /// Prints the last lines of each log, and the path of the complete file, which stays until the next run.

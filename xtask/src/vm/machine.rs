@@ -202,7 +202,7 @@ impl Machine {
         let here = std::env::current_dir()?.display().to_string();
         let variables = std::env::vars().filter(|(name, _)| is_passed(name));
         let variables: Vec<String> = variables.map(|(name, value)| format!("{name}={value}")).collect();
-        let mut command = vec!["env", "-C", &here];
+        let mut command = vec!["sh", "-c", "cd \"$0\" && exec env \"$@\"", &here];
         command.extend(variables.iter().map(String::as_str));
         command.extend(words);
         self.show(&command)

@@ -5,6 +5,7 @@
 //! disk.
 
 mod agent;
+mod arm;
 mod cluster;
 mod emulator;
 mod kernel;
@@ -15,6 +16,7 @@ mod steps;
 mod suite;
 mod wire;
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -24,25 +26,37 @@ pub use agent::serve as agent;
 pub use emulator::Emulator;
 pub use machine::{Machine, Size};
 
+use crate::arch::Arch;
+use crate::cross::Compiler;
 use crate::rights::Rights;
 use crate::{Result, images, install, lab};
 
 /// Runs all tests without arguments, and only some of them with `cluster` or `suite`. `exec …` runs a single command.
 pub fn run(args: &[&str]) -> Result<ExitCode> {
-    let (kernel, rest) = match args {
-        ["--kernel", version, rest @ ..] => (Some(*version), rest),
-        rest => (None, rest),
-    };
-    match rest {
-        [] => tests(kernel, &[Part::Cluster, Part::Suite]),
-        ["cluster"] => tests(kernel, &[Part::Cluster]),
-        ["suite"] => tests(kernel, &[Part::Suite]),
-        ["exec", rest @ ..] => exec(kernel, rest),
-        _ => Err("usage: cargo xtask vm [--kernel 5.10|6.1|6.12] \
-                  [cluster | suite | exec [--memory MIB] [--cpus N] [--] COMMAND…]"
-            .into()),
+    let (mut kernel, mut arch, mut rest) = (None, Arch::Amd64, args);
+    while let [flag @ ("--kernel" | "--arch"), value, more @ ..] = rest {
+        match *flag {
+            "--kernel" => kernel = Some(*value),
+            _ => arch = Arch::parse(value)?,
+        }
+        rest = more;
+    }
+    match (arch, rest) {
+        (_, ["exec", rest @ ..]) => exec(arch, kernel, rest),
+        (Arch::Amd64, []) => tests(kernel, &[Part::Cluster, Part::Suite]),
+        (Arch::Amd64, ["cluster"]) => tests(kernel, &[Part::Cluster]),
+        (Arch::Amd64, ["suite"]) => tests(kernel, &[Part::Suite]),
+        (Arch::Arm64, []) => arm_tests(kernel, &[ArmPart::Cluster, ArmPart::Mixed]),
+        (Arch::Arm64, ["cluster"]) => arm_tests(kernel, &[ArmPart::Cluster]),
+        (Arch::Arm64, ["mixed"]) => arm_tests(kernel, &[ArmPart::Mixed]),
+        _ => Err(USAGE.into()),
     }
 }
+
+const USAGE: &str = "\
+usage: cargo xtask vm [--kernel 5.10|6.1|6.12] [cluster | suite]
+       cargo xtask vm [--kernel 5.10|6.1|6.12] --arch arm64 [cluster | mixed]
+       cargo xtask vm [--kernel 5.10|6.1|6.12] [--arch arm64] exec [--memory MIB] [--cpus N] [--] COMMAND…";
 
 /// Part of the tests.
 #[derive(Clone, Copy, PartialEq)]
@@ -76,17 +90,66 @@ fn tests(kernel: Option<&str>, parts: &[Part]) -> Result<ExitCode> {
     }
 }
 
+/// Part of the tests with arm64 machines.
+#[derive(Clone, Copy)]
+enum ArmPart {
+    Cluster,
+    Mixed,
+}
+
+fn arm_tests(kernel: Option<&str>, parts: &[ArmPart]) -> Result<ExitCode> {
+    let began = Instant::now();
+    Rights::Namespaces.require("a network of virtual machines")?;
+    install::ensure(&[install::TESTS, install::MACHINE])?;
+    let emulator = Emulator::prepare_for(Arch::Arm64, kernel)?;
+    let compiler = Compiler::prepare(Arch::Arm64)?;
+    let (agent, daemon) = (compiler.build_static("xtask", false)?, compiler.build_static("rswarm", false)?);
+    for part in parts {
+        let mut lan = Lan::new()?;
+        link(&agent, &lan.agent_for(Arch::Arm64))?;
+        link(&daemon, &lan.daemon_for(Arch::Arm64))?;
+        let result = match part {
+            ArmPart::Cluster => arm::cluster(&mut lan, &emulator),
+            ArmPart::Mixed => {
+                link(&own_daemon()?, &lan.daemon())?;
+                arm::mixed(&mut lan, &Emulator::prepare(kernel)?, &emulator)
+            }
+        };
+        result.inspect_err(|_| lan.show_logs())?;
+    }
+    println!("all steps succeeded after {} s", began.elapsed().as_secs());
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the program for this machine's processor: the one that `RSWARM_BIN` names, as in the lab, or the debug build.
+fn own_daemon() -> Result<PathBuf> {
+    match std::env::var_os("RSWARM_BIN") {
+        Some(program) => Ok(program.into()),
+        None => lab::build().map(|()| lab::binary("rswarm")),
+    }
+}
+
+/// Gives a program a second name, which stays valid if cargo rebuilds it. Copies a program on another file system.
+fn link(program: &Path, name: &Path) -> Result<()> {
+    let linked = program.canonicalize().and_then(|program| std::fs::hard_link(program, name));
+    let result = linked.or_else(|_| std::fs::copy(program, name).map(drop));
+    Ok(result.map_err(|error| format!("cannot copy {}: {error}", program.display()))?)
+}
+
 /// Boots a machine and runs a command in the current folder with the same environment. Returns the command's exit code.
-fn exec(kernel: Option<&str>, args: &[&str]) -> Result<ExitCode> {
+fn exec(arch: Arch, kernel: Option<&str>, args: &[&str]) -> Result<ExitCode> {
     let (size, command) = exec_args(args)?;
     install::ensure(&[install::MACHINE])?;
-    let emulator = Emulator::prepare(kernel)?;
+    let emulator = Emulator::prepare_for(arch, kernel)?;
     alone(&emulator, size, |machine| Ok(ExitCode::from(machine.show_here(command)?)))
 }
 
 /// Boots a machine without a network, and calls `body` with it. If `body` fails, prints the machine's logs.
 pub fn alone<T>(emulator: &Emulator, size: Size, body: impl FnOnce(&Machine) -> Result<T>) -> Result<T> {
     let mut lan = Lan::without_network()?;
+    if !emulator.arch.is_own() {
+        link(&Compiler::prepare(emulator.arch)?.build_static("xtask", false)?, &lan.agent_for(emulator.arch))?;
+    }
     let result = boot(&mut lan, emulator, size).and_then(|machine| body(&machine));
     if result.is_err() {
         lan.show_logs();
