@@ -53,5 +53,5 @@ pub use core::Core;
 pub use environment::Environment;
 pub use machine::{Machine, Snapshot};
 pub use manager::{InitRequest, Manager, ManagerConfig, ManagerError};
-pub use volumes::needed as needed_volumes;
 pub use rswarm_raft::{ELECTION_MAX_MS, ELECTION_MIN_MS, HEARTBEAT_MS, WrapKey, in_step, keep_in_step};
+pub use volumes::needed as needed_volumes;

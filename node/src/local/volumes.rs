@@ -19,9 +19,10 @@ fn refused(error: &VolumeError) -> Status {
     match error {
         VolumeError::BadName(_) => Status::invalid_argument(text),
         VolumeError::NotFound(_) | VolumeError::Plugin(PluginError::Missing { .. }) => Status::not_found(text),
-        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } | VolumeError::Mounted { .. } | VolumeError::Managed(_) => {
-            Status::already_exists(text)
-        }
+        VolumeError::InUse { .. }
+        | VolumeError::OtherDriver { .. }
+        | VolumeError::Mounted { .. }
+        | VolumeError::Managed(_) => Status::already_exists(text),
         VolumeError::Quota(_) | VolumeError::Plugin(_) | VolumeError::Mount { .. } | VolumeError::Io { .. } => {
             Status::internal(text)
         }
