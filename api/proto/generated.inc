@@ -475,6 +475,860 @@ impl EdgeScheme {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Schedule {
+    #[prost(string, tag = "1")]
+    pub cron: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub time_zone: ::prost::alloc::string::String,
+    #[prost(enumeration = "Overlap", tag = "3")]
+    pub overlap: i32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PayloadContent {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub bytes: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_template: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Overlap {
+    Wait = 0,
+    Replace = 1,
+}
+impl Overlap {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Wait => "OVERLAP_WAIT",
+            Self::Replace => "OVERLAP_REPLACE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OVERLAP_WAIT" => Some(Self::Wait),
+            "OVERLAP_REPLACE" => Some(Self::Replace),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumePolicy {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<VolumeSettings>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeSettings {
+    #[prost(enumeration = "DrainPolicy", optional, tag = "1")]
+    pub drain: ::core::option::Option<i32>,
+    #[prost(uint64, optional, tag = "2")]
+    pub max_pause: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub backup: ::core::option::Option<BackupSettings>,
+    #[prost(message, optional, tag = "4")]
+    pub standby: ::core::option::Option<StandbySettings>,
+    #[prost(message, optional, tag = "5")]
+    pub failover: ::core::option::Option<FailoverSettings>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSettings {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub schedule: ::core::option::Option<Schedule>,
+    #[prost(message, optional, tag = "3")]
+    pub keep: ::core::option::Option<Retention>,
+    #[prost(enumeration = "Consistency", tag = "4")]
+    pub consistency: i32,
+    #[prost(string, repeated, tag = "5")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "6")]
+    pub before: ::core::option::Option<Hook>,
+    #[prost(message, optional, tag = "7")]
+    pub after: ::core::option::Option<Hook>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Retention {
+    #[prost(uint32, tag = "1")]
+    pub last: u32,
+    #[prost(uint32, tag = "2")]
+    pub hourly: u32,
+    #[prost(uint32, tag = "3")]
+    pub daily: u32,
+    #[prost(uint32, tag = "4")]
+    pub weekly: u32,
+    #[prost(uint32, tag = "5")]
+    pub monthly: u32,
+    #[prost(uint32, tag = "6")]
+    pub yearly: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Hook {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub timeout: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbySettings {
+    #[prost(uint32, tag = "1")]
+    pub copies: u32,
+    #[prost(uint64, tag = "2")]
+    pub every: u64,
+    #[prost(string, repeated, tag = "3")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailoverSettings {
+    #[prost(uint64, tag = "1")]
+    pub max_loss: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EntryId {
+    #[prost(uint64, tag = "1")]
+    pub era: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeGroup {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub owner: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "5")]
+    pub owned_since: ::core::option::Option<EntryId>,
+    #[prost(message, optional, tag = "6")]
+    pub origin: ::core::option::Option<Origin>,
+    #[prost(bool, tag = "7")]
+    pub is_marked: bool,
+    #[prost(bool, tag = "8")]
+    pub has_lease: bool,
+    #[prost(message, optional, tag = "9")]
+    pub phase: ::core::option::Option<Phase>,
+    #[prost(message, optional, tag = "10")]
+    pub entry: ::core::option::Option<EntryId>,
+    #[prost(uint64, tag = "11")]
+    pub since: u64,
+    #[prost(uint64, tag = "12")]
+    pub progressed: u64,
+    #[prost(message, repeated, tag = "13")]
+    pub replicas: ::prost::alloc::vec::Vec<Replica>,
+    #[prost(message, repeated, tag = "14")]
+    pub kept: ::prost::alloc::vec::Vec<KeptCopy>,
+    #[prost(uint64, tag = "15")]
+    pub size: u64,
+    #[prost(message, optional, tag = "16")]
+    pub progress: ::core::option::Option<Progress>,
+    #[prost(message, optional, tag = "17")]
+    pub outcome: ::core::option::Option<Outcome>,
+    #[prost(string, tag = "18")]
+    pub problem: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "19")]
+    pub backup: ::core::option::Option<BackupStatus>,
+    #[prost(message, optional, tag = "20")]
+    pub sent: ::core::option::Option<CopyId>,
+    #[prost(message, optional, tag = "21")]
+    pub extended: ::core::option::Option<EntryId>,
+    #[prost(bool, tag = "22")]
+    pub needs_lease: bool,
+    #[prost(bytes = "bytes", repeated, tag = "23")]
+    pub holders: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(string, tag = "24")]
+    pub hook_error: ::prost::alloc::string::String,
+}
+/// Stands for a case that has no fields.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Plain {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Origin {
+    #[prost(oneof = "origin::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<origin::Kind>,
+}
+/// Nested message and enum types in `Origin`.
+pub mod origin {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Adopted(super::Plain),
+        #[prost(message, tag = "2")]
+        Moved(super::CopyLabel),
+        #[prost(message, tag = "3")]
+        Promoted(super::CopyId),
+        #[prost(message, tag = "4")]
+        Restored(super::EntryId),
+        #[prost(message, tag = "5")]
+        Confirmed(super::Plain),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Phase {
+    #[prost(oneof = "phase::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub kind: ::core::option::Option<phase::Kind>,
+}
+/// Nested message and enum types in `Phase`.
+pub mod phase {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Fencing {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub to: ::prost::bytes::Bytes,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Unconfirmed {
+        #[prost(string, tag = "1")]
+        pub reason: ::prost::alloc::string::String,
+        #[prost(message, repeated, tag = "2")]
+        pub answers: ::prost::alloc::vec::Vec<super::MarkAnswer>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Releasing {
+        #[prost(bool, tag = "1")]
+        pub removes_data: bool,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Ready(super::Plain),
+        #[prost(message, tag = "2")]
+        Copying(super::Move),
+        #[prost(message, tag = "3")]
+        Stopping(super::Move),
+        #[prost(message, tag = "4")]
+        Restoring(super::Restore),
+        #[prost(message, tag = "5")]
+        Fencing(Fencing),
+        #[prost(message, tag = "6")]
+        Unconfirmed(Unconfirmed),
+        #[prost(message, tag = "7")]
+        Releasing(Releasing),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkAnswer {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub mark: ::core::option::Option<Mark>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Move {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub to: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub began: ::core::option::Option<EntryId>,
+    #[prost(uint64, tag = "3")]
+    pub limit: u64,
+    #[prost(bool, tag = "4")]
+    pub is_drain: bool,
+    #[prost(bool, tag = "5")]
+    pub is_drafted: bool,
+    #[prost(bool, tag = "6")]
+    pub has_images: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Restore {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub to: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub began: ::core::option::Option<EntryId>,
+    #[prost(message, optional, tag = "3")]
+    pub source: ::core::option::Option<RestoreSource>,
+    #[prost(bool, tag = "4")]
+    pub is_filled: bool,
+    #[prost(bool, tag = "5")]
+    pub is_sealed: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreSource {
+    #[prost(oneof = "restore_source::Kind", tags = "1, 2")]
+    pub kind: ::core::option::Option<restore_source::Kind>,
+}
+/// Nested message and enum types in `RestoreSource`.
+pub mod restore_source {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Backup {
+        #[prost(string, tag = "1")]
+        pub target: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub repository: ::prost::alloc::string::String,
+        #[prost(uint64, optional, tag = "3")]
+        pub at: ::core::option::Option<u64>,
+        #[prost(string, optional, tag = "4")]
+        pub volume: ::core::option::Option<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Kept {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub id: ::prost::bytes::Bytes,
+        #[prost(string, optional, tag = "2")]
+        pub volume: ::core::option::Option<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Backup(Backup),
+        #[prost(message, tag = "2")]
+        Kept(Kept),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Replica {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub purpose: ::core::option::Option<Purpose>,
+    #[prost(message, optional, tag = "3")]
+    pub copy: ::core::option::Option<CopyLabel>,
+    #[prost(string, tag = "4")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// In the field `for_move`, the prefix avoids a keyword of Rust.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Purpose {
+    #[prost(oneof = "purpose::Kind", tags = "1, 2, 3, 4")]
+    pub kind: ::core::option::Option<purpose::Kind>,
+}
+/// Nested message and enum types in `Purpose`.
+pub mod purpose {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Standby(super::Plain),
+        #[prost(message, tag = "2")]
+        ForMove(super::Plain),
+        #[prost(message, tag = "3")]
+        Backup(super::Plain),
+        #[prost(uint64, tag = "4")]
+        FormerUntil(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyId {
+    #[prost(message, optional, tag = "1")]
+    pub owned_since: ::core::option::Option<EntryId>,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyLabel {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<CopyId>,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(uint64, tag = "3")]
+    pub wall: u64,
+    #[prost(message, optional, tag = "4")]
+    pub seal: ::core::option::Option<EntryId>,
+    #[prost(message, optional, tag = "5")]
+    pub backup: ::core::option::Option<EntryId>,
+    #[prost(bool, tag = "6")]
+    pub is_unpaused: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptCopy {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "3")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "4")]
+    pub wall: u64,
+    #[prost(uint64, tag = "5")]
+    pub size: u64,
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub is_removing: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Progress {
+    #[prost(uint32, tag = "1")]
+    pub pass: u32,
+    #[prost(uint64, tag = "2")]
+    pub done: u64,
+    #[prost(uint64, tag = "3")]
+    pub total: u64,
+    #[prost(uint64, optional, tag = "4")]
+    pub last_pass: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Outcome {
+    #[prost(message, optional, tag = "1")]
+    pub began: ::core::option::Option<EntryId>,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(bool, tag = "3")]
+    pub is_success: bool,
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupTarget {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub node: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "4")]
+    pub credentials: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    pub recovery_key: ::core::option::Option<PayloadContent>,
+    #[prost(bool, tag = "7")]
+    pub is_paused: bool,
+    #[prost(message, optional, tag = "8")]
+    pub cluster: ::core::option::Option<BackupStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupStatus {
+    #[prost(message, optional, tag = "1")]
+    pub running: ::core::option::Option<BackupRun>,
+    #[prost(message, optional, tag = "2")]
+    pub last: ::core::option::Option<BackupResult>,
+    #[prost(message, optional, tag = "3")]
+    pub last_success: ::core::option::Option<BackupResult>,
+    #[prost(uint64, tag = "4")]
+    pub scheduled_from: u64,
+    #[prost(uint64, tag = "5")]
+    pub maintained: u64,
+    #[prost(string, repeated, tag = "6")]
+    pub repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRun {
+    #[prost(message, optional, tag = "1")]
+    pub entry: ::core::option::Option<EntryId>,
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "5")]
+    pub maintains: bool,
+    #[prost(message, optional, tag = "6")]
+    pub progress: ::core::option::Option<Progress>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupResult {
+    #[prost(message, optional, tag = "1")]
+    pub entry: ::core::option::Option<EntryId>,
+    #[prost(uint64, tag = "2")]
+    pub wall: u64,
+    #[prost(string, tag = "3")]
+    pub snapshot: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub size: u64,
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub has_repository: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeChange {
+    #[prost(oneof = "volume_change::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    pub kind: ::core::option::Option<volume_change::Kind>,
+}
+/// Nested message and enum types in `VolumeChange`.
+pub mod volume_change {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Adopt {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub id: ::prost::bytes::Bytes,
+        #[prost(string, repeated, tag = "2")]
+        pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(bytes = "bytes", optional, tag = "3")]
+        pub owner: ::core::option::Option<::prost::bytes::Bytes>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct GroupStep {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub group: ::prost::bytes::Bytes,
+        #[prost(message, optional, tag = "2")]
+        pub after: ::core::option::Option<super::EntryId>,
+        #[prost(message, optional, tag = "3")]
+        pub step: ::core::option::Option<super::Step>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Report {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "2")]
+        pub epoch: u64,
+        #[prost(message, repeated, tag = "3")]
+        pub reports: ::prost::alloc::vec::Vec<super::VolumeReport>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct ClusterBackup {
+        #[prost(string, tag = "1")]
+        pub target: ::prost::alloc::string::String,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(message, optional, tag = "3")]
+        pub result: ::core::option::Option<super::BackupResult>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        SetPolicy(super::VolumePolicy),
+        #[prost(message, tag = "2")]
+        Adopt(Adopt),
+        #[prost(message, tag = "3")]
+        Step(GroupStep),
+        #[prost(message, tag = "4")]
+        Report(Report),
+        #[prost(bytes, tag = "5")]
+        RemoveKept(::prost::bytes::Bytes),
+        #[prost(message, tag = "6")]
+        SetTarget(super::BackupTarget),
+        #[prost(string, tag = "7")]
+        RemoveTarget(::prost::alloc::string::String),
+        #[prost(message, tag = "8")]
+        ClusterBackup(ClusterBackup),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Step {
+    #[prost(oneof = "step::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    pub kind: ::core::option::Option<step::Kind>,
+}
+/// Nested message and enum types in `Step`.
+pub mod step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Extend {
+        #[prost(string, repeated, tag = "1")]
+        pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Receiver {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(message, optional, tag = "2")]
+        pub purpose: ::core::option::Option<super::Purpose>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct SetReplicas {
+        #[prost(message, repeated, tag = "1")]
+        pub replicas: ::prost::alloc::vec::Vec<Receiver>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Begin {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub to: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "2")]
+        pub limit: u64,
+        #[prost(bool, tag = "3")]
+        pub is_drain: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct BeginRestore {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub to: ::prost::bytes::Bytes,
+        #[prost(message, optional, tag = "2")]
+        pub source: ::core::option::Option<super::RestoreSource>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Cancel {
+        #[prost(string, tag = "1")]
+        pub reason: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Revoke {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub to: ::prost::bytes::Bytes,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Promote {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub to: ::prost::bytes::Bytes,
+        #[prost(message, optional, tag = "2")]
+        pub copy: ::core::option::Option<super::CopyId>,
+        #[prost(bool, tag = "3")]
+        pub is_owner_off: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Confirm {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub owner: ::prost::bytes::Bytes,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct StartBackup {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(bool, tag = "2")]
+        pub maintains: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct FailBackup {
+        #[prost(string, tag = "1")]
+        pub reason: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Release {
+        #[prost(bool, tag = "1")]
+        pub removes_data: bool,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Extend(Extend),
+        #[prost(message, tag = "2")]
+        SetReplicas(SetReplicas),
+        #[prost(message, tag = "3")]
+        Begin(Begin),
+        #[prost(message, tag = "4")]
+        BeginRestore(BeginRestore),
+        #[prost(message, tag = "5")]
+        Stop(super::Plain),
+        #[prost(message, tag = "6")]
+        Switch(super::Plain),
+        #[prost(message, tag = "7")]
+        Cancel(Cancel),
+        #[prost(message, tag = "8")]
+        Revoke(Revoke),
+        #[prost(message, tag = "9")]
+        Promote(Promote),
+        #[prost(message, tag = "10")]
+        Confirm(Confirm),
+        #[prost(message, tag = "11")]
+        StartBackup(StartBackup),
+        #[prost(message, tag = "12")]
+        FailBackup(FailBackup),
+        #[prost(message, tag = "13")]
+        Release(Release),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeOrders {
+    #[prost(message, optional, tag = "1")]
+    pub group: ::core::option::Option<VolumeGroup>,
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<VolumeSettings>,
+    #[prost(message, repeated, tag = "3")]
+    pub images: ::prost::alloc::vec::Vec<volume_orders::Image>,
+}
+/// Nested message and enum types in `VolumeOrders`.
+pub mod volume_orders {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Image {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub auth: ::prost::alloc::string::String,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Mark {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(enumeration = "MarkRole", tag = "4")]
+    pub role: i32,
+    #[prost(message, optional, tag = "5")]
+    pub entry: ::core::option::Option<EntryId>,
+    #[prost(message, optional, tag = "6")]
+    pub sent: ::core::option::Option<CopyId>,
+    #[prost(bool, tag = "7")]
+    pub needs_lease: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeReport {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub seen: ::core::option::Option<EntryId>,
+    #[prost(message, optional, tag = "3")]
+    pub mark: ::core::option::Option<Mark>,
+    #[prost(message, optional, tag = "4")]
+    pub copy: ::core::option::Option<CopyLabel>,
+    #[prost(message, repeated, tag = "5")]
+    pub kept: ::prost::alloc::vec::Vec<KeptCopy>,
+    #[prost(uint64, optional, tag = "6")]
+    pub size: ::core::option::Option<u64>,
+    #[prost(bool, tag = "7")]
+    pub has_lease: bool,
+    #[prost(message, optional, tag = "8")]
+    pub work: ::core::option::Option<volume_report::WorkFor>,
+    #[prost(message, repeated, tag = "9")]
+    pub failed_sends: ::prost::alloc::vec::Vec<volume_report::FailedSend>,
+    #[prost(message, optional, tag = "10")]
+    pub backup: ::core::option::Option<volume_report::BackupWorkFor>,
+    #[prost(string, tag = "11")]
+    pub problem: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "12")]
+    pub hook_error: ::core::option::Option<volume_report::HookError>,
+    #[prost(string, tag = "13")]
+    pub doubt: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `VolumeReport`.
+pub mod volume_report {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct WorkFor {
+        #[prost(message, optional, tag = "1")]
+        pub began: ::core::option::Option<super::EntryId>,
+        #[prost(message, optional, tag = "2")]
+        pub work: ::core::option::Option<super::Work>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct FailedSend {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(string, tag = "2")]
+        pub reason: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct HookError {
+        #[prost(message, optional, tag = "1")]
+        pub began: ::core::option::Option<super::EntryId>,
+        #[prost(string, tag = "2")]
+        pub reason: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct BackupWorkFor {
+        #[prost(message, optional, tag = "1")]
+        pub began: ::core::option::Option<super::EntryId>,
+        #[prost(message, optional, tag = "2")]
+        pub work: ::core::option::Option<super::BackupWork>,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Work {
+    #[prost(oneof = "work::Kind", tags = "1, 2, 3")]
+    pub kind: ::core::option::Option<work::Kind>,
+}
+/// Nested message and enum types in `Work`.
+pub mod work {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Running(super::Progress),
+        #[prost(message, tag = "2")]
+        Done(super::Progress),
+        #[prost(string, tag = "3")]
+        Failed(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupWork {
+    #[prost(oneof = "backup_work::Kind", tags = "1, 2")]
+    pub kind: ::core::option::Option<backup_work::Kind>,
+}
+/// Nested message and enum types in `BackupWork`.
+pub mod backup_work {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Running(super::Progress),
+        #[prost(message, tag = "2")]
+        Ended(super::BackupResult),
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DrainPolicy {
+    Move = 0,
+    Wait = 1,
+    Leave = 2,
+}
+impl DrainPolicy {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Move => "DRAIN_POLICY_MOVE",
+            Self::Wait => "DRAIN_POLICY_WAIT",
+            Self::Leave => "DRAIN_POLICY_LEAVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DRAIN_POLICY_MOVE" => Some(Self::Move),
+            "DRAIN_POLICY_WAIT" => Some(Self::Wait),
+            "DRAIN_POLICY_LEAVE" => Some(Self::Leave),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Consistency {
+    Pause = 0,
+    None = 1,
+}
+impl Consistency {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Pause => "CONSISTENCY_PAUSE",
+            Self::None => "CONSISTENCY_NONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CONSISTENCY_PAUSE" => Some(Self::Pause),
+            "CONSISTENCY_NONE" => Some(Self::None),
+            _ => None,
+        }
+    }
+}
+/// The value 0 grants the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MarkRole {
+    Standby = 0,
+    Owner = 1,
+    Sealed = 2,
+}
+impl MarkRole {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Standby => "MARK_ROLE_STANDBY",
+            Self::Owner => "MARK_ROLE_OWNER",
+            Self::Sealed => "MARK_ROLE_SEALED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MARK_ROLE_STANDBY" => Some(Self::Standby),
+            "MARK_ROLE_OWNER" => Some(Self::Owner),
+            "MARK_ROLE_SEALED" => Some(Self::Sealed),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
     #[prost(uint64, tag = "1")]
@@ -975,15 +1829,6 @@ pub mod service_mode {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Schedule {
-    #[prost(string, tag = "1")]
-    pub cron: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub time_zone: ::prost::alloc::string::String,
-    #[prost(enumeration = "Overlap", tag = "3")]
-    pub overlap: i32,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Dependency {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
@@ -1315,13 +2160,6 @@ pub struct PayloadSpec {
     >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PayloadContent {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub bytes: ::prost::bytes::Bytes,
-    #[prost(bool, tag = "2")]
-    pub is_template: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PayloadVersion {
     #[prost(uint64, tag = "1")]
     pub number: u64,
@@ -1574,6 +2412,8 @@ pub struct StackChange {
     pub prune: bool,
     #[prost(message, repeated, tag = "60")]
     pub payloads: ::prost::alloc::vec::Vec<NewPayload>,
+    #[prost(message, repeated, tag = "4200")]
+    pub volumes: ::prost::alloc::vec::Vec<VolumePolicy>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Place {
@@ -1637,7 +2477,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -1917,6 +2757,8 @@ pub mod body {
         AdoptRoot(AdoptRoot),
         #[prost(message, tag = "1000")]
         Edge(super::EdgeChange),
+        #[prost(message, tag = "4200")]
+        Volume(super::VolumeChange),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1930,7 +2772,7 @@ pub struct TaskReport {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 70, 71, 600"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 70, 71, 600, 4200"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -2054,6 +2896,8 @@ pub mod change {
         StartRun(StartRun),
         #[prost(message, tag = "600")]
         SetRebalance(SetRebalance),
+        #[prost(message, tag = "4200")]
+        Volume(super::VolumeChange),
     }
 }
 /// Replies to commands.
@@ -2362,7 +3206,7 @@ pub struct Record {
     pub shared_spec: ::core::option::Option<u32>,
     #[prost(
         oneof = "record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1000, 1001, 60"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1000, 1001, 60, 4200, 4201, 4202"
     )]
     pub record: ::core::option::Option<record::Record>,
 }
@@ -2396,6 +3240,12 @@ pub mod record {
         EdgeKeys(super::EdgeKeys),
         #[prost(message, tag = "60")]
         Payload(super::Payload),
+        #[prost(message, tag = "4200")]
+        VolumeGroup(super::VolumeGroup),
+        #[prost(message, tag = "4201")]
+        VolumePolicy(super::VolumePolicy),
+        #[prost(message, tag = "4202")]
+        BackupTarget(super::BackupTarget),
     }
 }
 /// The desired state of one node.
@@ -2612,6 +3462,8 @@ pub struct AssignmentChanges {
     pub gone_payloads: ::prost::alloc::vec::Vec<PayloadVersionId>,
     #[prost(bool, tag = "1000")]
     pub gone_edge: bool,
+    #[prost(bytes = "bytes", repeated, tag = "4200")]
+    pub gone_volumes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignments {
@@ -2637,6 +3489,8 @@ pub struct Assignments {
     pub payloads: ::prost::alloc::vec::Vec<AssignedPayload>,
     #[prost(message, optional, tag = "1000")]
     pub edge: ::core::option::Option<EdgeTable>,
+    #[prost(message, repeated, tag = "4200")]
+    pub volumes: ::prost::alloc::vec::Vec<VolumeOrders>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestartRule {
@@ -3331,32 +4185,6 @@ impl PayloadKind {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum Overlap {
-    Wait = 0,
-    Replace = 1,
-}
-impl Overlap {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Wait => "OVERLAP_WAIT",
-            Self::Replace => "OVERLAP_REPLACE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "OVERLAP_WAIT" => Some(Self::Wait),
-            "OVERLAP_REPLACE" => Some(Self::Replace),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
 pub enum MacvlanMode {
     Bridge = 0,
     Private = 1,
@@ -3490,13 +4318,248 @@ impl DiskMeasure {
         }
     }
 }
+/// Creates a target if `is_new`, and otherwise changes the fields that are present.
+/// node: a name or id; empty = none.
+/// recovery_key: only for a new target.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetBackupTargetRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_new: bool,
+    #[prost(string, optional, tag = "3")]
+    pub url: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub node: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub credentials: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub image: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, optional, tag = "7")]
+    pub is_paused: ::core::option::Option<bool>,
+    #[prost(string, tag = "8")]
+    pub recovery_key: ::prost::alloc::string::String,
+    /// Change nothing, but start a backup of the cluster.
+    #[prost(bool, tag = "9")]
+    pub saves_cluster: bool,
+}
+/// node: the name of the node with the folder.
+/// volumes: the volumes that are backed up to this target.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupTargetView {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub credentials: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub is_paused: bool,
+    #[prost(string, repeated, tag = "7")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "8")]
+    pub cluster: ::core::option::Option<ClusterBackupView>,
+}
+/// saved_at: the instant that the last stored backup shows, in milliseconds since 1970; 0 = there is none.
+/// error: of the last run.
+/// unsupported: why the target gets no backups of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterBackupView {
+    #[prost(bool, tag = "1")]
+    pub is_running: bool,
+    #[prost(uint64, tag = "2")]
+    pub saved_at: u64,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub unsupported: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupTargetList {
+    #[prost(message, repeated, tag = "1")]
+    pub targets: ::prost::alloc::vec::Vec<BackupTargetView>,
+}
+/// target: empty = the one in the volume's settings.
+/// verifies: also read and check all data.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBackupsRequest {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub verifies: bool,
+}
+/// at: the instant that the backup shows, in milliseconds since 1970.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredBackup {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+    #[prost(string, repeated, tag = "4")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// backups: the oldest first.
+/// damage: why the verification failed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredBackupList {
+    #[prost(message, repeated, tag = "1")]
+    pub backups: ::prost::alloc::vec::Vec<StoredBackup>,
+    #[prost(string, tag = "2")]
+    pub damage: ::prost::alloc::string::String,
+}
+/// Everything that restic needs for one repository. Nodes never store it.
+/// target_url: the address of the target. path: the repository's path below it.
+/// credentials: variables as KEY=VALUE.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepositoryAccess {
+    #[prost(string, tag = "1")]
+    pub target_url: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub password: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub credentials: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub image: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepositoryAccessRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_restore: bool,
+}
+/// A manager's order to run restic. The node's output is the bytes of StoredBackupList.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepositoryOrder {
+    #[prost(message, optional, tag = "1")]
+    pub access: ::core::option::Option<RepositoryAccess>,
+    #[prost(enumeration = "repository_order::Action", tag = "2")]
+    pub action: i32,
+    /// Nothing may be written to the repository, not even a lock.
+    #[prost(bool, tag = "3")]
+    pub is_read_only: bool,
+}
+/// Nested message and enum types in `RepositoryOrder`.
+pub mod repository_order {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        Open = 0,
+        OpenOrCreate = 1,
+        List = 2,
+        Verify = 3,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Open => "OPEN",
+                Self::OpenOrCreate => "OPEN_OR_CREATE",
+                Self::List => "LIST",
+                Self::Verify => "VERIFY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "OPEN" => Some(Self::Open),
+                "OPEN_OR_CREATE" => Some(Self::OpenOrCreate),
+                "LIST" => Some(Self::List),
+                "VERIFY" => Some(Self::Verify),
+                _ => None,
+            }
+        }
+    }
+}
+/// existing: the volumes that have had a folder under this mark. If one of them is missing, the disk has lost it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredMark {
+    #[prost(message, optional, tag = "1")]
+    pub mark: ::core::option::Option<Mark>,
+    #[prost(string, repeated, tag = "2")]
+    pub existing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A change of several folders. After a crash, the node completes it.
+/// kept: the copy that gets the folders which are set aside.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredChange {
+    #[prost(message, optional, tag = "1")]
+    pub mark: ::core::option::Option<Mark>,
+    #[prost(message, optional, tag = "2")]
+    pub kept: ::core::option::Option<KeptCopy>,
+    #[prost(oneof = "stored_change::Kind", tags = "3, 4, 5, 6")]
+    pub kind: ::core::option::Option<stored_change::Kind>,
+}
+/// Nested message and enum types in `StoredChange`.
+pub mod stored_change {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "3")]
+        FromCopy(super::Plain),
+        #[prost(message, tag = "4")]
+        FromRestore(super::Plain),
+        #[prost(message, tag = "5")]
+        ToCopy(super::CopyLabel),
+        #[prost(message, tag = "6")]
+        ToKept(super::Plain),
+    }
+}
+/// An `after` hook that has not run yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredHook {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub hook: ::core::option::Option<Hook>,
+}
+/// The receiver replies with Started or End. After Started, both ends send the copier's stream as `output`.
+/// from: set by the manager.
+/// needs_quota: a volume has a size limit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReceiveVolumesOrder {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub from: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub to: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub copy: ::core::option::Option<CopyId>,
+    #[prost(bool, tag = "5")]
+    pub needs_quota: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EnterOrder {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
     #[prost(
         oneof = "enter_order::What",
-        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 501, 502, 1300, 1301, 1302"
+        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1510, 501, 502, 1500, 1520, 1300, 1301, 1302"
     )]
     pub what: ::core::option::Option<enter_order::What>,
 }
@@ -3537,10 +4600,19 @@ pub mod enter_order {
         #[prost(message, tag = "500")]
         ReadBlob(super::ReadBlobOrder),
         /// Since 0.4.0, and only from managers. `container` is not used.
+        #[prost(message, tag = "1510")]
+        ListVolumes(super::ListVolumesOrder),
+        /// Since 0.4.0, and only from managers. `container` is not used.
         #[prost(message, tag = "501")]
         FindImage(super::ImageOrder),
         #[prost(message, tag = "502")]
         KeepImage(super::ImageOrder),
+        /// Since 0.4.0, and only from managers. `container` is not used.
+        #[prost(message, tag = "1500")]
+        ReceiveVolumes(super::ReceiveVolumesOrder),
+        /// Since 0.4.0, and only from managers. `container` is not used.
+        #[prost(message, tag = "1520")]
+        Repository(super::RepositoryOrder),
         /// Since 0.3.0. `container` is the name or id of a node.
         #[prost(message, tag = "1300")]
         Build(super::BuildOrder),
@@ -3714,6 +4786,32 @@ pub struct BuildOrder {}
 pub struct ReadBuildCacheOrder {
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
+}
+/// Returns the node's named volumes that are plain folders, as the bytes of NodeVolumes.
+/// names: empty = all.
+/// measure_ms: maximum time to measure their sizes. 0 = do not measure.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVolumesOrder {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "2")]
+    pub measure_ms: u64,
+}
+/// size: absent if it was not measured in time.
+/// containers: names of the standalone containers that mount the volume, including stopped ones.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub size: ::core::option::Option<u64>,
+    #[prost(string, repeated, tag = "3")]
+    pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeVolumes {
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<NodeVolume>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WindowSize {
@@ -4083,13 +5181,24 @@ pub struct Open {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpMessage {
-    #[prost(oneof = "up_message::Up", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "up_message::Up", tags = "1, 2, 3, 4, 5, 6, 1500")]
     pub up: ::core::option::Option<up_message::Up>,
 }
 /// Nested message and enum types in `UpMessage`.
 pub mod up_message {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Heartbeat {}
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Volumes {
+        #[prost(uint64, tag = "1")]
+        pub number: u64,
+        #[prost(message, repeated, tag = "2")]
+        pub reports: ::prost::alloc::vec::Vec<super::VolumeReport>,
+    }
+    /// volumes: in a heartbeat, because version 0.3.0 ends the session after an unknown message.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Heartbeat {
+        #[prost(message, optional, tag = "1500")]
+        pub volumes: ::core::option::Option<Volumes>,
+    }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Applied {
         #[prost(uint64, tag = "1")]
@@ -4116,11 +5225,16 @@ pub mod up_message {
         Describe(super::NodeDescription),
         #[prost(enumeration = "super::Leaving", tag = "6")]
         GoingAway(i32),
+        #[prost(uint64, tag = "1500")]
+        AskLeases(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DownMessage {
-    #[prost(oneof = "down_message::Down", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 13")]
+    #[prost(
+        oneof = "down_message::Down",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 13, 1500, 1501"
+    )]
     pub down: ::core::option::Option<down_message::Down>,
 }
 /// Nested message and enum types in `DownMessage`.
@@ -4163,6 +5277,21 @@ pub mod down_message {
         #[prost(uint64, tag = "1")]
         pub number: u64,
     }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct VolumesReported {
+        #[prost(uint64, tag = "1")]
+        pub number: u64,
+        #[prost(uint64, tag = "2")]
+        pub at: u64,
+    }
+    /// uptime: the value of ask_leases, in nanoseconds.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Leases {
+        #[prost(uint64, tag = "1")]
+        pub uptime: u64,
+        #[prost(message, repeated, tag = "2")]
+        pub leases: ::prost::alloc::vec::Vec<super::VolumeLease>,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Down {
         #[prost(message, tag = "1")]
@@ -4187,7 +5316,18 @@ pub mod down_message {
         Changes(super::AssignmentChanges),
         #[prost(message, tag = "13")]
         Examine(super::ExamineRequest),
+        #[prost(message, tag = "1500")]
+        VolumesReported(VolumesReported),
+        #[prost(message, tag = "1501")]
+        Leases(Leases),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeLease {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub owned_since: ::core::option::Option<EntryId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NetworkSettled {
@@ -4983,6 +6123,35 @@ pub mod dispatcher_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Connects the owner of managed volumes to a node that receives a copy. The first message is the order. Since 0.4.0.
+        pub fn send_volumes(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::EnterMessage>,
+        ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<crate::grpc::Messages<super::EnterMessage>>,
+            ) -> Reply<'static, tonic::Streaming<super::EnterMessage>> {
+                caller.streaming("/rswarm.v1.Dispatcher/SendVolumes", request)
+            }
+            call(
+                &self.0,
+                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
+            )
+        }
+        /// Returns the password and credentials for a backup or restore that the calling node must run. Since 0.4.0.
+        pub fn get_repository_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RepositoryAccessRequest>,
+        ) -> Reply<'static, super::RepositoryAccess> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RepositoryAccessRequest>,
+            ) -> Reply<'static, super::RepositoryAccess> {
+                caller.unary("/rswarm.v1.Dispatcher/GetRepositoryAccess", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Returns which of the calling node's images are used by services.
         pub fn needed_images(
             &mut self,
@@ -5089,6 +6258,21 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::FetchBlobRequest>,
         ) -> Result<tonic::Response<Self::FetchBlobStream>, tonic::Status>;
+        type SendVolumesStream: tokio_stream::Stream<
+                Item = Result<super::EnterMessage, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Connects the owner of managed volumes to a node that receives a copy. The first message is the order. Since 0.4.0.
+        async fn send_volumes(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
+        ) -> Result<tonic::Response<Self::SendVolumesStream>, tonic::Status>;
+        /// Returns the password and credentials for a backup or restore that the calling node must run. Since 0.4.0.
+        async fn get_repository_access(
+            &self,
+            request: tonic::Request<super::RepositoryAccessRequest>,
+        ) -> Result<tonic::Response<super::RepositoryAccess>, tonic::Status>;
         /// Returns which of the calling node's images are used by services.
         async fn needed_images(
             &self,
@@ -5175,6 +6359,12 @@ pub mod dispatcher_server {
                 }
                 "/rswarm.v1.Dispatcher/FetchBlob" => {
                     call.server_streaming(|service, request| service.fetch_blob(request))
+                }
+                "/rswarm.v1.Dispatcher/SendVolumes" => {
+                    call.streaming(|service, request| service.send_volumes(request))
+                }
+                "/rswarm.v1.Dispatcher/GetRepositoryAccess" => {
+                    call.unary(|service, request| service.get_repository_access(request))
                 }
                 "/rswarm.v1.Dispatcher/NeededImages" => {
                     call.unary(|service, request| service.needed_images(request))
@@ -6095,6 +7285,276 @@ impl BuildExport {
         }
     }
 }
+/// skips_nodes: return only what the managers know, without sizes and leftovers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListClusterVolumesRequest {
+    #[prost(bool, tag = "1")]
+    pub skips_nodes: bool,
+}
+/// warnings: nodes that did not answer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeViewList {
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<VolumeView>,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeView {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Absent if the volume is not managed.
+    #[prost(message, optional, tag = "2")]
+    pub group: ::core::option::Option<VolumeGroup>,
+    /// The settings that apply to the volume's group, and the volume's own.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<VolumeSettings>,
+    #[prost(message, optional, tag = "4")]
+    pub own_settings: ::core::option::Option<VolumeSettings>,
+    /// Name of the node that has the data; empty = none, or unknown.
+    #[prost(string, tag = "5")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub is_node_down: bool,
+    /// That node is the caller's.
+    #[prost(bool, tag = "7")]
+    pub is_here: bool,
+    #[prost(uint64, optional, tag = "8")]
+    pub size: ::core::option::Option<u64>,
+    /// Names of the services and standalone containers that mount the volume.
+    #[prost(string, repeated, tag = "9")]
+    pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Folders with this name on other nodes.
+    #[prost(message, repeated, tag = "10")]
+    pub leftovers: ::prost::alloc::vec::Vec<LeftoverVolume>,
+    /// Names of the nodes in `group`, by id.
+    #[prost(btree_map = "string, string", tag = "11")]
+    pub node_names: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Cluster time and wall time of the answer, in milliseconds.
+    #[prost(uint64, tag = "12")]
+    pub now: u64,
+    #[prost(uint64, tag = "13")]
+    pub wall: u64,
+    /// A task with the volume that should run but does not, with its state; empty = none.
+    #[prost(string, tag = "14")]
+    pub starting: ::prost::alloc::string::String,
+    /// Why that task's predecessor failed on the present owner; empty = it did not.
+    #[prost(string, tag = "15")]
+    pub start_error: ::prost::alloc::string::String,
+    /// Why the backup is overdue; empty = it is not.
+    #[prost(string, tag = "16")]
+    pub overdue: ::prost::alloc::string::String,
+    /// Why the group is stuck, with the way out; empty = it is not.
+    #[prost(string, tag = "17")]
+    pub obstacle: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeftoverVolume {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub size: ::core::option::Option<u64>,
+}
+/// name: the volume. For remove_kept, the id of a kept copy, or a unique prefix of it.
+/// is_dry_run: check the change and return the notes, but change nothing.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_dry_run: bool,
+    #[prost(
+        oneof = "change_volume_request::Action",
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
+    pub action: ::core::option::Option<change_volume_request::Action>,
+}
+/// Nested message and enum types in `ChangeVolumeRequest`.
+pub mod change_volume_request {
+    /// node: empty = the managers choose. limit: bytes per second; 0 = none.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Move {
+        #[prost(string, tag = "1")]
+        pub node: ::prost::alloc::string::String,
+        #[prost(uint64, tag = "2")]
+        pub limit: u64,
+    }
+    /// Refused unless the volume's own settings are still `before`.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Update {
+        #[prost(message, optional, tag = "1")]
+        pub before: ::core::option::Option<super::VolumeSettings>,
+        #[prost(message, optional, tag = "2")]
+        pub after: ::core::option::Option<super::VolumeSettings>,
+    }
+    /// at: wall time in milliseconds; absent = the latest backup.
+    /// target: empty = the target in the volume's settings.
+    /// kept: restore this kept copy instead of a backup.
+    /// new_name: restore into a new volume.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Restore {
+        #[prost(uint64, optional, tag = "1")]
+        pub at: ::core::option::Option<u64>,
+        #[prost(string, tag = "2")]
+        pub target: ::prost::alloc::string::String,
+        #[prost(string, tag = "3")]
+        pub kept: ::prost::alloc::string::String,
+        #[prost(string, tag = "4")]
+        pub new_name: ::prost::alloc::string::String,
+        #[prost(string, tag = "5")]
+        pub node: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Failover {
+        #[prost(string, tag = "1")]
+        pub node: ::prost::alloc::string::String,
+        #[prost(bool, tag = "2")]
+        pub is_owner_off: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Confirm {
+        #[prost(string, tag = "1")]
+        pub node: ::prost::alloc::string::String,
+    }
+    /// named: all volumes that the user wants to remove. A group is removed only as a whole.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Remove {
+        #[prost(string, repeated, tag = "1")]
+        pub named: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Plain {}
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "3")]
+        BeginMove(Move),
+        #[prost(message, tag = "4")]
+        Cancel(Plain),
+        #[prost(message, tag = "5")]
+        Update(Update),
+        #[prost(message, tag = "6")]
+        Backup(Plain),
+        #[prost(message, tag = "7")]
+        Restore(Restore),
+        #[prost(message, tag = "8")]
+        Failover(Failover),
+        #[prost(message, tag = "9")]
+        Confirm(Confirm),
+        #[prost(message, tag = "10")]
+        Unmanage(Plain),
+        #[prost(message, tag = "11")]
+        Remove(Remove),
+        #[prost(message, tag = "12")]
+        RemoveKept(Plain),
+    }
+}
+/// notes: consequences that the user should know.
+/// is_unchanged: the volume already is, or is about to be, as requested.
+/// volume: a volume of the group that was changed; empty if an earlier attempt made the change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeAnswer {
+    #[prost(string, repeated, tag = "1")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub is_unchanged: bool,
+    #[prost(string, tag = "3")]
+    pub volume: ::prost::alloc::string::String,
+}
+/// measures: ask the node for sizes and standalone containers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainRequest {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub measures: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DrainPlan {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<DrainedVolumes>,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// to: name of the node to which the volumes move.
+/// why: the reason why they are left behind, or cannot move.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainedVolumes {
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(enumeration = "drained_volumes::Fate", tag = "3")]
+    pub fate: i32,
+    #[prost(string, tag = "4")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub why: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "6")]
+    pub size: ::core::option::Option<u64>,
+    #[prost(bool, tag = "7")]
+    pub is_managed: bool,
+}
+/// Nested message and enum types in `DrainedVolumes`.
+pub mod drained_volumes {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Fate {
+        Moves = 0,
+        Moving = 1,
+        Waits = 2,
+        Leaves = 3,
+        Impossible = 4,
+    }
+    impl Fate {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Moves => "FATE_MOVES",
+                Self::Moving => "FATE_MOVING",
+                Self::Waits => "FATE_WAITS",
+                Self::Leaves => "FATE_LEAVES",
+                Self::Impossible => "FATE_IMPOSSIBLE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FATE_MOVES" => Some(Self::Moves),
+                "FATE_MOVING" => Some(Self::Moving),
+                "FATE_WAITS" => Some(Self::Waits),
+                "FATE_LEAVES" => Some(Self::Leaves),
+                "FATE_IMPOSSIBLE" => Some(Self::Impossible),
+                _ => None,
+            }
+        }
+    }
+}
+/// before, after: absent if the volume has no settings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlannedVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub before: ::core::option::Option<VolumeSettings>,
+    #[prost(message, optional, tag = "3")]
+    pub after: ::core::option::Option<VolumeSettings>,
+}
 /// reference: the image's name with its digest.
 /// nodes: names of the nodes that have the image.
 /// is_local: the image was never pushed to or pulled from a registry.
@@ -6548,10 +8008,13 @@ pub struct Finding {
     #[prost(string, tag = "6")]
     pub advice: ::prost::alloc::string::String,
 }
+/// volumes: a summary of the managed volumes; empty = there are none.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TroubleList {
     #[prost(message, repeated, tag = "1")]
     pub troubles: ::prost::alloc::vec::Vec<Finding>,
+    #[prost(string, tag = "1510")]
+    pub volumes: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackPlan {
@@ -6561,6 +8024,8 @@ pub struct StackPlan {
     pub services: ::prost::alloc::vec::Vec<PlannedService>,
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "1510")]
+    pub volumes: ::prost::alloc::vec::Vec<PlannedVolume>,
 }
 /// before: absent if the service is new.
 /// after: absent if the service will be removed.
@@ -6572,6 +8037,7 @@ pub struct PlannedService {
     pub after: ::core::option::Option<Service>,
 }
 /// version: a service with a higher version was changed again after this deploy; 0 = unknown.
+/// unprotected: volumes that no service has mounted before, and that have no backup.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackAnswer {
     #[prost(message, repeated, tag = "1")]
@@ -6580,6 +8046,8 @@ pub struct StackAnswer {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "3")]
     pub version: u64,
+    #[prost(string, repeated, tag = "1510")]
+    pub unprotected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {
@@ -6779,6 +8247,42 @@ pub struct RestoreRequest {
     /// Restore even if the saved cluster is still running. Its managers are then superseded.
     #[prost(bool, tag = "6")]
     pub force: bool,
+}
+/// credentials: lines KEY=VALUE.
+/// at: take the last backup up to this time, in milliseconds since 1970.
+/// keeps_nodes: continue the saved cluster, instead of creating another one with its content.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreFrom {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub credentials: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub recovery_key: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "5")]
+    pub at: ::core::option::Option<u64>,
+    #[prost(bool, tag = "6")]
+    pub keeps_nodes: bool,
+}
+/// request: without a manifest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreFromTargetRequest {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<RestoreRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub from: ::core::option::Option<RestoreFrom>,
+}
+/// target: the name of the backup target in the restored cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredFromTarget {
+    #[prost(message, optional, tag = "1")]
+    pub reply: ::core::option::Option<InitReply>,
+    #[prost(uint64, tag = "2")]
+    pub saved_at: u64,
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestorePart {
@@ -7757,6 +9261,55 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Backup targets. No call returns a recovery key. Since 0.4.0.
+        pub fn set_backup_target(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetBackupTargetRequest>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::SetBackupTargetRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/SetBackupTarget", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn list_backup_targets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, super::BackupTargetList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::BackupTargetList> {
+                caller.unary("/rswarm.v1.ControlApi/ListBackupTargets", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn remove_backup_target(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Ref>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/RemoveBackupTarget", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn list_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBackupsRequest>,
+        ) -> Reply<'static, super::StoredBackupList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ListBackupsRequest>,
+            ) -> Reply<'static, super::StoredBackupList> {
+                caller.unary("/rswarm.v1.ControlApi/ListBackups", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
@@ -7984,6 +9537,58 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.4.0. Asks the nodes for their volumes, and returns them together with the records of managed volumes.
+        pub fn list_cluster_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListClusterVolumesRequest>,
+        ) -> Reply<'static, super::VolumeViewList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ListClusterVolumesRequest>,
+            ) -> Reply<'static, super::VolumeViewList> {
+                caller.unary("/rswarm.v1.ControlApi/ListClusterVolumes", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Returns what the managers know about a volume, without asking any node. Any name has an answer.
+        pub fn get_cluster_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Ref>,
+        ) -> Reply<'static, super::VolumeView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::VolumeView> {
+                caller.unary("/rswarm.v1.ControlApi/GetClusterVolume", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Returns when the cluster has accepted the change. GetClusterVolume shows its progress and its result.
+        pub fn change_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeVolumeRequest>,
+        ) -> Reply<'static, super::VolumeAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ChangeVolumeRequest>,
+            ) -> Reply<'static, super::VolumeAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/ChangeVolume", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Returns what a drain does, or would do, with the volumes on a node.
+        pub fn plan_drain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainRequest>,
+        ) -> Reply<'static, super::DrainPlan> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::DrainRequest>,
+            ) -> Reply<'static, super::DrainPlan> {
+                caller.unary("/rswarm.v1.ControlApi/PlanDrain", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Finds an image that a user built, loaded or tagged on a node of the cluster. Does not contact a registry.
         pub fn find_image(
             &mut self,
@@ -8142,6 +9747,23 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::PayloadRef>,
         ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Backup targets. No call returns a recovery key. Since 0.4.0.
+        async fn set_backup_target(
+            &self,
+            request: tonic::Request<super::SetBackupTargetRequest>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        async fn list_backup_targets(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<super::BackupTargetList>, tonic::Status>;
+        async fn remove_backup_target(
+            &self,
+            request: tonic::Request<super::Ref>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        async fn list_backups(
+            &self,
+            request: tonic::Request<super::ListBackupsRequest>,
+        ) -> Result<tonic::Response<super::StoredBackupList>, tonic::Status>;
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
@@ -8247,6 +9869,26 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::StackChange>,
         ) -> Result<tonic::Response<super::StackPlan>, tonic::Status>;
+        /// Since 0.4.0. Asks the nodes for their volumes, and returns them together with the records of managed volumes.
+        async fn list_cluster_volumes(
+            &self,
+            request: tonic::Request<super::ListClusterVolumesRequest>,
+        ) -> Result<tonic::Response<super::VolumeViewList>, tonic::Status>;
+        /// Returns what the managers know about a volume, without asking any node. Any name has an answer.
+        async fn get_cluster_volume(
+            &self,
+            request: tonic::Request<super::Ref>,
+        ) -> Result<tonic::Response<super::VolumeView>, tonic::Status>;
+        /// Returns when the cluster has accepted the change. GetClusterVolume shows its progress and its result.
+        async fn change_volume(
+            &self,
+            request: tonic::Request<super::ChangeVolumeRequest>,
+        ) -> Result<tonic::Response<super::VolumeAnswer>, tonic::Status>;
+        /// Returns what a drain does, or would do, with the volumes on a node.
+        async fn plan_drain(
+            &self,
+            request: tonic::Request<super::DrainRequest>,
+        ) -> Result<tonic::Response<super::DrainPlan>, tonic::Status>;
         /// Finds an image that a user built, loaded or tagged on a node of the cluster. Does not contact a registry.
         async fn find_image(
             &self,
@@ -8388,6 +10030,18 @@ pub mod control_api_server {
                 "/rswarm.v1.ControlApi/RemovePayload" => {
                     call.unary(|service, request| service.remove_payload(request))
                 }
+                "/rswarm.v1.ControlApi/SetBackupTarget" => {
+                    call.unary(|service, request| service.set_backup_target(request))
+                }
+                "/rswarm.v1.ControlApi/ListBackupTargets" => {
+                    call.unary(|service, request| service.list_backup_targets(request))
+                }
+                "/rswarm.v1.ControlApi/RemoveBackupTarget" => {
+                    call.unary(|service, request| service.remove_backup_target(request))
+                }
+                "/rswarm.v1.ControlApi/ListBackups" => {
+                    call.unary(|service, request| service.list_backups(request))
+                }
                 "/rswarm.v1.ControlApi/CreateService" => {
                     call.unary(|service, request| service.create_service(request))
                 }
@@ -8443,6 +10097,18 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/PlanStack" => {
                     call.unary(|service, request| service.plan_stack(request))
+                }
+                "/rswarm.v1.ControlApi/ListClusterVolumes" => {
+                    call.unary(|service, request| service.list_cluster_volumes(request))
+                }
+                "/rswarm.v1.ControlApi/GetClusterVolume" => {
+                    call.unary(|service, request| service.get_cluster_volume(request))
+                }
+                "/rswarm.v1.ControlApi/ChangeVolume" => {
+                    call.unary(|service, request| service.change_volume(request))
+                }
+                "/rswarm.v1.ControlApi/PlanDrain" => {
+                    call.unary(|service, request| service.plan_drain(request))
                 }
                 "/rswarm.v1.ControlApi/FindImage" => {
                     call.unary(|service, request| service.find_image(request))
@@ -8580,6 +10246,19 @@ pub mod node_api_client {
                 &self.0,
                 request.into_streaming_request().map(|stream| Box::pin(stream) as _),
             )
+        }
+        /// Like RestoreBackup, with a backup that this node reads from a backup target. Since 0.4.0.
+        pub fn restore_from_target(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreFromTargetRequest>,
+        ) -> Reply<'static, super::RestoredFromTarget> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::RestoreFromTargetRequest>,
+            ) -> Reply<'static, super::RestoredFromTarget> {
+                caller.unary("/rswarm.v1.NodeApi/RestoreFromTarget", request)
+            }
+            call(&self.0, request.into_request())
         }
         pub fn containers(
             &mut self,
@@ -9244,6 +10923,11 @@ pub mod node_api_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::RestorePart>>,
         ) -> Result<tonic::Response<super::InitReply>, tonic::Status>;
+        /// Like RestoreBackup, with a backup that this node reads from a backup target. Since 0.4.0.
+        async fn restore_from_target(
+            &self,
+            request: tonic::Request<super::RestoreFromTargetRequest>,
+        ) -> Result<tonic::Response<super::RestoredFromTarget>, tonic::Status>;
         async fn containers(
             &self,
             request: tonic::Request<super::ContainersRequest>,
@@ -9576,6 +11260,9 @@ pub mod node_api_server {
                         service.restore_backup(request)
                     })
                 }
+                "/rswarm.v1.NodeApi/RestoreFromTarget" => {
+                    call.unary(|service, request| service.restore_from_target(request))
+                }
                 "/rswarm.v1.NodeApi/Containers" => {
                     call.unary(|service, request| service.containers(request))
                 }
@@ -9741,12 +11428,14 @@ pub mod node_api_server {
 crate::grpc::coded!(ApplyAutolockReply);
 crate::grpc::coded!(ApplyAutolockRequest);
 crate::grpc::coded!(BackupPart);
+crate::grpc::coded!(BackupTargetList);
 crate::grpc::coded!(BlobPart);
 crate::grpc::coded!(BuildCacheList);
 crate::grpc::coded!(BuildInput);
 crate::grpc::coded!(BuildOutput);
 crate::grpc::coded!(CertificateStatusRequest);
 crate::grpc::coded!(ChangeRootRequest);
+crate::grpc::coded!(ChangeVolumeRequest);
 crate::grpc::coded!(Cluster);
 crate::grpc::coded!(CommitRequest);
 crate::grpc::coded!(ConnectNetworkRequest);
@@ -9759,6 +11448,8 @@ crate::grpc::coded!(DiagnoseProgress);
 crate::grpc::coded!(DisconnectNetworkRequest);
 crate::grpc::coded!(DomainList);
 crate::grpc::coded!(DownMessage);
+crate::grpc::coded!(DrainPlan);
+crate::grpc::coded!(DrainRequest);
 crate::grpc::coded!(Empty);
 crate::grpc::coded!(EnterMessage);
 crate::grpc::coded!(Event);
@@ -9789,6 +11480,8 @@ crate::grpc::coded!(JoinRequest);
 crate::grpc::coded!(JoinTokens);
 crate::grpc::coded!(KillContainerRequest);
 crate::grpc::coded!(LeaveRequest);
+crate::grpc::coded!(ListBackupsRequest);
+crate::grpc::coded!(ListClusterVolumesRequest);
 crate::grpc::coded!(ListTasksRequest);
 crate::grpc::coded!(LoadImageReply);
 crate::grpc::coded!(LocalNetwork);
@@ -9836,9 +11529,13 @@ crate::grpc::coded!(RemoveLinkRequest);
 crate::grpc::coded!(RemoveNodeRequest);
 crate::grpc::coded!(RemoveVolumeRequest);
 crate::grpc::coded!(RenameContainerRequest);
+crate::grpc::coded!(RepositoryAccess);
+crate::grpc::coded!(RepositoryAccessRequest);
 crate::grpc::coded!(ResolveImageRequest);
 crate::grpc::coded!(ResolvedImage);
+crate::grpc::coded!(RestoreFromTargetRequest);
 crate::grpc::coded!(RestorePart);
+crate::grpc::coded!(RestoredFromTarget);
 crate::grpc::coded!(RotateTokensRequest);
 crate::grpc::coded!(RunContainerRequest);
 crate::grpc::coded!(RunProgress);
@@ -9849,6 +11546,7 @@ crate::grpc::coded!(ServiceAnswer);
 crate::grpc::coded!(ServiceList);
 crate::grpc::coded!(ServiceProgress);
 crate::grpc::coded!(ServiceView);
+crate::grpc::coded!(SetBackupTargetRequest);
 crate::grpc::coded!(SetPlaceReply);
 crate::grpc::coded!(SetPlaceRequest);
 crate::grpc::coded!(StackAnswer);
@@ -9856,6 +11554,7 @@ crate::grpc::coded!(StackChange);
 crate::grpc::coded!(StackPlan);
 crate::grpc::coded!(StartContainerRequest);
 crate::grpc::coded!(StopContainerRequest);
+crate::grpc::coded!(StoredBackupList);
 crate::grpc::coded!(StreamData);
 crate::grpc::coded!(StreamEnd);
 crate::grpc::coded!(StreamTaken);
@@ -9871,6 +11570,9 @@ crate::grpc::coded!(UpdateNodeRequest);
 crate::grpc::coded!(UpdatePayloadRequest);
 crate::grpc::coded!(UpdateServiceRequest);
 crate::grpc::coded!(Volume);
+crate::grpc::coded!(VolumeAnswer);
 crate::grpc::coded!(VolumeList);
 crate::grpc::coded!(VolumeNames);
+crate::grpc::coded!(VolumeView);
+crate::grpc::coded!(VolumeViewList);
 crate::grpc::coded!(WaitContainerRequest);
