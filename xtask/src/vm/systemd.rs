@@ -42,7 +42,7 @@ pub fn run(kernel: Option<&str>) -> Result<ExitCode> {
     install::ensure(&[install::DEMO, install::MACHINE, install::SYSTEMD_VM])?;
     images::build()?;
     lab::build()?;
-    let (emulator, system, mut lan) = (Emulator::prepare(crate::arch::Arch::Amd64, kernel)?, system()?, Lan::new()?);
+    let (emulator, system, mut lan) = (Emulator::prepare(kernel)?, system()?, Lan::new()?);
     let result = steps(&mut lan, &emulator, &system);
     if result.is_err() {
         lan.show_logs();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::volume::{
     BackupResult, BackupRun, BackupStatus, BackupTarget, EntryId, Progress, Purpose, Replica, VolumeGroup,
+    VolumeSettings,
 };
 use rswarm_types::{NodeId, Refusal};
 
@@ -35,8 +36,8 @@ impl Draft {
 
     pub(super) fn remove_target(&mut self, name: &str) -> Result<(), Refusal> {
         self.target(name)?;
-        let mut policies = self.state.volume_policies();
-        if let Some(user) = policies.find(|policy| policy.settings.backup.as_ref().is_some_and(|b| b.target == name)) {
+        let is_user = |settings: &VolumeSettings| settings.backup.as_ref().is_some_and(|backup| backup.target == name);
+        if let Some(user) = self.state.volume_policies().find(|policy| is_user(&policy.settings)) {
             return Err(Refusal::Conflict(format!(
                 "backup target \"{name}\" is in use by volume \"{}\"\n       turn the volume's backups off first",
                 user.name,

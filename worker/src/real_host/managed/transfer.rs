@@ -243,8 +243,10 @@ impl Managed {
 
     /// Passes a transfer on to the code that decides whether to accept it.
     pub async fn offer(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
-        let read = || Ok((decoded(Some(order.group))?, decoded(Some(order.from))?, decoded(order.copy)?));
-        let (group, from, copy) = match read() as io::Result<_> {
+        let read = || -> io::Result<(GroupId, NodeId, CopyId)> {
+            Ok((decoded(Some(order.group))?, decoded(Some(order.from))?, decoded(order.copy)?))
+        };
+        let (group, from, copy) = match read() {
             Ok(ids) => ids,
             Err(error) => return link::close(caller, &Err(TransferError::Failed(error.to_string()))).await,
         };
