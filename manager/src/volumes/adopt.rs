@@ -8,7 +8,7 @@ use rswarm_types::spec::{Availability, Role};
 use rswarm_types::volume::{DrainPolicy, Phase, Step, VolumeChange, VolumeSettings};
 use rswarm_types::{GroupId, NodeId, RequestId, TimestampMs};
 
-use super::usage::Survey;
+use super::usage::{self, Survey};
 use super::{drain, target};
 
 /// Changes that create or extend groups.
@@ -32,13 +32,11 @@ impl Adoptions {
 /// Returns the changes for volumes that already have a node. That node becomes their owner.
 pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoptions {
     let survey = Survey::of(state);
-    let is_drained = |id: &NodeId| {
-        state.node(*id).is_some_and(|node| node.spec.availability == Availability::Drain && !node.is_lost())
-    };
+    let has_drain = |node: &NodeId| is_drained(state, *node);
     let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::<String>::new());
     for (name, nodes) in survey.places() {
         let is_candidate =
-            has_settings(state, name) || state.group_of_volume(name).is_some() || nodes.iter().any(is_drained);
+            has_settings(state, name) || state.group_of_volume(name).is_some() || nodes.iter().any(has_drain);
         if !is_candidate || seen.contains(name) {
             continue;
         }
@@ -54,8 +52,7 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
             }
             continue;
         }
-        let moves = || drain::policy(state, &volumes) == DrainPolicy::Move && target::anchor(state, &volumes).is_none();
-        if volumes.iter().any(|name| has_settings(state, name)) || is_drained(&owner) && moves() {
+        if volumes.iter().any(|name| has_settings(state, name)) || must_move(state, &volumes, owner) {
             adoptions.add(state, VolumeChange::Adopt { id: GroupId(ids()), volumes, owner: Some(owner) });
         }
     }
@@ -81,6 +78,33 @@ pub(crate) fn first_used(state: &State, placed: &[(String, NodeId)], ids: &mut d
         }
     }
     adoptions.changes
+}
+
+/// Returns why [`existing`] would adopt these volumes of a node if they had no record, with advice for users.
+pub(crate) fn cause(state: &State, volumes: &[String], node: Option<NodeId>) -> Option<String> {
+    usage::services(state, volumes).first()?;
+    if let Some(policy) = volumes.iter().filter(|name| has_settings(state, name)).find_map(|n| state.volume_policy(n)) {
+        let name = &policy.name;
+        return Some(format!("the settings of {name} apply to it; remove x-rswarm from that volume and deploy first"));
+    }
+    let node = state.node_name(node.filter(|node| must_move(state, volumes, *node))?);
+    Some(format!(
+        "its node {node} is drained, and a drain moves the volumes of services\n       \
+         end the drain first: rswarm node update --availability active {node}\n       \
+         or let the tasks start elsewhere without the data: rswarm volume update --drain leave {}",
+        volumes.first()?,
+    ))
+}
+
+fn is_drained(state: &State, node: NodeId) -> bool {
+    state.node(node).is_some_and(|node| node.spec.availability == Availability::Drain && !node.is_lost())
+}
+
+/// Returns whether a drain takes these volumes away from their node.
+fn must_move(state: &State, volumes: &[String], node: NodeId) -> bool {
+    is_drained(state, node)
+        && drain::policy(state, volumes) == DrainPolicy::Move
+        && target::anchor(state, volumes).is_none()
 }
 
 /// Returns whether a volume has settings that need a record. `drain: leave` alone asks for an unmanaged volume.

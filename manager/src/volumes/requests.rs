@@ -600,10 +600,8 @@ impl Planner<'_> {
         if self.state.group_of_volume(name).is_none()
             && self.state.volume_policy(name).is_some_and(|own| own.name == name)
         {
-            return Ok(VolumeChange::SetPolicy(Box::new(VolumePolicy {
-                name: name.into(),
-                ..VolumePolicy::default()
-            })));
+            let change = VolumeChange::SetPolicy(Box::new(VolumePolicy { name: name.into(), ..Default::default() }));
+            return self.lasting(change, &[name.to_owned()], None);
         }
         let group = self.managed()?;
         let mut policies = group.volumes.iter().filter_map(|name| self.state.volume_policy(name));
@@ -615,7 +613,14 @@ impl Planner<'_> {
             return Err(self.cannot("stop managing", &why));
         }
         self.note_others(&group, "become unmanaged");
-        Ok(step(&group, Step::Release { removes_data: false }))
+        self.lasting(step(&group, Step::Release { removes_data: false }), &group.volumes, group.owner)
+    }
+
+    /// Returns a change that ends the management of volumes, unless the leader would manage them again at once.
+    fn lasting(&self, change: VolumeChange, volumes: &[String], on: Option<NodeId>) -> Result<VolumeChange, Refusal> {
+        let mut after = self.state.clone();
+        try_out(&mut after, Body::Volume(Box::new(change.clone())), self.wish.call.wall).result?;
+        super::adopt::cause(&after, volumes, on).map_or(Ok(change), |why| Err(self.cannot("stop managing", &why)))
     }
 
     fn remove(&mut self, named: &[String]) -> Result<VolumeChange, Refusal> {

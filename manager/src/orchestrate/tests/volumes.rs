@@ -271,6 +271,19 @@ fn with_wait_the_task_stops_and_with_leave_the_record_is_released() {
 }
 
 #[test]
+fn a_drain_is_a_cause_for_managing_a_volume_again() {
+    let mut lab = Lab::new(2);
+    lab.create(50, database(1));
+    lab.settle();
+    let cause = |lab: &Lab| crate::volumes::adopt::cause(&lab.state, &[DATA.to_owned()], Some(SOURCE));
+    assert_eq!(cause(&lab), None);
+    lab.avail(SOURCE, Availability::Drain);
+    assert!(cause(&lab).is_some_and(|why| why.starts_with("its node n2 is drained")));
+    lab.on_drain(DATA, DrainPolicy::Leave);
+    assert_eq!(cause(&lab), None);
+}
+
+#[test]
 fn a_task_waits_without_a_limit_for_a_lost_owner_and_follows_a_failover() {
     let (mut lab, db) = managed(database(1));
     begin(&mut lab);
