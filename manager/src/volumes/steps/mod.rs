@@ -13,7 +13,7 @@ use rswarm_types::parse::format_duration;
 use rswarm_types::spec::Availability;
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::volume::{
-    EntryId, Invariant, Lease, MarkRole, Move, Phase, Purpose, Restore, Step, VolumeChange, VolumeGroup,
+    EntryId, Invariant, Lease, MarkRole, Move, Phase, Progress, Purpose, Restore, Step, VolumeChange, VolumeGroup,
 };
 use rswarm_types::{GroupId, NodeId, TimestampMs};
 
@@ -190,13 +190,30 @@ impl Moment<'_> {
     fn copying(self, moving: &Move) -> Next {
         let Self { state, group, .. } = self;
         let away = group.owner.into_iter().chain([moving.to]).find(|node| !is_ready(state, *node));
-        let problem = group.replica(moving.to).map_or("", |replica| replica.problem.as_str());
         match away {
             Some(node) => self.wait_for(node),
             None if moving.is_drafted && moving.has_images => Next::Take(Step::Stop),
-            None if problem.is_empty() => Next::Wait(None),
-            None => self.at(self.progressed().after(PATIENCE), cancel(problem.to_owned())),
+            None if moving.is_drafted => {
+                let node = state.node_name(moving.to);
+                let what = format!("node {node} has not pulled the images within {}", format_duration(PATIENCE));
+                self.at(self.progressed().after(PATIENCE), self.give_up(&what, moving.to))
+            }
+            None => {
+                // A node sends one draft at a time, so this one may have waited for another move of the same node.
+                let is_near = |other: &VolumeGroup| group.owner.is_some_and(|owner| other.holders.contains(&owner));
+                let others = state.volume_groups().filter(|other| group.progress.pass == 0 && is_near(other));
+                let last = others.map(|other| other.progressed).fold(self.progressed(), TimestampMs::max);
+                let what = format!("no progress for {}", format_duration(PATIENCE));
+                self.at(last.after(PATIENCE), self.give_up(&what, moving.to))
+            }
         }
+    }
+
+    /// Returns the step that ends a wait, with the problem that the owner or the target has reported.
+    fn give_up(self, what: &str, to: NodeId) -> Step {
+        let replica = self.group.replica(to).map(|replica| &replica.problem);
+        let problem = [Some(&self.group.problem), replica].into_iter().flatten().find(|problem| !problem.is_empty());
+        cancel(problem.map_or_else(|| what.to_owned(), |problem| format!("{what}: {problem}")))
     }
 
     /// The tasks are stopping or have stopped, so the wait is short.
@@ -210,11 +227,8 @@ impl Moment<'_> {
         let default = Duration::from_millis(STOP_GRACE_MS);
         let grace = stopping.map(|task| task.spec.task.container.stop_grace.unwrap_or(default)).max();
         let silent_since = self.progressed().max(self.seen.after(grace.unwrap_or_default()));
-        let replica = group.replica(to).map(|replica| &replica.problem);
-        let problem = [Some(&group.problem), replica].into_iter().flatten().find(|problem| !problem.is_empty());
-        let detail = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-        let reason = format!("no progress for {} after the tasks were told to stop{detail}", format_duration(SILENCE));
-        self.at(silent_since.after(SILENCE), cancel(reason))
+        let what = format!("no progress for {} after the tasks were told to stop", format_duration(SILENCE));
+        self.at(silent_since.after(SILENCE), self.give_up(&what, to))
     }
 
     fn restoring(self, restore: &Restore) -> Next {
@@ -222,6 +236,11 @@ impl Moment<'_> {
         match is_ready(self.state, restore.to) {
             true if restore.is_filled && is_stopped => Next::Take(Step::Switch),
             _ if restore.is_filled => self.stopping(restore.to),
+            true if self.group.progress == Progress::default() => {
+                let node = self.state.node_name(restore.to);
+                let what = format!("node {node} has not begun within {}", format_duration(PATIENCE));
+                self.at(self.progressed().after(PATIENCE), self.give_up(&what, restore.to))
+            }
             true => Next::Wait(None),
             false => self.wait_for(restore.to),
         }

@@ -139,6 +139,22 @@ fn a_failed_transfer_cancels_the_move_and_says_why() {
 }
 
 #[test]
+fn a_move_is_cancelled_if_a_ready_node_never_answers() {
+    for (is_drafted, reason) in [(false, "no progress for"), (true, "node n3 has not pulled the images")] {
+        let mut world = World::new(VolumeSettings::default());
+        world.step(Step::Begin { to: B, limit: Bytes(0), is_drain: false }).unwrap();
+        let work = is_drafted.then(|| (world.group().entry, Work::Done(Progress::default())));
+        world.report(A, VolumeReport { work, ..world.marked(2) });
+        world.pass(TRANSFER_PATIENCE_MS / 2);
+        assert!(matches!(world.group().phase, Phase::Copying(_)));
+        world.pass(TRANSFER_PATIENCE_MS / 2);
+        let group = world.group();
+        assert_eq!((group.owner, group.phase), (Some(A), Phase::Ready));
+        assert!(group.outcome.unwrap().message.starts_with(reason), "{reason}");
+    }
+}
+
+#[test]
 fn a_failover_waits_for_the_lease_and_a_new_leader_waits_again() {
     let mut world = World::leased();
     assert_eq!(leases(&world.lab.state, A).len(), 1);
