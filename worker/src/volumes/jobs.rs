@@ -187,11 +187,6 @@ impl Start<'_> {
         };
         match (job, &group.phase) {
             (Job::Draft { .. }, Phase::Copying(moving)) => {
-                // No manager would stop such a container, so the tasks must not stop in vain.
-                let is_task = |id: &TaskId| self.tasks.get(*id).is_some_and(|task| !task.is_standalone());
-                if let Some(other) = self.host.users(&group.volumes).into_iter().find(|id| !is_task(id)) {
-                    return Err(format!("container {} uses the volume and belongs to no service", other.short()));
-                }
                 (transfer.kind, transfer.limit) = (TransferKind::Draft, moving.limit);
             }
             // The last pass has no limit, because the tasks wait for it.

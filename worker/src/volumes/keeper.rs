@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rswarm_types::limits::{LEASE_MS, LEASE_RENEWAL_MS, TRANSFERS_MAX};
-use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Lease, Mark, Progress, VolumeGroup, VolumeReport};
-use rswarm_types::{GroupId, NodeId};
+use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Lease, Mark, Phase, Progress, VolumeGroup, VolumeReport, Work};
+use rswarm_types::{GroupId, NodeId, TaskId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -226,7 +226,10 @@ impl Keeper {
         let is_named = record.is_some_and(|record| record.nodes().contains(&self.node));
         if is_named || holding != Holding::default() {
             let report = match record.filter(|_| problem.is_empty()) {
-                Some(record) => state.report(record, &holding, &plan),
+                Some(record) => {
+                    let report = state.report(record, &holding, &plan);
+                    VolumeReport { work: self.blocked_move(orders, record).or(report.work), ..report }
+                }
                 None => VolumeReport { group: id, problem, ..facts(&holding) },
             };
             self.reports.insert(id, report);
@@ -234,6 +237,17 @@ impl Keeper {
             self.reports.remove(&id);
         }
         record.is_some() || self.holdings.contains_key(&id) || state.is_working()
+    }
+
+    /// Returns the failure of a move from this node while a standalone container uses the volumes. No manager would stop
+    /// that container, so the tasks would stop in vain.
+    fn blocked_move(&self, orders: &Orders, record: &VolumeGroup) -> Option<(EntryId, Work)> {
+        let Phase::Copying(moving) = &record.phase else { return None };
+        record.owner.filter(|owner| *owner == self.node)?;
+        let is_task = |id: &TaskId| orders.tasks.get(*id).is_some_and(|task| !task.is_standalone());
+        let other = self.host.users(&record.volumes).into_iter().find(|id| !is_task(id))?;
+        let why = format!("container {} uses the volume and belongs to no service", other.short());
+        Some((moving.began, Work::Failed(why)))
     }
 
     /// Kills containers and changes the disk, as the plan says.
