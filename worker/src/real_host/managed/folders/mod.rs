@@ -108,7 +108,12 @@ impl Folders {
     fn holding(&self, group: GroupId) -> io::Result<Holding> {
         let is_there = |name: &String| self.volume(name).data().is_dir() && self.volume(name).group_file().exists();
         let marked = self.marked(group)?.filter(|marked| marked.existing.iter().all(is_there));
-        let label = self.copy(group).label().map_err(io::Error::other)?;
+        // A damaged copy must not hide the mark: an owner without a mark kills its containers.
+        let label = self.copy(group).label().map_err(io::Error::other);
+        let copy = label.and_then(|label| label.as_deref().map(label_of).transpose()).unwrap_or_else(|error| {
+            tracing::error!(%group, %error, "cannot read the copy of managed volumes");
+            None
+        });
         let restored = read::<pb::EntryId>(&self.of(group).join(RESTORED))?;
         let mut kept = Vec::new();
         for id in names(&self.of(group).join("kept"))?.iter().filter_map(|name| name.parse().ok()) {
@@ -117,7 +122,7 @@ impl Folders {
         }
         Ok(Holding {
             mark: marked.map(|marked| marked.mark),
-            copy: label.as_deref().map(label_of).transpose()?,
+            copy,
             restored: restored.map(|entry| decoded(Some(entry))).transpose()?,
             kept,
         })
