@@ -199,7 +199,9 @@ async fn upgrade(
     before: &pb::Diagnosis,
 ) -> Result<()> {
     let (name, version, is_current) = (machine.name.clone(), machine.version.clone(), machine.is_current());
-    let way_back = machine.way_back().map(|command| format!("\n       to go back, run there: {command}"));
+    // The level rises as soon as the last node has connected, even if that node fails afterwards.
+    let condition = "unless the cluster has already raised its feature level";
+    let way_back = machine.way_back().map(|command| format!("\n       to go back, {condition}, run there: {command}"));
     let advice = format!("\n       see there: journalctl -u rswarm{}", way_back.unwrap_or_default());
     if !is_current && let Err(error) = machine.install(false).await {
         machine.close().await;
