@@ -199,3 +199,15 @@ pub async fn receive(
 ) -> Result<Received> {
     supervise::receive(program, copy_folder, link).await
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::DuplexStream;
+
+    use super::*;
+
+    #[expect(dead_code, reason = "the compiler checks that the daemon can run transfers in its tasks")]
+    fn futures_are_send(order: &Order, links: (DuplexStream, DuplexStream), pause: &mut impl Pause) -> impl Send {
+        (send(Command::new(""), order, links.0, pause, |_| {}), receive(Command::new(""), &order.state, links.1))
+    }
+}

@@ -3,9 +3,7 @@
 use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
-
-use rustix::time::{ClockId, clock_gettime};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use crate::frames::Writer;
 use crate::index::Cursor;
@@ -16,7 +14,7 @@ use crate::record::{self, End, Hello, PassId, Record, Sink, Source, new_pass_id}
 use crate::scan::{Done, Pass};
 use crate::space::{self, Space};
 use crate::state::State;
-use crate::{Error, Kind, Order, Progress, Result, Sent, Stage, Volume, extents, folder};
+use crate::{Error, Kind, Order, Progress, Result, Sent, Stage, Volume, extents, folder, sys};
 
 /// The sender's progress, which another thread reports.
 #[derive(Default)]
@@ -137,13 +135,13 @@ impl Sender<'_> {
         self.daemon.ask(Request::Before)?;
         let mut pass = self.begin(Stage::LastPass)?;
         let mut spool = Spool { file: self.state.scratch()?, space: Space::new(&self.state.folder) };
-        let cpu_before = cpu_time();
+        let cpu_before = sys::cpu_time();
         let label = self.label()?;
         self.snapshot(&mut pass)?;
         if !pass.has_snapshots {
             self.scan(&mut pass, true, Some(&mut spool))?;
         }
-        self.sent.pause_cpu = cpu_time() - cpu_before;
+        self.sent.pause_cpu = sys::cpu_time().saturating_sub(cpu_before);
         self.daemon.ask(Request::After)?;
 
         if pass.has_snapshots {
@@ -184,7 +182,7 @@ impl Sender<'_> {
 
     fn begin(&self, stage: Stage) -> Result<Begun> {
         self.meter.begin(stage, self.sent.total_bytes);
-        let barrier_s = clock_gettime(ClockId::Realtime).tv_sec;
+        let barrier_s = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs().cast_signed());
         Ok(Begun {
             id: new_pass_id()?,
             at: Instant::now(),
@@ -244,10 +242,6 @@ impl Sender<'_> {
     fn sent_bytes(&self) -> u64 {
         self.link.sent_bytes.load(Ordering::Relaxed)
     }
-}
-
-fn cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 /// Holds the changes of the last pass until the containers run again.

@@ -1,7 +1,8 @@
-//! System calls that rustix lacks.
+//! System calls without a safe wrapper.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::time::Duration;
 
 const BTRFS_SNAPSHOT_CREATE: u32 = 0x5000_9401;
 const BTRFS_SUBVOLUME_CREATE: u32 = 0x5000_940e;
@@ -93,6 +94,14 @@ pub fn start_write_back(file: BorrowedFd<'_>) -> io::Result<()> {
 fn sync_range(file: BorrowedFd<'_>, flags: u32) -> io::Result<()> {
     // SAFETY: the descriptor is open, and the call takes no pointers.
     check(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) })
+}
+
+/// Returns the processor time that this process has used.
+pub fn cpu_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the kernel writes one `timespec` into `time`, which outlives the call. This clock always exists.
+    unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 fn check(result: libc::c_int) -> io::Result<()> {

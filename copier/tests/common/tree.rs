@@ -68,7 +68,7 @@ pub fn describe(root: &Path) -> Tree {
             xattrs.insert(name.escape_ascii().to_string(), value[..length].escape_ascii().to_string());
         }
         let numbers = (stat.uid(), stat.gid(), stat.mtime(), stat.mtime_nsec(), stat.rdev());
-        let (size, target) = (stat.is_file().then(|| stat.len()), fs::read_link(&path).ok());
+        let (size, target) = (stat.is_file().then_some(stat.len()), fs::read_link(&path).ok());
         (name, format!("{:o} {numbers:?} {size:?} {:x} {target:?} {first:?} {xattrs:?}", stat.mode(), content.finish()))
     };
     paths(root).into_iter().map(describe).collect()
