@@ -93,8 +93,8 @@ impl Copy {
         folder::names(&self.volumes_folder())?.into_iter().map(volume).collect()
     }
 
-    /// Applies the committed journals that a crash or a reader left waiting. It does nothing while the copy is being read
-    /// or another process applies them.
+    /// Applies the committed journals that a crash or a reader left waiting. It does nothing while the copy is being
+    /// read or another process applies them.
     pub fn recover(&self) -> Result<()> {
         if self.waiting()?.is_empty() {
             return Ok(());

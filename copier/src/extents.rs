@@ -10,7 +10,8 @@ use crate::error::Context as _;
 use crate::sys::{self, Extent};
 use crate::{Error, Result, Volume, folder};
 
-/// `FIEMAP_EXTENT_LAST` and `FIEMAP_EXTENT_SHARED`. With any other flag, an extent's address does not identify its data.
+/// `FIEMAP_EXTENT_LAST` and `FIEMAP_EXTENT_SHARED`. With any other flag, an extent's address does not identify its
+/// data.
 const HARMLESS_FLAGS: u32 = 0x1 | 0x2000;
 
 /// Takes a snapshot of each volume in the new folder `into`. Returns `false` if that is impossible on this host.

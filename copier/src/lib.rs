@@ -68,8 +68,8 @@ pub struct Volume {
 pub struct Order {
     /// The whole group. The receiver removes all other volumes from its copy.
     pub volumes: Vec<Volume>,
-    /// The folder for hashes, the spool and snapshots; one for each group and receiver. The sender creates it. Losing it
-    /// costs only time. Snapshots need it on the volumes' file system. Delete it with [`remove_folder`].
+    /// The folder for hashes, the spool and snapshots; one for each group and receiver. The sender creates it. Losing
+    /// it costs only time. Snapshots need it on the volumes' file system. Delete it with [`remove_folder`].
     pub state: PathBuf,
     pub kind: Kind,
     /// Maximum number of bytes per second on the link.
@@ -97,7 +97,8 @@ pub enum Kind {
 /// [`Kind::Paused`]) and `after_last_pass`, in this order. Also after errors, `thaw` follows each successful `freeze`,
 /// and `after_last_pass` follows each `before_last_pass`, unless the future of [`send`] is dropped.
 pub trait Pause: Send {
-    /// Returns once all writers are frozen. They must thaw by themselves after `at_most`. After an error, none is frozen.
+    /// Returns once all writers are frozen. They must thaw by themselves after `at_most`. After an error, none is
+    /// frozen.
     fn freeze(&mut self, at_most: Duration) -> impl Future<Output = Result<(), String>> + Send;
 
     /// Thaws the writers. An error means that one of them ran since `freeze`, and fails the transfer.

@@ -101,8 +101,8 @@ impl Source for Link {
     }
 }
 
-/// Queues the frames from the other end. Heartbeats and failures have frames of their own, and are handled here, so that
-/// a process notices them even while it only writes.
+/// Queues the frames from the other end. Heartbeats and failures have frames of their own, and are handled here, so
+/// that a process notices them even while it only writes.
 fn listen(socket: &UnixStream, queue: &mpsc::SyncSender<Bytes>) -> Result<()> {
     let mut reader = Reader::new(socket, Box::new(lost));
     loop {

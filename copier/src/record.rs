@@ -1,8 +1,8 @@
 //! The records of the link, of journals and of the sender's index, and the rules for their order.
 //!
 //! All three describe a tree in the same way: entries in depth-first order, sorted by name, each file followed by its
-//! blocks. An index lists everything. A pass lists only the changes and the folders that lead to them. No record holds a
-//! path to write to, only a name in the current folder.
+//! blocks. An index lists everything. A pass lists only the changes and the folders that lead to them. No record holds
+//! a path to write to, only a name in the current folder.
 
 use std::collections::BTreeSet;
 

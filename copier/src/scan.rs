@@ -1,7 +1,7 @@
 //! One pass over a group, which compares each entry with the index.
 //!
-//! A file is read unless its stamp (inode, size and change time) is in the index. A stamp gets there only if every later
-//! write must change it, which takes three precautions:
+//! A file is read unless its stamp (inode, size and change time) is in the index. A stamp gets there only if every
+//! later write must change it, which takes three precautions:
 //!
 //! - A `write` sets the time when it begins. The stamp must therefore be older than a freeze, which ends all writes.
 //! - Clocks are coarse, so the stamp must be older by [`STAMP_AGE_S`].
@@ -42,7 +42,8 @@ pub struct Done {
 pub struct Pass<'a> {
     pub id: PassId,
     pub key: Key,
-    /// The second in which the latest freeze began, or in which a weak pass began. With `None`, no new stamp is trusted.
+    /// The second in which the latest freeze began, or in which a weak pass began. With `None`, no new stamp is
+    /// trusted.
     pub barrier_s: Option<i64>,
     /// Whether the pass has no freeze, and is content with stamps from other such passes.
     pub is_weak: bool,

@@ -206,8 +206,8 @@ impl Sender<'_> {
             false => self.order.volumes.clone(),
         };
         let is_weak = self.order.kind == Kind::Unpaused;
-        // Trusting a live file's stamp means writing the file to disk, which would lengthen the pause. Snapshots need no
-        // weak stamps, and the next pass relies on the index matching them exactly.
+        // Trusting a live file's stamp means writing the file to disk, which would lengthen the pause. Snapshots need
+        // no weak stamps, and the next pass relies on the index matching them exactly.
         let trusts_stamps = if pass.has_snapshots { !is_weak } else { !is_still };
         let settings = Pass {
             id: pass.id,

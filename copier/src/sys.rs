@@ -60,7 +60,8 @@ fn btrfs(parent: BorrowedFd<'_>, request: u32, name: &[u8], source: Option<Borro
     }
     let mut arguments = VolumeArguments { source: source.map_or(0, |it| it.as_raw_fd().into()), name: [0; 4088] };
     arguments.name[..name.len()].copy_from_slice(name);
-    // SAFETY: the descriptors are open, and all three requests read one `btrfs_ioctl_vol_args`, which outlives the call.
+    // SAFETY: the descriptors are open, and all three requests read one `btrfs_ioctl_vol_args`, which outlives the
+    // call.
     check(unsafe { libc::ioctl(parent.as_raw_fd(), request as _, &raw mut arguments) })
 }
 
@@ -75,7 +76,8 @@ pub fn extents(file: BorrowedFd<'_>, start: u64) -> io::Result<Vec<Extent>> {
         reserved: 0,
         extents: [Extent::default(); EXTENTS],
     };
-    // SAFETY: the descriptor is open, and the kernel writes at most `capacity` extents into `map`, which outlives the call.
+    // SAFETY: the descriptor is open, and the kernel writes at most `capacity` extents into `map`, which outlives the
+    // call.
     check(unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP as _, &raw mut map) })?;
     Ok(map.extents.iter().take(map.mapped as usize).copied().collect())
 }

@@ -284,6 +284,7 @@ fn the_limit_spreads_a_transfer_over_several_progress_reports() {
     let (near, far) = tokio::io::duplex(MIB);
     let ((seen, mut reports), mut writers) = (tokio::sync::mpsc::unbounded_channel(), Writers::idle("1"));
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let report = |progress| seen.send(progress).unwrap();
         let midway = async {
             while let Some(rswarm_copier::Progress { sent_bytes, total_bytes, .. }) = reports.recv().await {
                 if (200..100_000).contains(&sent_bytes) && total_bytes >= 300_000 {
@@ -292,7 +293,7 @@ fn the_limit_spreads_a_transfer_over_several_progress_reports() {
             }
         };
         tokio::select! {
-            sent = rswarm_copier::send(program(), &order, near, &mut writers, |it| seen.send(it).unwrap()) => panic!("{sent:?}"),
+            sent = rswarm_copier::send(program(), &order, near, &mut writers, report) => panic!("{sent:?}"),
             received = rswarm_copier::receive(program(), &pair.copy_folder, far) => panic!("{received:?}"),
             () = midway => {}
         }
