@@ -217,7 +217,7 @@ async fn upgrade(
                 unlock(&daemon, keys).await?;
             }
             let is_active = info.swarm_state == "active" && !(info.is_manager && info.leader.is_empty());
-            Ok((!is_active).then(|| format!("its daemon is \"{}\" {}", info.swarm_state, info.swarm_error)))
+            Ok::<_, Error>((!is_active).then(|| format!("its daemon is \"{}\" {}", info.swarm_state, info.swarm_error)))
         };
         let look = async || {
             if let Some(problem) = own().await? {

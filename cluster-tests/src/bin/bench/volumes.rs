@@ -53,7 +53,7 @@ pub fn run(options: &Options) -> Result<()> {
     let last_pass = copies(&cluster, &database, Place { node: "w1", name: "db", work: WORK, key: "copy" }, options)?;
     backups(&cluster, options)?;
     moves(&cluster, &database, last_pass)?;
-    failover(&cluster, &database)?;
+    failover(&cluster)?;
     drop(database);
     memory(cluster.host("m1"), options)
 }
@@ -241,7 +241,7 @@ fn moves(cluster: &Cluster, database: &Postgres<'_>, last_pass: Duration) -> Res
 }
 
 /// Measures the time from a power cut until the task runs on the standby, and until the database has recovered.
-fn failover(cluster: &Cluster, database: &Postgres<'_>) -> Result<()> {
+fn failover(cluster: &Cluster) -> Result<()> {
     let standby = "--standby 1 --standby-every 10s --standby-constraint node.labels.db==yes --max-pause 1m";
     cluster.run(&format!("volume update {standby} --auto-failover db"));
     cluster.await_standby("db", "w2");
