@@ -13,9 +13,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use nix::sys::signal::SigSet;
+use nix::time::ClockId;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::FlockOperation;
-use rustix::time::ClockId;
 use serde::{Deserialize, Serialize};
 
 use crate::cgroup::Hierarchies;
@@ -30,7 +30,8 @@ const LOCK: &str = ".lock";
 
 /// Returns the time since the host started, including sleep.
 pub fn uptime() -> Duration {
-    Duration::try_from(rustix::time::clock_gettime(ClockId::Boottime)).unwrap_or(Duration::MAX)
+    // Without a clock, every lease has expired.
+    ClockId::CLOCK_BOOTTIME.now().map_or(Duration::MAX, Duration::from)
 }
 
 /// The time until which a container may run.
