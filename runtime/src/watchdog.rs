@@ -141,6 +141,10 @@ fn fence(hierarchies: &Hierarchies, leases: &Leases) -> io::Result<()> {
             let _ = fs::write(leases.frozen_mark(id), "");
             if hierarchies.begin_freeze(&lease.cgroup, true).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
                 let _ = leases.remove(id).and_then(|()| fs::remove_file(leases.frozen_mark(id)));
+            } else if !leases.has_expired(id) {
+                // The daemon has just renewed or ended the lease, and may have thawed the container too early.
+                let _ = hierarchies.begin_freeze(&lease.cgroup, false);
+                let _ = fs::remove_file(leases.frozen_mark(id));
             }
         }
         if all.is_empty() {

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use container_support::Lab;
+use container_support::{Lab, PATIENCE};
 use rswarm_runtime::volume::{Held, Plugins, VolumeError, VolumeWish, Volumes, anonymous_name, anonymous_wish};
-use rswarm_runtime::{ContainerPlan, NetNs};
+use rswarm_runtime::{ContainerPlan, NetNs, uptime};
 use rswarm_types::spec::{Mount, ServiceSpec};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -339,4 +340,59 @@ async fn a_dead_plugin_blocks_only_its_own_containers() {
     assert_eq!(all.list().await.unwrap().len(), 1);
     drop(connection);
     tasks.shutdown().await;
+}
+
+/// Starts the container `db` with the volume `data`, and returns the names of its volumes.
+async fn start_writer(lab: &Lab, all: &Volumes) -> [String; 1] {
+    all.create("data", &wish("", &[])).await.unwrap();
+    let held = all.hold("db", &["data"]).await.unwrap();
+    let service = service(lab, "echo ready; sleep 600", &[("data", "/m")]);
+    lab.runtime().start(plan(lab, "db", &service, &held)).await.unwrap();
+    lab.said("db", "ready").await;
+    ["data".to_owned()]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watchdog_ends_a_pause_that_lasts_too_long() {
+    let (lab, mut tasks) = (Lab::embedded(), JoinSet::new());
+    let names = start_writer(&lab, &volumes(&lab, &mut tasks)).await;
+    let runtime = lab.runtime();
+    let frozen = runtime.freeze_writers(&names, PATIENCE).unwrap();
+    assert!(runtime.is_paused("db"));
+    assert!(frozen.thaw().unwrap() && !runtime.is_paused("db"));
+
+    assert!(runtime.freeze_writers(&names, Duration::ZERO).is_err() && !runtime.is_paused("db"));
+
+    let mut pauses = (0..6).map(|attempt| Duration::from_millis(500 << attempt));
+    let frozen = pauses.find_map(|at_most| runtime.freeze_writers(&names, at_most).ok()).unwrap();
+    lab.until("the watchdog has thawed it", async || !runtime.is_paused("db")).await;
+    assert!(!frozen.thaw().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_is_frozen_while_its_lease_has_expired() {
+    let (lab, mut tasks) = (Lab::embedded(), JoinSet::new());
+    let names = start_writer(&lab, &volumes(&lab, &mut tasks)).await;
+    let runtime = lab.runtime();
+    for next in [Some(uptime() + PATIENCE * 10), None] {
+        runtime.set_lease(&names, Some(uptime())).unwrap();
+        lab.until("the watchdog has frozen it", async || runtime.is_paused("db")).await;
+        assert!(runtime.pause("db", false).await.unwrap_err().to_string().contains("lease"));
+        runtime.set_lease(&names, next).unwrap();
+        lab.until("it runs again", async || !runtime.is_paused("db")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_managed_volume_of_another_cluster_can_be_removed_by_force() {
+    let (lab, mut tasks) = (Lab::embedded(), JoinSet::new());
+    let all = volumes(&lab, &mut tasks);
+    all.create("data", &wish("", &[])).await.unwrap();
+    fs::write(all.path().join("data/group"), "").unwrap();
+    assert!(matches!(all.remove("data", true).await, Err(VolumeError::Managed(_))));
+    all.set_claimed(["data".to_owned()].into());
+    assert!(matches!(all.remove("data", true).await, Err(VolumeError::Managed(_))));
+    all.set_claimed([].into());
+    assert!(matches!(all.remove("data", false).await, Err(VolumeError::LeftOver(_))));
+    all.remove("data", true).await.unwrap();
 }

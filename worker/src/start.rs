@@ -236,7 +236,7 @@ impl Worker {
         .await?;
         let keeper = KeyKeeper { ring, overlay: overlay.clone(), life: config.tunnel_key_life };
         let is_alone = config.place.is_none() && config.shut_out.is_none();
-        let managed = Managed::open(&config.runtime, &config.volumes, config.exe.clone(), is_alone).await;
+        let managed = Managed::open(&config.runtime, &config.volumes, is_alone).await;
         let host = config.host(overlay.clone(), managed.map_err(WorkerError::Marks)?, netd_cgroups);
         host.restic.clean().await;
         let running = host.containers().into_iter().filter(|(_, container)| container.is_running());

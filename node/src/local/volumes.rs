@@ -22,6 +22,7 @@ fn refused(error: &VolumeError) -> Status {
         VolumeError::InUse { .. }
         | VolumeError::OtherDriver { .. }
         | VolumeError::Mounted { .. }
+        | VolumeError::LeftOver(_)
         | VolumeError::Managed(_) => Status::already_exists(text),
         VolumeError::Quota(_) | VolumeError::Plugin(_) | VolumeError::Mount { .. } | VolumeError::Io { .. } => {
             Status::internal(text)

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -106,6 +107,11 @@ impl Drop for Frozen {
 }
 
 impl Runtime {
+    /// Returns a path with which this process can start its own program, also after an upgrade has replaced the file.
+    pub fn program(&self) -> PathBuf {
+        self.inner.program.path()
+    }
+
     /// Sets the volumes with which no container may start.
     pub fn close_volumes(&self, volumes: BTreeSet<String>) {
         lock(&self.inner.gates.rules).closed = volumes;
@@ -148,6 +154,7 @@ impl Runtime {
             inner.keep_fence(&mut rules)?;
         }
         drop(rules);
+        inner.gates.changed.notify_all();
         for id in all.iter().filter(|id| leases.frozen_mark(id).exists() && !leases.has_expired(id)) {
             // A pause thaws its containers when it ends.
             if !inner.dir(id).join(HELD).exists() {
@@ -200,15 +207,23 @@ impl Runtime {
         if frozen.held.is_empty() {
             return Ok(frozen);
         }
-        let deadline = OsString::from(uptime().saturating_add(at_most).as_millis().to_string());
+        let deadline_ms = uptime().saturating_add(at_most).as_millis();
+        let deadline = OsString::from(deadline_ms.to_string());
         let dirs = frozen.held.iter().map(|id| inner.dir(id).0.into_os_string());
         frozen.watchdog = Some(inner.watchdog("thaw", [deadline].into_iter().chain(dirs).collect())?);
-        for id in &frozen.held {
+        let freezing = frozen.held.iter().try_for_each(|id| {
             // Create the mark first, so that no container stays frozen without it.
             fs::write(inner.dir(id).join(HELD), "")?;
-            inner.hierarchies.freeze(&inner.cgroup(id), true)?;
+            inner.hierarchies.freeze(&inner.cgroup(id), true)
+        });
+        if uptime().as_millis() >= deadline_ms {
+            // The watchdog may have removed a mark just before its container was frozen. Waiting ends the watchdog.
+            frozen.watchdog.take().map(|mut watchdog| watchdog.wait()).transpose()?;
+            let thawed: Vec<_> = frozen.held.iter().map(|id| gone(inner.sleep(id, false))).collect();
+            thawed.into_iter().collect::<io::Result<()>>()?;
+            return Err(io::Error::other("freezing them took longer than the pause may last"));
         }
-        Ok(frozen)
+        freezing.map(|()| frozen)
     }
 }
 
@@ -221,7 +236,9 @@ impl Inner {
     pub(super) fn admit<'a>(&'a self, order: &'a Order) -> Result<Admitted<'a>, StartError> {
         let (id, gates) = (&order.plan.id, &self.gates);
         let volumes: Vec<String> = order.plan.volumes().map(str::to_owned).collect();
-        let closed = |rules: &Rules| volumes.iter().find(|name| rules.closed.contains(*name));
+        let has_expired = |rules: &Rules, name: &String| rules.leases.get(name).is_some_and(|until| *until <= uptime());
+        let closed =
+            |rules: &Rules| volumes.iter().find(|name| rules.closed.contains(*name) || has_expired(rules, name));
         let is_paused = |rules: &mut Rules| volumes.iter().any(|name| rules.paused.contains(name));
         let waited = gates.changed.wait_timeout_while(lock(&gates.rules), CLOSED_WAIT, |rules| closed(rules).is_some());
         let (rules, _) = waited.unwrap_or_else(PoisonError::into_inner);

@@ -87,6 +87,11 @@ pub enum VolumeError {
          remove it on a manager, or make it an ordinary volume first: rswarm volume update --unmanage {0}"
     )]
     Managed(String),
+    #[error(
+        "volume {0} was managed by another cluster, and this may be its only copy\n       \
+         to delete it anyway: rswarm volume rm --force {0}"
+    )]
+    LeftOver(String),
     #[error("volume {name}")]
     Mount { name: String, source: MountError },
     #[error(transparent)]

@@ -50,6 +50,8 @@ struct Inner {
     adopting: Mutex<()>,
     /// Set while the node is in no cluster. Volumes that a cluster has managed can then be removed.
     is_alone: AtomicBool,
+    /// The volumes that the node's cluster manages; `None` = not known yet.
+    claimed: Mutex<Option<BTreeSet<String>>>,
     /// One lock per volume, so that only one task at a time creates, mounts, unmounts or removes it.
     turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -108,6 +110,7 @@ impl Volumes {
             settled: Notify::new(),
             adopting: Mutex::default(),
             is_alone: AtomicBool::new(false),
+            claimed: Mutex::default(),
             turns: Mutex::default(),
         };
         let volumes = Self { inner: Arc::new(inner) };
@@ -153,9 +156,15 @@ impl Volumes {
     /// Sets whether the node is in no cluster.
     pub fn set_alone(&self, is_alone: bool) {
         self.inner.is_alone.store(is_alone, Ordering::Relaxed);
+        *lock(&self.inner.claimed) = None;
     }
 
-    /// Returns whether the node's cluster manages a volume.
+    /// Sets the volumes that the node's cluster manages. Those of an earlier cluster can then be removed by force.
+    pub fn set_claimed(&self, names: BTreeSet<String>) {
+        *lock(&self.inner.claimed) = Some(names);
+    }
+
+    /// Returns whether the node's cluster manages a volume, or an earlier one did.
     pub fn is_managed(&self, name: &str) -> bool {
         !self.inner.is_alone.load(Ordering::Relaxed)
             && super::check_name(name).is_ok()
@@ -264,7 +273,12 @@ impl Volumes {
             return Err(VolumeError::InUse { name: name.to_owned(), users });
         }
         if self.is_managed(name) {
-            return Err(VolumeError::Managed(name.to_owned()));
+            if lock(&self.inner.claimed).as_ref().is_none_or(|claimed| claimed.contains(name)) {
+                return Err(VolumeError::Managed(name.to_owned()));
+            }
+            if !force {
+                return Err(VolumeError::LeftOver(name.to_owned()));
+            }
         }
         let volume = self.inspect_known(name, force).await?;
         if !volume.wish.driver.is_empty() {

@@ -129,6 +129,11 @@ pub trait VolumeHost: Send + Sync + 'static {
     /// Deletes the node's copy with its drafts. Leaves the mark, volumes and kept copies.
     async fn remove_copy(&self, group: GroupId) -> Result<(), String>;
 
+    /// Deletes what the node remembers about its transfers to other nodes than these. This future may be dropped.
+    async fn forget_receivers(&self, _group: GroupId, _except: Vec<NodeId>) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Deletes the folder of a restore, whether or not it is complete.
     async fn remove_restore(&self, group: GroupId) -> Result<(), String>;
 
@@ -144,10 +149,14 @@ pub trait VolumeHost: Send + Sync + 'static {
     /// every group with a mark. After this returns, [`VolumeHost::users`] includes every start that was allowed.
     fn allow_starts(&self, group: GroupId, is_allowed: bool);
 
-    /// Lets the containers of a group run until this uptime, also those that start later, and thaws them. Their reapers
-    /// freeze them at that time. `None` ends the lease, so that they run without one.
+    /// Names the groups that the cluster manages or may take back, with their volumes. The marks of other groups are
+    /// left over, usually from another cluster. They forbid no start, and a user may remove their volumes by force.
+    fn set_claimed(&self, _groups: &BTreeMap<GroupId, Vec<String>>) {}
+
+    /// Lets the containers of a group run until this uptime, also those that start later, and thaws them. A watchdog
+    /// freezes them at that time. `None` ends the lease, so that they run without one.
     ///
-    /// Returns whether all reapers enforce the lease. Those of older versions do not.
+    /// Returns whether the lease is enforced. It is not if the node has no mark for these volumes.
     async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String>;
 
     /// Kills the containers that mount these volumes, without letting frozen ones run again.

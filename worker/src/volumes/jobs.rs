@@ -162,6 +162,10 @@ impl Start<'_> {
                     Ok(Achieved::BackedUp(host.back_up(Arc::clone(&orders), settings.clone(), progress).await))
                 }
                 (Job::Measure, ..) => {
+                    let receivers = orders.group.replicas.iter().map(|replica| replica.node).collect();
+                    if let Err(error) = host.forget_receivers(id, receivers).await {
+                        tracing::warn!(group = %id, error, "cannot delete the hashes of a former copy");
+                    }
                     host.size(&orders.group.volumes).await.map(Achieved::Measured).map_err(TransferError::Failed)
                 }
                 (Job::RemoveKept(kept), ..) => done(host.remove_kept(id, kept).await),

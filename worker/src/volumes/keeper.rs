@@ -53,6 +53,8 @@ pub(crate) struct Keeper {
     groups: BTreeMap<GroupId, Group>,
     reports: Reports,
     open: BTreeMap<GroupId, EntryId>,
+    /// The last value for [`VolumeHost::set_claimed`].
+    claimed: Option<BTreeMap<GroupId, Vec<String>>>,
     calls: JoinSet<Ended>,
     ask_at: Instant,
     look_at: Instant,
@@ -77,6 +79,7 @@ impl Keeper {
             groups: BTreeMap::new(),
             reports: Reports::new(),
             open: BTreeMap::new(),
+            claimed: None,
             calls: JoinSet::new(),
             ask_at: now,
             look_at: now,
@@ -127,6 +130,7 @@ impl Keeper {
             self.groups.values_mut().flat_map(|group| group.runs.values_mut()).for_each(Run::look);
         }
         if let Some(orders) = self.orders.clone() {
+            self.claim(&orders);
             let mut ids: BTreeSet<GroupId> = orders.volumes.iter().map(|volume| volume.group.id).collect();
             ids.extend(self.holdings.keys().chain(self.groups.keys()).copied());
             let mut due = Vec::new();
@@ -150,6 +154,26 @@ impl Keeper {
         publish(&self.shared.volumes.open, self.open.clone());
         if *self.shared.volumes.reports.borrow() != self.reports {
             self.shared.volumes.reports.send_replace(self.reports.clone());
+        }
+    }
+
+    /// Tells the host which marks count.
+    fn claim(&mut self, orders: &Orders) {
+        if self.readings.1 == 0 || self.unreadable.is_some() {
+            return;
+        }
+        let ordered = orders.volumes.iter().map(|volume| (volume.group.id, volume.group.volumes.clone()));
+        let mut claimed: BTreeMap<GroupId, Vec<String>> = ordered.collect();
+        for (id, holding) in &self.holdings {
+            let Some(mark) = &holding.mark else { continue };
+            let is_changing = self.groups.get(id).is_some_and(|state| !self.is_known(state));
+            if is_changing || plan::is_unsettled(holding, orders.era, is_replaced(orders, holding)) {
+                claimed.entry(*id).or_insert_with(|| mark.volumes.clone());
+            }
+        }
+        if self.claimed.as_ref() != Some(&claimed) {
+            self.host.set_claimed(&claimed);
+            self.claimed = Some(claimed);
         }
     }
 
@@ -178,11 +202,7 @@ impl Keeper {
         let plan = match record {
             _ if self.unreadable.is_some() => Plan { lease: state.lease.wish, ..Plan::default() },
             Some(record) => plan::plan(self.node, record, &holding),
-            None => {
-                let names = holding.mark.as_ref().map_or(&[][..], |mark| &mark.volumes[..]);
-                let shares = |other: &VolumeGroup| other.volumes.iter().any(|name| names.contains(name));
-                plan::plan_unknown(&holding, orders.era, orders.volumes.iter().any(|other| shares(&other.group)))
-            }
+            None => plan::plan_unknown(&holding, orders.era, is_replaced(orders, &holding)),
         };
         if state.lease.wish != plan.lease && matches!(plan.lease, LeaseWish::Renew(_)) {
             self.ask_at = now;
@@ -449,7 +469,7 @@ impl Keeper {
         let host = Arc::clone(&self.host);
         let setting = async move {
             match host.set_lease(id, until).await? {
-                false if until.is_some() => Err("a container does not enforce it; restart the tasks".to_owned()),
+                false if until.is_some() => Err("this node has no mark for the volumes".to_owned()),
                 _ => Ok(until),
             }
         };
@@ -532,6 +552,12 @@ impl Keeper {
             Ended::Refused => {}
         }
     }
+}
+
+/// Returns whether a group in the orders has one of the marked volumes.
+fn is_replaced(orders: &Orders, holding: &Holding) -> bool {
+    let names = holding.mark.as_ref().map_or(&[][..], |mark| &mark.volumes[..]);
+    orders.volumes.iter().any(|other| other.group.volumes.iter().any(|name| names.contains(name)))
 }
 
 /// How far a node is with the changes that its plan asks for.

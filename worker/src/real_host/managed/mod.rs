@@ -22,7 +22,7 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::volume::{
     BackupResult, BackupSettings, KeptCopy, Mark, MarkRole, Progress, Restore, RestoreSource, VolumeOrders,
 };
-use rswarm_types::{Bytes, GroupId, KeptId, ServiceId, TaskId};
+use rswarm_types::{Bytes, GroupId, KeptId, NodeId, ServiceId, TaskId};
 use tokio::sync::{mpsc, watch};
 
 use super::{RealHost, lock};
@@ -38,7 +38,7 @@ const OFFERS_QUEUE: usize = 64;
 /// What a real host needs for managed volumes.
 pub struct Managed {
     folders: Folders,
-    /// The rswarm program, which also contains the copier.
+    /// The daemon's own program, also after an upgrade has replaced its file. It contains the copier.
     exe: PathBuf,
     hooks: Hooks,
     marks: Arc<Marks>,
@@ -50,6 +50,8 @@ struct Marks {
     runtime: Runtime,
     folders: Folders,
     known: Mutex<(BTreeMap<GroupId, Marked>, BTreeSet<GroupId>)>,
+    /// The groups whose marks count; `None` = all, because the node has no orders yet. Lock it after `known`.
+    claimed: Mutex<Option<BTreeSet<GroupId>>>,
     /// Locked while a mark is written or folders change places.
     changing: Mutex<()>,
 }
@@ -60,6 +62,10 @@ impl Marks {
         let _changing = lock(&self.changing);
         let result = work(&self.folders);
         result.and(self.read(group))
+    }
+
+    fn counts(&self, group: GroupId) -> bool {
+        lock(&self.claimed).as_ref().is_none_or(|claimed| claimed.contains(&group))
     }
 
     fn read(&self, group: GroupId) -> io::Result<()> {
@@ -77,7 +83,8 @@ impl Marks {
         change(marks, allowed);
         let names = |is_open: bool| {
             let is_owner = |mark: &Mark| allowed.contains(&mark.group) && mark.role == MarkRole::Owner;
-            let marks = marks.values().map(|marked| &marked.mark).filter(|mark| is_owner(mark) == is_open);
+            let marks = marks.values().map(|marked| &marked.mark).filter(|mark| self.counts(mark.group));
+            let marks = marks.filter(|mark| is_owner(mark) == is_open);
             marks.flat_map(|mark| mark.volumes.clone()).collect::<BTreeSet<_>>()
         };
         // A group that another one has absorbed still has its old mark for a moment.
@@ -90,7 +97,9 @@ impl Marks {
 
     /// Returns the mark under which this node has a volume in place.
     fn owning(&self, name: &str) -> Option<Marked> {
-        let owns = |mark: &Mark| mark.role != MarkRole::Standby && mark.volumes.iter().any(|other| other == name);
+        let owns = |mark: &Mark| {
+            mark.role != MarkRole::Standby && mark.volumes.iter().any(|other| other == name) && self.counts(mark.group)
+        };
         lock(&self.known).0.values().filter(|marked| owns(&marked.mark)).max_by_key(|marked| marked.mark.entry).cloned()
     }
 }
@@ -101,10 +110,10 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 
 impl Managed {
     /// Reads the marks, and closes their volumes. On a node without a cluster, all volumes are ordinary ones.
-    pub async fn open(runtime: &Runtime, volumes: &Volumes, exe: PathBuf, is_alone: bool) -> Result<Self, String> {
+    pub async fn open(runtime: &Runtime, volumes: &Volumes, is_alone: bool) -> Result<Self, String> {
         let folders = Folders(volumes.path().to_owned());
-        let (known, changing) = Default::default();
-        let marks = Arc::new(Marks { runtime: runtime.clone(), folders: folders.clone(), known, changing });
+        let (known, claimed, changing) = Default::default();
+        let marks = Arc::new(Marks { runtime: runtime.clone(), folders: folders.clone(), known, claimed, changing });
         volumes.set_alone(is_alone);
         let own = Arc::clone(&marks);
         let opening = blocking(move || {
@@ -122,7 +131,7 @@ impl Managed {
         opening.await?;
         let (sender, receiver) = mpsc::channel(OFFERS_QUEUE);
         let hooks = Hooks::new(runtime.clone(), folders.clone());
-        Ok(Self { folders, exe, hooks, marks, offers: (sender, receiver.into()) })
+        Ok(Self { folders, exe: runtime.program(), hooks, marks, offers: (sender, receiver.into()) })
     }
 
     /// Returns the task that runs the hooks of interrupted backups.
@@ -252,6 +261,10 @@ impl VolumeHost for RealHost {
         self.managed.work(move |folders| folders.copy(group).remove().map_err(io::Error::other)).await
     }
 
+    async fn forget_receivers(&self, group: GroupId, except: Vec<NodeId>) -> Result<(), String> {
+        self.managed.work(move |folders| folders.forget_receivers(group, &except)).await
+    }
+
     async fn remove_restore(&self, group: GroupId) -> Result<(), String> {
         self.managed.work(move |folders| folders.remove_restore(group)).await
     }
@@ -282,6 +295,12 @@ impl VolumeHost for RealHost {
             true => drop(allowed.insert(group)),
             false => drop(allowed.remove(&group)),
         });
+    }
+
+    fn set_claimed(&self, groups: &BTreeMap<GroupId, Vec<String>>) {
+        self.volumes.set_claimed(groups.values().flatten().cloned().collect());
+        let marks = &self.managed.marks;
+        marks.update(|_, _| *lock(&marks.claimed) = Some(groups.keys().copied().collect()));
     }
 
     async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String> {

@@ -149,6 +149,11 @@ pub(super) fn plan_unknown(holding: &Holding, era: u64, is_replaced: bool) -> Pl
     }
 }
 
+/// Returns whether volumes whose group is not in the orders must stay closed for now. See [`plan_unknown`].
+pub(super) fn is_unsettled(holding: &Holding, era: u64, is_replaced: bool) -> bool {
+    !is_replaced && in_place(holding).is_some() && !plan_unknown(holding, era, false).may_start
+}
+
 /// Returns why a node that should [`Job::Receive`] refuses a copy.
 pub(super) fn refusal(group: &VolumeGroup, holding: &Holding, from: NodeId, copy: CopyId) -> Option<&'static str> {
     if !Invariant::AcceptsOnlyNewer.is_on() {

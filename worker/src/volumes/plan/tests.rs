@@ -137,4 +137,6 @@ fn an_unknown_group_loses_no_data_and_waits_for_its_record_in_a_new_era() {
     assert_eq!(plan_unknown(&owner, 0, true), Plan::default());
     let standby = Holding { copy: Some(sealed(20)), ..holding(MarkRole::Standby, 10, 0) };
     assert_eq!(plan_unknown(&standby, 0, false), Plan::default());
+    assert!(is_unsettled(&owner, 7, false));
+    assert!(!is_unsettled(&owner, 0, false) && !is_unsettled(&owner, 7, true) && !is_unsettled(&standby, 0, false));
 }

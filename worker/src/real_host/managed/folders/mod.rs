@@ -266,6 +266,20 @@ impl Folders {
         remove_folder(&former).map_err(io::Error::other)
     }
 
+    /// Deletes the hashes and snapshots for all other receivers.
+    pub fn forget_receivers(&self, group: GroupId, except: &[NodeId]) -> io::Result<()> {
+        let sent = self.of(group).join("sent");
+        let is_former = |name: &String| name.parse::<NodeId>().is_ok_and(|node| !except.contains(&node));
+        // Deleting takes time, and the node may become a receiver again meanwhile.
+        for name in names(&sent)?.into_iter().filter(is_former) {
+            let aside = sent.join(format!(".{name}"));
+            remove_folder(&aside).map_err(io::Error::other)?;
+            rename(&sent.join(name), &aside)?;
+        }
+        let aside = names(&sent)?.into_iter().filter(|name| name.starts_with('.'));
+        aside.map(|name| sent.join(name)).try_for_each(|folder| remove_folder(&folder)).map_err(io::Error::other)
+    }
+
     /// Records that the folder of a restore is complete.
     pub fn finish_restore(&self, group: GroupId, entry: EntryId) -> io::Result<()> {
         // restic does not sync the files that it writes.

@@ -98,3 +98,14 @@ fn releasing_an_absorbed_group_leaves_the_volumes_of_the_other_one() {
     folders.release(GROUP, true).unwrap();
     assert_eq!(folders.holdings().unwrap().into_values().map(|one| one.mark).collect::<Vec<_>>(), [Some(other)]);
 }
+
+#[test]
+fn only_the_hashes_of_former_receivers_are_deleted() {
+    let (_dir, folders) = disk();
+    folders.forget_receivers(GROUP, &[]).unwrap();
+    for node in [1, 2] {
+        fill(&folders.sent(GROUP, NodeId(node)), "hashes");
+    }
+    folders.forget_receivers(GROUP, &[NodeId(2)]).unwrap();
+    assert_eq!(names(&folders.of(GROUP).join("sent")).unwrap(), [NodeId(2).to_string()]);
+}
