@@ -68,8 +68,8 @@ pub struct Volume {
 pub struct Order {
     /// The whole group. The receiver removes all other volumes from its copy.
     pub volumes: Vec<Volume>,
-    /// The folder for hashes, the spool and snapshots; one for each group and receiver. The sender creates it. Losing it
-    /// costs only time. Snapshots need it on the volumes' file system. Delete it with [`remove_folder`].
+    /// The folder for hashes, the spool and snapshots; one for each group and receiver. The sender creates it. Losing
+    /// it costs only time. Snapshots need it on the volumes' file system. Delete it with [`remove_folder`].
     pub state: PathBuf,
     pub kind: Kind,
     /// Maximum number of bytes per second on the link.
@@ -97,7 +97,8 @@ pub enum Kind {
 /// [`Kind::Paused`]) and `after_last_pass`, in this order. Also after errors, `thaw` follows each successful `freeze`,
 /// and `after_last_pass` follows each `before_last_pass`, unless the future of [`send`] is dropped.
 pub trait Pause: Send {
-    /// Returns once all writers are frozen. They must thaw by themselves after `at_most`. After an error, none is frozen.
+    /// Returns once all writers are frozen. They must thaw by themselves after `at_most`. After an error, none is
+    /// frozen.
     fn freeze(&mut self, at_most: Duration) -> impl Future<Output = Result<(), String>> + Send;
 
     /// Thaws the writers. An error means that one of them ran since `freeze`, and fails the transfer.
@@ -198,4 +199,16 @@ pub async fn receive(
     link: impl AsyncRead + AsyncWrite + Send,
 ) -> Result<Received> {
     supervise::receive(program, copy_folder, link).await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::DuplexStream;
+
+    use super::*;
+
+    #[expect(dead_code, reason = "the compiler checks that the daemon can run transfers in its tasks")]
+    fn futures_are_send(order: &Order, links: (DuplexStream, DuplexStream), pause: &mut impl Pause) -> impl Send {
+        (send(Command::new(""), order, links.0, pause, |_| {}), receive(Command::new(""), &order.state, links.1))
+    }
 }
