@@ -73,11 +73,7 @@ fn source_and_target(cluster: &Cluster) -> (&'static str, &'static str) {
 
 /// Returns the process that PostgreSQL waits for when it shuts down. Transactions do not need it.
 fn checkpointer(cluster: &Cluster, node: &str) -> Process {
-    let is_it = |process: &Process| {
-        let title = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
-        String::from_utf8_lossy(&title).contains("checkpointer")
-    };
-    cluster.host(node).container_processes("postgres").into_iter().find(is_it).unwrap()
+    cluster.host(node).container_processes("postgres: checkpointer ").pop_first().unwrap()
 }
 
 fn hand_over(cluster: &Cluster, (command, fault): Round) {

@@ -311,7 +311,7 @@ impl Keeper {
             let problem = format!("waiting for container {} to stop", user.short());
             return if is_long { Progression::Stuck(problem) } else { Progression::Working };
         }
-        tracing::info!(group = %id, ?change, "changing the role for a group of volumes");
+        tracing::info!(group = %id, change = change.verb(), "the node's role for a group of volumes changes");
         (state.waits_since, state.size) = (None, None);
         let host = Arc::clone(&self.host);
         let changing = async move {

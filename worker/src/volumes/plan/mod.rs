@@ -87,6 +87,20 @@ pub(super) enum LeaseWish {
 }
 
 impl Change {
+    /// Returns the name of the change in the log.
+    pub fn verb(&self) -> &'static str {
+        match self {
+            Self::Mark(Mark { role: MarkRole::Standby, .. }) => "mark as standby",
+            Self::Mark(_) => "mark as owner",
+            Self::Seal(_) => "seal",
+            Self::TakeOver(..) => "take over",
+            Self::StepDown(_, Leftover::Copy(_)) => "step down",
+            Self::StepDown(_, Leftover::Kept(_)) => "step down and keep the data",
+            Self::Release { removes_data: false } => "release",
+            Self::Release { removes_data: true } => "delete",
+        }
+    }
+
     /// Returns whether no container may use the volumes during the change.
     pub fn needs_rest(&self) -> bool {
         !matches!(self, Self::Mark(_) | Self::Release { removes_data: false })
