@@ -57,6 +57,7 @@ fn explicit(cluster: &Cluster) {
     assert_eq!(writer.stored("m3"), [], "a task has started without a failover");
 
     let announced_s = cluster.fail_over("manual").unwrap();
+    refused(cluster.manager(), "volume failover --owner-is-off manual").says(4, &["it is on m3, which is up"]);
     writer.await_writes("m3");
     let survived: Vec<Write> = writer.stored("m3").into_iter().filter(|write| write.node == "w1").collect();
     assert!(!survived.is_empty() && written.starts_with(&survived), "m3 has {survived:?}\nw1 has {written:?}");

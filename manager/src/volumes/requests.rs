@@ -535,16 +535,28 @@ impl Planner<'_> {
 
     fn failover(&mut self, wanted: &asked::Failover) -> Result<Option<VolumeChange>, Refusal> {
         let (group, name) = (self.managed()?, self.name);
+        let is_unconfirmed = matches!(group.phase, Phase::Unconfirmed { .. });
+        let is_fencing = matches!(group.phase, Phase::Fencing { .. });
+        let is_move = !is_unconfirmed && !is_fencing && group.owner.is_some_and(|owner| self.is_up(owner));
+        let owner = group.owner.map_or_else(|| "its former node".into(), |owner| self.state.node_name(owner));
+        // Otherwise, a repeated command would stop the tasks on their new node.
+        if is_move && wanted.is_owner_off {
+            let why = format!(
+                "it is on {owner}, which is up\n       if you have just switched {owner} off, try again in a few \
+                 seconds; to move the volume, leave out --owner-is-off"
+            );
+            return Err(self.cannot("fail over", &why));
+        }
         let to = match &group.phase {
             _ if !wanted.node.is_empty() => self.node(&wanted.node)?,
             Phase::Fencing { to } => *to,
             _ => self.best_standby(&group)?,
         };
-        let (node, is_unconfirmed) = (self.state.node_name(to), matches!(group.phase, Phase::Unconfirmed { .. }));
-        let owner = group.owner.map_or_else(|| "its former node".into(), |owner| self.state.node_name(owner));
-        let is_fencing = matches!(group.phase, Phase::Fencing { .. });
-        if !is_unconfirmed && !is_fencing && group.owner.is_some_and(|owner| self.is_up(owner)) {
-            self.note(format!("nothing will be lost: {owner} is up, so volume {name} moves to {node}"));
+        let node = self.state.node_name(to);
+        if is_move {
+            if group.owner != Some(to) {
+                self.note(format!("nothing will be lost: {owner} is up, so volume {name} moves to {node}"));
+            }
             return self.move_group(&group, Some(to), Bytes(0));
         }
         let copy = group.usable_copy(to).filter(|_| self.is_up(to));
@@ -727,6 +739,16 @@ mod tests {
         let update = Action::Update(asked::Update { before: None, after: Some(settings.to_pb()) });
         let text = planned(&lab.state, "pgdata", update, &Seen::default()).unwrap_err();
         assert!(text.contains("has no backup target") && text.contains("needs 3 managers"), "{text}");
+    }
+
+    #[test]
+    fn a_failover_from_a_host_that_is_off_does_not_move_the_volume_from_one_that_is_up() {
+        let (mut lab, home, other) = with_database();
+        let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: Some(home) };
+        lab.run(Body::Volume(Box::new(adoption))).unwrap();
+        let failover = Action::Failover(asked::Failover { node: other.to_string(), is_owner_off: true });
+        let text = planned(&lab.state, "pgdata", failover, &Seen::default()).unwrap_err();
+        assert!(text.contains("which is up"), "{text}");
     }
 
     #[test]
