@@ -114,13 +114,26 @@ pub fn notes(state: &State) -> Vec<String> {
     }
     let unmanaged = usage::named(state).into_iter().filter(|name| state.group_of_volume(name).is_none());
     notes.extend(unmanaged.map(|name| format!("volume {name} is not managed, so its tasks start with an empty one")));
-    let groups = state.volume_groups().filter(|group| state.volume_settings(group).backup.is_none());
-    for name in groups.flat_map(|group| &group.volumes) {
-        notes.push(format!(
-            "volume {name} has no backups; to start with an empty one: rswarm volume rm --cluster {name}"
-        ));
-    }
+    let groups = state
+        .volume_groups()
+        .filter(|group| !group.volumes.is_empty() && state.volume_settings(group).backup.is_none());
+    notes.extend(groups.map(|group| without_backups(&group.volumes, &group.backup.repositories)));
     notes
+}
+
+/// Describes a group whose backups are turned off. `targets` have its earlier backups.
+fn without_backups(volumes: &[String], targets: &[String]) -> String {
+    let (names, first) = (volumes.join(", "), volumes.first().map_or("", String::as_str));
+    match targets.last() {
+        Some(target) => format!(
+            "the backups of volume {names} were turned off; to restore an earlier one: \
+             rswarm volume restore --target {target} {first}"
+        ),
+        None => format!(
+            "volume {names} has no backups; to start with an empty one: rswarm volume rm --cluster {}",
+            volumes.join(" ")
+        ),
+    }
 }
 
 #[cfg(test)]
@@ -177,6 +190,13 @@ mod tests {
         let step =
             VolumeChange::Step { group: group.id, after: group.entry, step: Step::BeginRestore { to: NEW, source } };
         saved.apply(Body::Volume(Box::new(step)), WALL).unwrap();
+    }
+
+    #[test]
+    fn the_advice_for_a_group_without_backups_prefers_earlier_ones() {
+        let volumes = ["db".to_owned(), "logs".to_owned()];
+        assert!(without_backups(&volumes, &[]).ends_with("rswarm volume rm --cluster db logs"));
+        assert!(without_backups(&volumes, &["offsite".to_owned()]).ends_with("restore --target offsite db"));
     }
 
     #[test]
