@@ -33,6 +33,16 @@ pub async fn managed(client: &Client, name: &str) -> Option<ClusterVolume> {
     ClusterVolume::read(answer.into_inner()).ok().filter(|volume| volume.group.is_some())
 }
 
+/// Warns about managed volumes whose data is not on this node. Here, their names stand for other, usually empty volumes.
+pub async fn warn_if_elsewhere(client: &Client, names: &[String]) {
+    let found = futures::future::join_all(names.iter().map(|name| managed(client, name))).await;
+    for volume in found.into_iter().flatten().filter(|volume| !volume.view.is_here) {
+        let name = &volume.view.name;
+        let node = if volume.view.node.is_empty() { "no node" } else { volume.view.node.as_str() };
+        note(&format!("warning: volume {name} is managed, and its data is on {node}, not on this node\n"));
+    }
+}
+
 async fn all(client: &Client, skips_nodes: bool) -> Result<Vec<ClusterVolume>> {
     check_nodes(client, VOLUMES_LEVEL).await?;
     let question = pb::ListClusterVolumesRequest { skips_nodes };

@@ -15,7 +15,7 @@ use rswarm_types::standalone::{RestartRule, Standalone};
 use rswarm_types::task::Task;
 use tonic::Streaming;
 
-use super::{image, image_store, names, service_named};
+use super::{cluster_volume, image, image_store, names, service_named};
 use crate::args::container::{Kill, Logs, Names, Rm, Run, Start, Stop};
 use crate::client::{Client, is_missing, reference};
 use crate::docker_json;
@@ -155,6 +155,8 @@ async fn begin(
         }
     }
     warn_of_reservation(client, run.spec.task.resources.reserve_memory.0).await?;
+    let volumes: Vec<String> = run.spec.named_volumes().map(|mount| mount.source.clone()).collect();
+    cluster_volume::warn_if_elsewhere(client, &volumes).await;
     let image = run.spec.task.container.image;
     if run.pull == Pull::Always {
         image::pull(client, &image, quiet).await?;

@@ -52,6 +52,7 @@ async fn create(client: &Client, args: Create) -> Result<()> {
     if lacks(&found.labels, &volume.labels) || lacks(&found.options, &volume.options) {
         note(&format!("warning: volume \"{}\" already exists, and keeps its labels and options\n", found.name));
     }
+    cluster_volume::warn_if_elsewhere(client, std::slice::from_ref(&found.name)).await;
     line(&found.name)
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rswarm_cluster_tests::lab::backup::{CREDENTIALS, restic};
-use rswarm_cluster_tests::lab::cluster::{Cluster, load, must, refused, start};
+use rswarm_cluster_tests::lab::cluster::{Cluster, load, must, refused, rswarm, start};
 use rswarm_cluster_tests::lab::volume::folder;
 use rswarm_cluster_tests::lab::{Host, Lab};
 
@@ -85,6 +85,8 @@ fn back_up_and_restore(cluster: &Cluster, bucket: &Bucket<'_>) {
     };
     cluster.run("volume restore --as trial --node w1 shop_data");
     is_backup(w1, &folder("trial"));
+    has(&rswarm(cluster.manager(), "volume create trial").stderr, &["its data is on w1, not on this node"]);
+    cluster.run("volume rm trial");
     refused(cluster.manager(), "volume restore --at 2001-01-01T00:00 shop_data").says(1, &["all backups are newer"]);
     assert_eq!(sh(w1, &format!("ls {data}")), "later\nlog\n", "the original has changed");
 
