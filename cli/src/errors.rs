@@ -170,6 +170,10 @@ impl From<Refusal> for Error {
         match refusal {
             Refusal::Invalid(violations) if violations.len() > 1 => Self::violations(&violations),
             Refusal::Invalid(_) => Self::Usage(text),
+            // The managers look for a volume on all nodes.
+            Refusal::NotFound { kind, near, .. } if near.is_empty() && kind == "volume" => {
+                Self::NotFound(with_list_of("managed volume", text))
+            }
             Refusal::NotFound { kind, near, .. } if near.is_empty() => Self::NotFound(with_list_of(&kind, text)),
             Refusal::NotFound { .. } => Self::NotFound(text),
             Refusal::Conflict(_) => Self::Conflict(text),
@@ -186,6 +190,8 @@ pub fn with_list_of(kind: &str, text: String) -> String {
         "service" | "node" | "network" | "stack" | "secret" | "config" | "volume" | "image" => {
             format!("rswarm {kind} ls")
         }
+        "managed volume" | "kept copy" => "rswarm volume ls --cluster".into(),
+        "backup target" => "rswarm backup-target ls".into(),
         "container" => "rswarm ps --all".into(),
         "container, task or service" => "rswarm ps --all, rswarm service ls".into(),
         _ => return text,
@@ -234,6 +240,7 @@ mod tests {
         assert_eq!(text(&Refusal::not_found("service", "wbe")), list);
         let near = Refusal::NotFound { kind: "service".into(), name: "wbe".into(), near: "web".into() };
         assert_eq!(text(&near), "error: service \"wbe\" not found; did you mean \"web\"?\n");
+        assert!(text(&Refusal::not_found("volume", "dta")).ends_with("rswarm volume ls --cluster\n"));
         let text = Error::from(Status::not_found("no such volume: dta")).report();
         assert_eq!(text, "error: no such volume: dta\n       these exist: rswarm volume ls\n");
     }

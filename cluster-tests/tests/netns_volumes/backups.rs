@@ -74,6 +74,7 @@ fn back_up_and_restore(cluster: &Cluster, bucket: &Bucket<'_>) {
     let files = create_tree(w1, &data);
     cluster.run("volume update --backup offsite shop_data");
     let written = writer.stored("w1");
+    refused(cluster.manager(), "volume move shop_dta").says(3, &["did you mean \"shop_data\""]);
     cluster.run("volume backup shop_data");
     assert_eq!(cluster.run("volume backups --verify --format '{{.Volumes}}' shop_data"), "shop_data\n");
     sh(w1, &format!("rm -r {data}/tree; echo later > {data}/later"));

@@ -16,6 +16,7 @@ use super::{ControlService, found, node_named, refuse};
 use crate::cluster_backup::runner;
 use crate::image_names::order_node;
 use crate::volumes::repositories::{Repository, access, of_volume};
+use crate::volumes::usage::suggestion;
 
 impl ControlService {
     pub(super) async fn backup_targets(&self, request: Request<pb::Empty>) -> Result<pb::BackupTargetList, Status> {
@@ -91,7 +92,8 @@ impl ControlService {
         let (settings, repository) = of_volume(&state, &volume);
         let own = settings.map(|settings| settings.target);
         let Some(target) = Some(target).filter(|name| !name.is_empty()).or_else(|| own.clone()) else {
-            let why = format!("volume \"{volume}\" has no backup target; to see earlier backups, add --target");
+            let meant = suggestion(&state, &volume);
+            let why = format!("volume \"{volume}\" has no backup target; to see earlier backups, add --target{meant}");
             return Err(Status::invalid_argument(why));
         };
         let target = target_named(&state, &target)?;

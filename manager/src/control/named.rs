@@ -18,7 +18,10 @@ pub(super) fn found<T>(state: &State, result: Result<T, Refusal>) -> Result<T, S
 
 /// Adds a similar name to a "not found" error, if there is one.
 pub(super) fn with_nearest(state: &State, refusal: Refusal) -> Refusal {
-    let Refusal::NotFound { kind, name, .. } = refusal else { return refusal };
+    let (kind, name) = match refusal {
+        Refusal::NotFound { kind, name, near } if near.is_empty() => (kind, name),
+        other => return other,
+    };
     let payloads = |kind: PayloadKind| state.payloads().filter(move |payload| payload.spec.kind == kind);
     let names: Vec<&str> = match kind.as_str() {
         "service" => state.services().take(NAMES_MAX).map(|service| service.spec.name.as_str()).collect(),

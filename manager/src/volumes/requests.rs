@@ -9,7 +9,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_store::{Applied, State};
 use rswarm_types::command::{Body, Caller, Command};
 use rswarm_types::node::NodeState;
-use rswarm_types::parse::{format_duration, nearest};
+use rswarm_types::parse::format_duration;
 use rswarm_types::validate::{self, Violation};
 use rswarm_types::volume::{
     DrainPolicy, KeptCopy, Phase, Purpose, RestoreSource, Step, VolumeChange, VolumeGroup, VolumePolicy, VolumeSettings,
@@ -203,18 +203,16 @@ impl Planner<'_> {
     }
 
     fn managed(&self) -> Result<Arc<VolumeGroup>, Refusal> {
-        self.state.group_of_volume(self.name).cloned().ok_or_else(|| {
-            let names: Vec<&str> = self.state.volume_groups().flat_map(|g| &g.volumes).map(String::as_str).collect();
-            let near = nearest(self.name, &names).unwrap_or_default().to_owned();
-            Refusal::NotFound { kind: "managed volume".into(), name: self.name.into(), near }
-        })
+        self.state.group_of_volume(self.name).cloned().ok_or_else(|| self.not_found("managed volume"))
     }
 
     fn unknown(&self) -> Refusal {
-        let named = usage::named(&self.state);
-        let near =
-            nearest(self.name, &named.iter().map(String::as_str).collect::<Vec<_>>()).unwrap_or_default().to_owned();
-        Refusal::NotFound { kind: "volume".into(), name: self.name.into(), near }
+        self.not_found("volume")
+    }
+
+    fn not_found(&self, kind: &str) -> Refusal {
+        let near = usage::similar(&self.state, self.name).unwrap_or_default();
+        Refusal::NotFound { kind: kind.into(), name: self.name.into(), near }
     }
 
     /// Returns the group of an unmanaged volume and the node with its data, if any.
@@ -422,7 +420,8 @@ impl Planner<'_> {
             return Err(match state.volume_policy(name).is_some_and(|policy| policy.settings.backup.is_some()) {
                 true => refuse(&usage::unmanaged(state, name).err().unwrap_or_else(|| "it has no data yet".into())),
                 false => refuse(&format!(
-                    "it has no backup target\n       set one: rswarm volume update --backup TARGET {name}"
+                    "it has no backup target\n       set one: rswarm volume update --backup TARGET {name}{}",
+                    usage::suggestion(state, name)
                 )),
             });
         };
@@ -518,7 +517,11 @@ impl Planner<'_> {
         let (settings, repository) = repositories::of_volume(state, name);
         let given = Some(wanted.target.clone()).filter(|target| !target.is_empty());
         let target = given.or(settings.map(|backup| backup.target)).ok_or_else(|| {
-            self.cannot("restore", "it has no backup target; name the one with its backups: --target NAME")
+            let meant = usage::suggestion(state, name);
+            self.cannot(
+                "restore",
+                &format!("it has no backup target; name the one with its backups: --target NAME{meant}"),
+            )
         })?;
         let Some(record) = state.backup_target(&target) else {
             return Err(Refusal::invalid(format!("--target \"{target}\""), no_target(state)));
@@ -695,6 +698,8 @@ mod tests {
         let silent = Seen { silent: [(home, "it does not answer".to_owned())].into(), ..Seen::default() };
         assert!(refused(&lab.state, "pgdata", &silent).contains("which containers use it"));
         assert!(refused(&lab.state, "pgdatta", &Seen::default()).contains("did you mean \"pgdata\""));
+        let backup = planned(&lab.state, "pgdatta", Action::Backup(asked::Plain {}), &Seen::default());
+        assert!(backup.unwrap_err().contains("did you mean \"pgdata\""));
         let twice = seen(&[(home, "old", 1, &[]), (other, "old", 1, &[])]);
         assert!(refused(&lab.state, "old", &twice).contains("all have a volume old"));
         lab.lose(home);

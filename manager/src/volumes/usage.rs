@@ -8,6 +8,7 @@ use rswarm_store::State;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::Node;
+use rswarm_types::parse::nearest;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Availability, Mount, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
@@ -46,6 +47,23 @@ pub(crate) fn unmanaged(state: &State, name: &str) -> Result<(Vec<String>, Optio
 /// Returns the names of all volumes that services mount and that are plain folders on a node.
 pub(crate) fn named(state: &State) -> BTreeSet<String> {
     Survey::of(state).volumes.into_iter().filter(|(_, known)| known.kind.is_none()).map(|(name, _)| name).collect()
+}
+
+/// Returns the volume that a user may have meant, if the cluster does not know this name. For the volume of a stateful
+/// service, that is the one of its first replica.
+pub(crate) fn similar(state: &State, name: &str) -> Option<String> {
+    let mut all = named(state);
+    all.extend(state.volume_groups().flat_map(|group| group.volumes.iter().cloned()));
+    if all.contains(name) {
+        return None;
+    }
+    let names: Vec<&str> = all.iter().map(String::as_str).collect();
+    all.get(&format!("{name}-1")).cloned().or_else(|| nearest(name, &names).map(str::to_owned))
+}
+
+/// Returns a last line for an error, which names the [`similar`] volume; empty if there is none.
+pub(crate) fn suggestion(state: &State, name: &str) -> String {
+    similar(state, name).map(|near| format!("\n       or did you mean \"{near}\"?")).unwrap_or_default()
 }
 
 /// Returns whether a task mounts one of these volumes.

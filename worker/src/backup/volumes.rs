@@ -77,7 +77,10 @@ pub async fn restore(
         (Some(old), [new]) => (vec![old.to_owned()], Some((old.to_owned(), new.clone()))),
         (Some(old), _) => return Err(format!("volume \"{old}\" can only be restored as one volume")),
     };
-    repository.contact().await.map_err(|error| error.to_string())?;
+    repository.contact().await.map_err(|error| match error {
+        ResticError::Missing => format!("the backup target has no backups of {}", sources.join(", ")),
+        other => other.to_string(),
+    })?;
     let all = repository.list().await.map_err(|error| error.to_string())?;
     let backup = choose(&all, &sources, at)?;
     // restic restores a folder's own owner and mode only under its old name. The empty folder may be a subvolume, so
