@@ -66,6 +66,14 @@ pub fn backup_credentials(content: &[u8]) -> Result<Vec<String>, String> {
     if variables.iter().any(|variable| !REQUIRED.iter().chain(&OPTIONAL).any(|key| is_for(variable, key))) {
         return Err(format!("it has an unknown key; {allowed}"));
     }
+    // As in an env file, these would be part of the value, and S3 would only say that the key is wrong.
+    let is_wrapped = |variable: &&String| {
+        let value = variable.split_once('=').map_or("", |(_, value)| value);
+        value != value.trim() || ['"', '\''].iter().any(|quote| value.starts_with(*quote) && value.ends_with(*quote))
+    };
+    if let Some((key, _)) = variables.iter().find(is_wrapped).and_then(|variable| variable.split_once('=')) {
+        return Err(format!("the value of {key} has quotes or spaces around it; remove them"));
+    }
     // If a key is repeated, its last value counts.
     let last = |key: &str| variables.iter().rfind(|variable| is_for(variable, key));
     match REQUIRED.into_iter().find(|key| last(key).is_none_or(|variable| variable.len() == key.len() + 1)) {
@@ -96,6 +104,8 @@ mod tests {
             ("AWS_ACCESS_KEY_ID=hidden".to_owned(), "no value for AWS_SECRET_ACCESS_KEY"),
             (format!("{good}AWS_ACCESS_KEY_ID="), "no value for AWS_ACCESS_KEY_ID"),
             (format!("{good}RESTIC_PASSWORD_COMMAND=hidden"), "unknown key"),
+            (format!("{good}AWS_SESSION_TOKEN=\"hidden\""), "AWS_SESSION_TOKEN has quotes or spaces"),
+            (format!("{good}AWS_SESSION_TOKEN=hidden "), "AWS_SESSION_TOKEN has quotes or spaces"),
             ("hidden words=1".to_owned(), "line 1"),
         ] {
             let error = backup_credentials(bad.as_bytes()).unwrap_err();
