@@ -225,6 +225,10 @@ impl<'a> Waiting<'a> {
         }
         let attempts = Attempts::new(is_change).map_err(|status| client.explain(status))?;
         let before = waits_for(client.doing.as_deref().unwrap_or(NO_ANSWER));
+        // A command that asks repeatedly keeps its own message, until `look` finds that an answer is late.
+        if client.doing.is_none() && !before.is_empty() {
+            waits_for(before.as_str());
+        }
         Ok(Self { client, before, tries: Arc::new(Mutex::new(Tries { attempts, last: None })) })
     }
 
@@ -398,6 +402,9 @@ mod tests {
         };
         assert_eq!(shown_after(LOOK_AFTER / 2).await, "nothing new");
         assert_eq!(shown_after(SILENCE_MAX).await, NO_ANSWER);
+        waits_for("copying");
+        let at_once = async |_, _| Ok(Response::new(waits_for("")));
+        assert_eq!(client.read((), at_once).await.unwrap(), "copying");
     }
 
     #[tokio::test]

@@ -16,6 +16,7 @@ use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{line, note, out};
+use crate::patience::waits_for;
 use crate::{inspect, render};
 
 /// Maximum number of bytes that are read from a file with a recovery key.
@@ -146,6 +147,7 @@ async fn save_to(client: &Client, name: &str) -> Result<()> {
     let request = pb::SetBackupTargetRequest { name: name.to_owned(), saves_cluster: true, ..Default::default() };
     client.change(request, async |mut c, r| c.set_backup_target(r).await).await?;
     note(&format!("saving the cluster to {name}; the backup continues if you stop this command\n"));
+    waits_for(format!("restic is saving the cluster to {name}"));
     loop {
         let Some(target) = targets(client).await?.into_iter().find(|target| target.name == name) else {
             return Err(Refusal::not_found("backup target", name).into());
