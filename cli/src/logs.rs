@@ -88,6 +88,8 @@ fn unix(text: &str) -> Option<i128> {
 
 /// Parses a date with or without a time. The default time zone is UTC.
 fn civil(text: &str) -> Option<Timestamp> {
+    // Listings print times with this ending.
+    let text = text.strip_suffix(" +0000 UTC").unwrap_or(text);
     let utc = |civil: jiff::civil::DateTime| civil.to_zoned(jiff::tz::TimeZone::UTC).ok().map(|z| z.timestamp());
     text.parse::<Timestamp>().ok().or_else(|| utc(text.parse::<jiff::civil::DateTime>().ok()?))
 }
@@ -238,6 +240,7 @@ mod tests {
             ("2026-01-02T13:23:37Z", "2026-01-02T13:23:37Z"),
             ("2026-01-02T13:23:37+02:00", "2026-01-02T11:23:37Z"),
             ("2026-01-02T13:23", "2026-01-02T13:23:00Z"),
+            ("2026-01-02 13:23:37 +0000 UTC", "2026-01-02T13:23:37Z"),
             ("2026-01-02", "2026-01-02T00:00:00Z"),
             ("1500000000", "2017-07-14T02:40:00Z"),
             ("1500000000.5", "2017-07-14T02:40:00.5Z"),

@@ -162,7 +162,7 @@ async fn restore_from(client: &Client, request: pb::RestoreRequest, args: FromTa
          rswarm volume restore --all\n\n\
          Unless this is a rehearsal, then turn the backups on again:\n\n    \
          rswarm backup-target resume {}\n",
-        human::pretty_time(TimestampMs(restored.saved_at)),
+        human::listed_second(TimestampMs(restored.saved_at)),
         restored.target,
     ))?;
     autolock::restored(client).await
