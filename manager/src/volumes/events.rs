@@ -50,7 +50,8 @@ pub(crate) fn of_target(before: &State, target: &BackupTarget) -> Option<Happene
 }
 
 fn happened<const N: usize>(action: &str, attributes: [(&str, String); N]) -> Happened {
-    (action.to_owned(), attributes.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
+    let known = attributes.into_iter().filter(|(_, value)| !value.is_empty());
+    (action.to_owned(), known.map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
 /// Returns the name of the work that is under way in a phase.
