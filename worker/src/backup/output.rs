@@ -27,6 +27,8 @@ pub enum ResticError {
     Incomplete(String),
     #[error("cannot reach the repository: {0}")]
     Unreachable(String),
+    #[error("the repository is damaged: {0}")]
+    Damaged(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -97,6 +99,8 @@ impl Output {
         Err(match code {
             0 => return Ok(()),
             3 => ResticError::Incomplete(self.messages()),
+            // `restic check` has no exit code of its own for this.
+            1 if self.messages().contains("repository contains errors") => ResticError::Damaged(self.messages()),
             10 => ResticError::Missing,
             11 => ResticError::Locked,
             12 => ResticError::WrongKey,
@@ -187,5 +191,17 @@ mod tests {
         let b = pb::StoredBackup { id: "b".into(), at: 2_000, size: 0, volumes: vec!["db".into()] };
         assert_eq!(snapshots(line), Some(vec![a, b]));
         assert_eq!(snapshots(r#"[{"id":"a"}]"#), None);
+    }
+
+    #[test]
+    fn only_errors_in_the_repository_count_as_damage() {
+        let ended = |code, text: &str| {
+            let mut output = Output::default();
+            output.take(true, text.as_bytes());
+            output.end(code).unwrap_err()
+        };
+        assert!(matches!(ended(1, "pack 1a: bad hash\nFatal: repository contains errors"), ResticError::Damaged(_)));
+        assert!(matches!(ended(1, "Fatal: unable to open repository"), ResticError::Failed(_)));
+        assert_eq!(ended(11, "repository is already locked"), ResticError::Locked);
     }
 }

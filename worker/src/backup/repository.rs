@@ -112,20 +112,29 @@ impl Repository {
     /// Returns restic's error. Nothing is deleted from a damaged repository.
     pub async fn maintain(&self, wall: TimestampMs) -> Result<(), ResticError> {
         let part = format!("--read-data-subset={}/{CHECK_PARTS}", wall.0 / WEEK_MS % CHECK_PARTS + 1);
-        self.quietly(words(&["check", RETRY_LOCK, &part])).await?;
+        self.check(&part, RETRY_LOCK).await?;
         self.quietly(words(&["prune", RETRY_LOCK])).await.map(drop)
     }
 
     /// Reads and checks all data. With `is_read_only`, it takes no lock.
     ///
     /// # Errors
-    /// Returns an error if the repository is damaged or cannot be read.
+    /// Returns [`ResticError::Damaged`], or why the repository cannot be read.
     pub async fn verify(&self, is_read_only: bool) -> Result<(), ResticError> {
         if !is_read_only {
             self.remove_stale_locks().await?;
         }
         let lock = if is_read_only { "--no-lock" } else { RETRY_LOCK };
-        self.quietly(words(&["check", "--read-data", lock])).await.map(drop)
+        self.check("--read-data", lock).await
+    }
+
+    async fn check(&self, data: &str, lock: &str) -> Result<(), ResticError> {
+        let checked = self.quietly(words(&["check", data, lock])).await.map(drop);
+        // restic also counts the files that it could not download as errors.
+        if matches!(checked, Err(ResticError::Damaged(_))) {
+            self.contact().await?;
+        }
+        checked
     }
 
     /// Returns rswarm's snapshots, the oldest first.

@@ -154,11 +154,19 @@ async fn carry_out(repository: &Repository, order: &pb::RepositoryOrder) -> Resu
         Err(ResticError::Missing) if action == Action::OpenOrCreate => repository.create().await?,
         contact => contact?,
     }
-    if matches!(action, Action::List | Action::Verify) {
-        list.backups = repository.list().await?;
-    }
     if action == Action::Verify {
-        list.damage = repository.verify(order.is_read_only).await.err().map(|e| e.to_string()).unwrap_or_default();
+        match repository.verify(order.is_read_only).await {
+            Err(ResticError::Damaged(damage)) => list.damage = damage,
+            verified => verified?,
+        }
+    }
+    if matches!(action, Action::List | Action::Verify) {
+        match repository.list().await {
+            Ok(backups) => list.backups = backups,
+            // The damage explains why the list cannot be read.
+            Err(_) if !list.damage.is_empty() => {}
+            Err(error) => return Err(error),
+        }
     }
     Ok(list)
 }
