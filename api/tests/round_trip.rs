@@ -720,6 +720,7 @@ fn managed_volumes_survive_a_round_trip() {
         VolumeChange::RemoveKept { id: KeptId(8) },
         VolumeChange::SetTarget(Box::default()),
         VolumeChange::RemoveTarget { name: text() },
+        VolumeChange::Verified { group: Default::default(), target: text(), damage: text() },
         VolumeChange::ClusterBackup { target: text(), node, result: Some(Box::default()) },
     ];
     let steps = steps.map(|step| VolumeChange::Step { group: GroupId(9), after: entry, step });

@@ -26,6 +26,7 @@ pub struct Backups {
     pub succeeded_s: Option<u64>,
     pub is_failed: bool,
     pub is_overdue: bool,
+    pub is_damaged: bool,
 }
 
 pub(crate) fn write_volumes(text: &mut Text, volumes: &[ManagedVolume]) {
@@ -47,6 +48,8 @@ pub(crate) fn write_volumes(text: &mut Text, volumes: &[ManagedVolume]) {
     each("rswarm_volume_backup_failed", help, |volume| Some(volume.backups?.is_failed.into()));
     let help = "1 if the volume's scheduled backup is overdue, and 0 otherwise";
     each("rswarm_volume_backup_overdue", help, |volume| Some(volume.backups?.is_overdue.into()));
+    let help = "1 if a check has found damage in the volume's backups, and 0 otherwise";
+    each("rswarm_volume_backup_damaged", help, |volume| Some(volume.backups?.is_damaged.into()));
     let mut ages = text.gauge("rswarm_volume_standby_age_seconds", "Age of each complete standby copy");
     for volume in volumes {
         for (node, age_s) in &volume.standby_ages_s {
@@ -68,6 +71,8 @@ pub(crate) fn write_cluster_backups(text: &mut Text, targets: &[(String, Backups
     each("rswarm_cluster_backup_failed", help, |backups| Some(backups.is_failed.into()));
     let help = "1 if the backup of the cluster is overdue, and 0 otherwise";
     each("rswarm_cluster_backup_overdue", help, |backups| Some(backups.is_overdue.into()));
+    let help = "1 if a check has found damage in the backups of the cluster, and 0 otherwise";
+    each("rswarm_cluster_backup_damaged", help, |backups| Some(backups.is_damaged.into()));
 }
 
 #[cfg(test)]
@@ -76,7 +81,7 @@ mod tests {
 
     #[test]
     fn only_a_volume_with_a_target_has_metrics_of_backups() {
-        let backups = Some(Backups { succeeded_s: None, is_failed: true, is_overdue: false });
+        let backups = Some(Backups { succeeded_s: None, is_failed: true, is_overdue: false, is_damaged: true });
         let standby_ages_s = vec![("n3".to_owned(), 42)];
         let volumes = [
             ManagedVolume { name: "db".into(), backups, ..ManagedVolume::default() },
@@ -92,6 +97,7 @@ mod tests {
             [
                 "rswarm_volume_backup_failed{volume=\"db\"} 1",
                 "rswarm_volume_backup_overdue{volume=\"db\"} 0",
+                "rswarm_volume_backup_damaged{volume=\"db\"} 1",
                 "rswarm_volume_standby_age_seconds{standby=\"n3\",volume=\"cache\"} 42",
             ]
         );

@@ -35,10 +35,11 @@ wire_struct!(Outcome => pb::Outcome { at, is_success, message; began });
 
 wire_struct!(BackupTarget => pb::BackupTarget { name, url, node, credentials, image, is_paused; recovery_key, cluster });
 wire_struct!(BackupStatus => pb::BackupStatus {
-    running, last, last_success, scheduled_from, maintained, repositories
+    running, last, last_success, scheduled_from, maintained, repositories, damage
 });
+wire_struct!(Damage => pb::Damage { target, message });
 wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains; entry, progress });
-wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has_repository; entry });
+wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has_repository, damage; entry });
 
 wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
 wire_struct!(VolumeOrders => pb::VolumeOrders { images; group, settings });
@@ -170,6 +171,9 @@ impl Wire for VolumeChange {
             Self::RemoveKept { id } => Kind::RemoveKept(id.to_pb()),
             Self::SetTarget(target) => Kind::SetTarget(target.to_pb()),
             Self::RemoveTarget { name } => Kind::RemoveTarget(name.clone()),
+            Self::Verified { group, target, damage } => {
+                Kind::Verified(m::Verified { group: group.to_pb(), target: target.clone(), damage: damage.clone() })
+            }
             Self::ClusterBackup { target, node, result } => Kind::ClusterBackup(m::ClusterBackup {
                 target: target.clone(),
                 node: node.to_pb(),
@@ -196,6 +200,7 @@ impl Wire for VolumeChange {
             Kind::RemoveKept(id) => Self::RemoveKept { id: Wire::from_pb(id)? },
             Kind::SetTarget(target) => Self::SetTarget(Wire::from_pb(target)?),
             Kind::RemoveTarget(name) => Self::RemoveTarget { name },
+            Kind::Verified(m) => Self::Verified { group: Wire::from_pb(m.group)?, target: m.target, damage: m.damage },
             Kind::ClusterBackup(m) => {
                 Self::ClusterBackup { target: m.target, node: Wire::from_pb(m.node)?, result: Wire::from_pb(m.result)? }
             }

@@ -183,10 +183,12 @@ pub fn inspected(volume: &ClusterVolume, group: &VolumeGroup) -> Json {
             .with("Size", result.size.0)
             .with("Error", &result.error)
     };
+    let damaged: Vec<String> = group.backup.damage.iter().map(|damage| damage.target.clone()).collect();
     let backup = Object::new()
         .with("Running", group.backup.running.is_some())
         .with("Last", group.backup.last.as_ref().map(result))
         .with("LastSuccess", group.backup.last_success.as_ref().map(result))
+        .with("DamagedTargets", &damaged)
         .with("Overdue", &volume.view.overdue);
     let outcome = group.outcome.as_ref();
     let outcome = outcome.map(|last| Object::new().with("Success", last.is_success).with("Message", &last.message));

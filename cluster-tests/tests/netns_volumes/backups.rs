@@ -156,6 +156,7 @@ fn damaged_folder(cluster: &Cluster, files: &str) {
     let pack = sh(w2, &format!("find {target}/volumes/spared/data -type f -size +500k"));
     sh(w2, &format!("dd if=/dev/zero of={} bs=64 count=1 seek=100 conv=notrunc", pack.trim()));
     refused(cluster.manager(), "volume backups --verify spared").says(1, &["did not pass the verification"]);
+    shows(cluster, "doctor --format json", &["backup-damaged"]);
     let task = writer.task();
     refused(cluster.manager(), "volume restore spared").says(1, &["the volume stays on w1"]);
     writer.has_lost_nothing(&["w1"]);

@@ -100,12 +100,20 @@ impl ControlService {
         let action = if verifies { Action::Verify } else { Action::List };
         // A volume whose first backup is still to come has no repository, which is not an error.
         let is_unused = group.is_some_and(|group| !group.backup.repositories.contains(&target.name));
-        match self.run_restic(&state, target, Repository::Volumes(&repository), action, owner).await {
+        let list = match self.run_restic(&state, target, Repository::Volumes(&repository), action, owner).await {
             Err(status) if is_unused && !verifies && status.message().ends_with(NO_REPOSITORY) => {
-                Ok(pb::StoredBackupList::default())
+                pb::StoredBackupList::default()
             }
-            list => list,
+            list => list?,
+        };
+        if let Some(group) = group.filter(|_| verifies) {
+            let change = VolumeChange::Verified { group: group.id, target: target.name.clone(), damage: list.damage.clone() };
+            if let Err(error) = self.core.consensus.propose_own(Body::Volume(Box::new(change))).await {
+                let found = if list.damage.is_empty() { "no errors" } else { list.damage.as_str() };
+                return Err(Status::unknown(format!("cannot record the verification: {error}; restic found: {found}")));
+            }
         }
+        Ok(list)
     }
 
     /// Runs restic on the target's node, or else on `owner` or this manager's node.

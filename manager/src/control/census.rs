@@ -40,7 +40,7 @@ impl Core {
         let targets = state.backup_targets().filter(|it| cluster_backup::runner(state, it, NodeId::default()).is_ok());
         let saved = targets.map(|target| {
             let is_overdue = cluster_backup::overdue(state, target, wall).is_some();
-            (target.name.clone(), backups_of(&target.cluster, is_overdue))
+            (target.name.clone(), backups_of(&target.cluster, &target.name, is_overdue))
         });
         let backups = saved.collect();
         Some(Cluster { managers_reachable, managers_unreachable, certificates, volumes, backups, ..count(state) })
@@ -61,15 +61,16 @@ fn volume(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampM
         kept_copies: group.kept.len() as u64,
         standbys_desired: settings.standby.map_or(0, |standby| standby.copies.into()),
         standby_ages_s: ages.collect(),
-        backups: settings.backup.map(|_| backups_of(&group.backup, backups::overdue(state, group, wall).is_some())),
+        backups: settings.backup.map(|backup| backups_of(&group.backup, &backup.target, backups::overdue(state, group, wall).is_some())),
     }
 }
 
-fn backups_of(status: &BackupStatus, is_overdue: bool) -> Backups {
+fn backups_of(status: &BackupStatus, target: &str, is_overdue: bool) -> Backups {
     Backups {
         succeeded_s: status.last_success.as_ref().map(|last| last.wall.0 / 1_000),
         is_failed: status.last.as_ref().is_some_and(|last| !last.error.is_empty()),
         is_overdue,
+        is_damaged: status.damage_on(target).is_some(),
     }
 }
 

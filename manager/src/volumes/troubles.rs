@@ -52,6 +52,11 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
     }
     for target in state.backup_targets() {
         let name = &target.name;
+        if let Some(damage) = target.cluster.damage_on(name) {
+            let problem = format!("the backups of the cluster in {name} are damaged: {}", damage.message);
+            let advice = format!("repair the repository with restic, and then: rswarm backup-target save {name}");
+            found.push(finding("backup-damaged", true, problem, advice));
+        }
         if target.is_paused {
             let problem = format!("backup target {name} is paused, so no backup runs");
             found.push(finding("backup-paused", false, problem, format!("rswarm backup-target resume {name}")));
@@ -100,6 +105,11 @@ fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Timestam
         let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };
         let problem = format!("the backup of {} {what}: {}", time(last.wall), last.error);
         add("backup-failed", last.snapshot.is_empty(), problem, again.clone());
+    }
+    if let Some(damage) = settings.backup.as_ref().and_then(|backup| group.backup.damage_on(&backup.target)) {
+        let problem = format!("its backups in {} are damaged: {}", damage.target, damage.message);
+        let advice = format!("repair the repository with restic, and then: rswarm volume backups --verify {name}");
+        add("backup-damaged", true, problem, advice);
     }
     if let Some(why) = backups::overdue(state, group, wall) {
         add("backup-overdue", true, format!("its backup is overdue: {why}"), again);

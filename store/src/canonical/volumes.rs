@@ -1,7 +1,7 @@
 //! The bytes of managed volumes, their settings and backup targets.
 
 use rswarm_types::volume::{
-    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, DrainPolicy,
+    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage, DrainPolicy,
     EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase, Progress,
     Purpose, Replica, Restore, RestoreSource, Retention, StandbySettings, VolumeGroup, VolumePolicy, VolumeSettings,
 };
@@ -86,7 +86,8 @@ records! {
     FailoverSettings { max_loss }
 
     BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster }
-    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories }
+    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage }
+    Damage { target, message }
     BackupRun { entry, since, target, node, maintains, progress }
-    BackupResult { entry, wall, snapshot, size, error, has_repository }
+    BackupResult { entry, wall, snapshot, size, error, has_repository, damage }
 }

@@ -52,6 +52,30 @@ pub struct BackupStatus {
     pub maintained: TimestampMs,
     /// Targets on which the repository has been created. If it is missing there, it is not created again.
     pub repositories: Vec<String>,
+    /// Repositories in which a check has found errors, until a check of all their data passes.
+    pub damage: Vec<Damage>,
+}
+
+impl BackupStatus {
+    /// Returns the known damage of the repository on a target.
+    pub fn damage_on(&self, target: &str) -> Option<&Damage> {
+        self.damage.iter().find(|damage| damage.target == target)
+    }
+
+    /// Records what a check has found on a target. An empty message ends the damage.
+    pub fn set_damage(&mut self, target: &str, message: &str) {
+        self.damage.retain(|damage| damage.target != target);
+        if !message.is_empty() {
+            self.damage.push(Damage { target: target.to_owned(), message: message.to_owned() });
+        }
+    }
+}
+
+/// Errors that restic has found in the repository on a target.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Damage {
+    pub target: String,
+    pub message: String,
 }
 
 /// A backup that has started.
@@ -83,4 +107,6 @@ pub struct BackupResult {
     pub error: String,
     /// The repository exists now.
     pub has_repository: bool,
+    /// The errors that the run's check has found in the repository; empty = none, or no check.
+    pub damage: String,
 }

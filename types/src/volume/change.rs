@@ -35,6 +35,12 @@ pub enum VolumeChange {
     RemoveTarget {
         name: String,
     },
+    /// What a check of all data in a group's repository has found. An empty `damage` means that it passed.
+    Verified {
+        group: GroupId,
+        target: String,
+        damage: String,
+    },
     /// Starts a backup of the cluster's state on a manager, or ends it with a result.
     ClusterBackup {
         target: String,

@@ -42,6 +42,9 @@ pub async fn back_up(
     forgotten.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;
     if job.run.maintains {
         let maintained = repository.maintain(result.wall).await;
+        if let Err(ResticError::Damaged(damage)) = &maintained {
+            result.damage.clone_from(damage);
+        }
         maintained.map_err(|error| format!("the backup is stored, but checking or pruning failed: {error}"))?;
     }
     Ok(())

@@ -261,3 +261,29 @@ fn settings_with_the_slot_template_apply_to_every_number() {
         assert_eq!(world.lab.state.volume_policy(name).is_some(), applies, "{name}");
     }
 }
+
+#[test]
+fn damage_outlasts_later_backups_until_a_verification_passes() {
+    use rswarm_types::volume::{BackupResult, BackupSettings, BackupTarget, BackupWork};
+
+    let mut world = World::new(VolumeSettings::default());
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    let settings = VolumeSettings { backup: Some(BackupSettings::new("far".into())), ..VolumeSettings::default() };
+    let policy = VolumePolicy { name: "db".into(), stack: String::new(), settings };
+    world.change(VolumeChange::SetPolicy(Box::new(policy))).unwrap();
+    let is_reported = |world: &World| {
+        let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
+        found.iter().any(|finding| finding.code == "backup-damaged" && finding.is_fault)
+    };
+    for (damage, maintains) in [("bad pack", true), ("", false)] {
+        world.step(Step::StartBackup { node: A, maintains: true }).unwrap();
+        let run = world.group().backup.running.unwrap();
+        assert_eq!(run.maintains, maintains);
+        let result = BackupResult { snapshot: "a".into(), damage: damage.into(), ..BackupResult::default() };
+        world.report(A, VolumeReport { backup: Some((run.entry, BackupWork::Ended(result))), ..world.marked(1) });
+        assert!(is_reported(&world));
+    }
+    world.change(VolumeChange::Verified { group: GROUP, target: "far".into(), damage: String::new() }).unwrap();
+    assert!(!is_reported(&world));
+}

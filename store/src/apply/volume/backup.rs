@@ -7,7 +7,7 @@ use rswarm_types::volume::{
     BackupResult, BackupRun, BackupStatus, BackupTarget, EntryId, Progress, Purpose, Replica, VolumeGroup,
     VolumeSettings,
 };
-use rswarm_types::{NodeId, Refusal};
+use rswarm_types::{GroupId, NodeId, Refusal};
 
 use crate::apply::Draft;
 
@@ -29,7 +29,16 @@ impl Draft {
         if known.is_some_and(|known| known.recovery_key != target.recovery_key) {
             return Err(Refusal::Conflict(format!("backup target \"{}\" already exists", target.name)));
         }
-        let cluster = known.map_or(&target.cluster, |known| &known.cluster).clone();
+        let mut cluster = known.map_or(&target.cluster, |known| &known.cluster).clone();
+        // Another place has other repositories.
+        if known.is_some_and(|known| known.url != target.url || known.node != target.node) {
+            cluster.set_damage(&target.name, "");
+            let damaged = self.state.volume_groups().filter(|group| group.backup.damage_on(&target.name).is_some());
+            for mut group in damaged.map(|group| VolumeGroup::clone(group)).collect::<Vec<_>>() {
+                group.backup.set_damage(&target.name, "");
+                self.put_group(group);
+            }
+        }
         self.put_target(BackupTarget { cluster, ..target.clone() });
         Ok(())
     }
@@ -51,8 +60,18 @@ impl Draft {
                 self.fail_backup(&mut group, "the backup target was removed");
             }
             group.backup.repositories.retain(|target| target != name);
+            group.backup.set_damage(name, "");
             self.put_group(group);
         }
+        Ok(())
+    }
+
+    pub(super) fn note_verified(&mut self, id: GroupId, target: &str, damage: &str) -> Result<(), Refusal> {
+        self.target(target)?;
+        let known = self.state.volume_group(id).ok_or_else(|| Refusal::not_found("managed volume", id))?;
+        let mut group = VolumeGroup::clone(known);
+        group.backup.set_damage(target, damage);
+        self.put_group(group);
         Ok(())
     }
 
@@ -80,6 +99,11 @@ impl Draft {
             // A run that a dead manager has left is replaced.
             None => self.start(&mut target.cluster, name, node, maintains),
             Some(result) if target.cluster.running.as_ref().is_some_and(|run| is_of(run, result)) => {
+                // While the cluster's repository is damaged, its check reads all data.
+                let has_checked = target.cluster.running.as_ref().is_some_and(|run| run.maintains);
+                if has_checked && !result.snapshot.is_empty() && result.error.is_empty() {
+                    target.cluster.set_damage(name, "");
+                }
                 self.end(&mut target.cluster, result.clone());
             }
             Some(_) => return Err(Refusal::Conflict(format!("node {node} runs no backup to target \"{name}\""))),
@@ -112,6 +136,8 @@ impl Draft {
             None => group.replicas.push(Replica { node, purpose: Purpose::Backup, ..Replica::default() }),
         }
         group.hook_error.clear();
+        // A check of another part of the data could pass, and restic would then prune a damaged repository.
+        let maintains = maintains && group.backup.damage_on(&settings.target).is_none();
         self.start(&mut group.backup, &settings.target, node, maintains);
         Ok(())
     }
@@ -137,6 +163,9 @@ impl Draft {
         result.entry = run.entry;
         if result.wall.0 == 0 {
             result.wall = self.wall;
+        }
+        if !result.damage.is_empty() {
+            status.set_damage(&run.target, &result.damage);
         }
         if result.has_repository && !status.repositories.contains(&run.target) {
             status.repositories.push(run.target);

@@ -24,6 +24,7 @@ impl Draft {
             VolumeChange::RemoveKept { id } => self.remove_kept(*id)?,
             VolumeChange::SetTarget(target) => self.set_target(target)?,
             VolumeChange::RemoveTarget { name } => self.remove_target(name)?,
+            VolumeChange::Verified { group, target, damage } => self.note_verified(*group, target, damage)?,
             VolumeChange::ClusterBackup { target, node, result } => {
                 self.back_up_cluster(target, *node, result.as_deref())?;
             }
