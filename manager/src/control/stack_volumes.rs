@@ -50,6 +50,32 @@ pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
     names.into_iter().cloned().collect()
 }
 
+/// Returns a warning for each volume whose backups, standby copies or automatic failover the deployment turns off.
+pub(super) fn turned_off(state: &State, change: &StackChange) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for old in state.volume_policies() {
+        let listed = change.volumes.iter().find(|policy| policy.name == old.name);
+        if listed.is_none() && old.stack != change.name {
+            continue;
+        }
+        let (before, after) = (&old.settings, listed.map(|policy| policy.settings.clone()).unwrap_or_default());
+        let all = [
+            ("backups", before.backup.is_some() && after.backup.is_none()),
+            ("standby copies", before.standby.is_some() && after.standby.is_none()),
+            ("automatic failover", before.failover.is_some() && after.failover.is_none()),
+        ];
+        let lost: Vec<&str> = all.into_iter().filter(|(_, is_lost)| *is_lost).map(|(what, _)| what).collect();
+        if !lost.is_empty() {
+            warnings.push(format!(
+                "this deploy turns off {} for volume {}, because the file has no such setting under x-rswarm",
+                lost.join(" and "),
+                old.name
+            ));
+        }
+    }
+    warnings
+}
+
 /// Returns the settings of volumes that differ between two states.
 pub(super) fn planned(before: &State, after: &State) -> Vec<pb::PlannedVolume> {
     let names: BTreeSet<&String> =
@@ -70,6 +96,7 @@ mod tests {
     use rswarm_types::ServiceId;
     use rswarm_types::command::StackService;
     use rswarm_types::service::RegistryAuth;
+    use rswarm_types::volume::{StandbySettings, VolumeChange, VolumePolicy, VolumeSettings};
 
     use super::*;
     use crate::orchestrate::harness::{Lab, database};
@@ -82,5 +109,19 @@ mod tests {
         assert_eq!(unprotected(&lab.state, &change), ["pgdata"]);
         lab.create(50, database(1));
         assert!(unprotected(&lab.state, &change).is_empty());
+    }
+
+    #[test]
+    fn a_deploy_warns_when_it_turns_off_the_standbys_of_its_own_volume() {
+        let mut lab = Lab::new(1);
+        let settings = VolumeSettings { standby: Some(StandbySettings::new(1)), ..VolumeSettings::default() };
+        let policy = VolumePolicy { name: "shop_data".into(), stack: "shop".into(), settings };
+        lab.run(Body::Volume(Box::new(VolumeChange::SetPolicy(Box::new(policy.clone()))))).unwrap();
+        let warnings = |name: &str, volumes: Vec<VolumePolicy>| {
+            turned_off(&lab.state, &StackChange { name: name.into(), volumes, ..StackChange::default() }).concat()
+        };
+        assert!(warnings("shop", Vec::new()).contains("turns off standby copies for volume shop_data"));
+        assert_eq!(warnings("shop", vec![policy]), "");
+        assert_eq!(warnings("blog", Vec::new()), "");
     }
 }

@@ -22,7 +22,8 @@ impl ControlService {
         let ask = self.ask("DeployStack", &request)?;
         let mut change = read(request.into_inner())?;
         self.await_removals(subnets(&change)).await;
-        let warnings = unchanged(&self.core.consensus.local().state, &change);
+        let mut warnings = unchanged(&self.core.consensus.local().state, &change);
+        warnings.extend(stack_volumes::turned_off(&self.core.consensus.local().state, &change));
         let unprotected = stack_volumes::unprotected(&self.core.consensus.local().state, &change);
         let environment = self.core.consensus.environment();
         let answer = self.change_at(ask, move |state| {
@@ -39,7 +40,8 @@ impl ControlService {
         let mut change = read(request.into_inner())?;
         self.await_removals(subnets(&change)).await;
         let before = self.read().await?.state;
-        let warnings = unchanged(&before, &change);
+        let mut warnings = unchanged(&before, &change);
+        warnings.extend(stack_volumes::turned_off(&before, &change));
         resolve(&before, &mut change, self.core.consensus.environment())?;
         let mut after = before.clone();
         let applied = try_out(&mut after, Body::DeployStack(Box::new(change)), self.core.consensus.wall());
