@@ -51,7 +51,8 @@ pub struct Lease {
 pub enum MarkRole {
     /// The volumes are in place, and tasks may write.
     Owner,
-    /// The volumes are in place, and nothing has written since the `Stop` entry in the mark.
+    /// The volumes are in place, and nothing has written since the `Stop` entry in the mark. With index 0 in that
+    /// entry, the node has been without the record, and containers may have written.
     Sealed,
     /// The node has at most a copy.
     #[default]

@@ -136,7 +136,10 @@ pub(super) fn plan_unknown(holding: &Holding, era: u64, is_replaced: bool) -> Pl
     let Some(mark) = holding.mark.as_ref().filter(|mark| !is_replaced && mark.entry.era >= era) else {
         return Plan::default();
     };
-    let plain = Mark { role: MarkRole::Owner, needs_lease: false, ..mark.clone() };
+    // A sealed mark keeps its role, because the target of its move may have newer data. It loses its `Stop` entry,
+    // because containers may write now, so the folders must never pass for the copy of that move.
+    let entry = if mark.role == MarkRole::Sealed { EntryId { index: 0, ..mark.entry } } else { mark.entry };
+    let plain = Mark { entry, needs_lease: false, ..mark.clone() };
     match mark.role {
         MarkRole::Standby if holding.copy.is_none() && mark.entry.era == era => {
             changing(Change::Release { removes_data: false })

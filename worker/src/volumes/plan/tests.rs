@@ -140,3 +140,13 @@ fn an_unknown_group_loses_no_data_and_waits_for_its_record_in_a_new_era() {
     assert!(is_unsettled(&owner, 7, false));
     assert!(!is_unsettled(&owner, 0, false) && !is_unsettled(&owner, 7, true) && !is_unsettled(&standby, 0, false));
 }
+
+#[test]
+fn a_sealed_mark_without_a_record_never_becomes_an_owners_mark_and_its_data_is_kept() {
+    let voided = holding(MarkRole::Sealed, 0, 4);
+    let first = plan_unknown(&holding(MarkRole::Sealed, 20, 4), 0, false);
+    assert_eq!((first.change, first.may_start), (voided.mark.clone().map(Change::Mark), false));
+    assert_eq!(plan_unknown(&voided, 0, false).change, None);
+    let moved = handed(Origin::Moved { copy: sealed(20) });
+    assert!(matches!(plan(A, &moved, &voided).change, Some(Change::StepDown(_, Leftover::Kept(_)))));
+}
