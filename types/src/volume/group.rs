@@ -47,7 +47,8 @@ pub struct VolumeGroup {
     pub progressed: TimestampMs,
     /// Nodes that receive copies, in the order of their ids. The owner is among them if it has a copy for backups.
     pub replicas: Vec<Replica>,
-    /// Nodes that have a mark, or were told to write one, in the order of their ids.
+    /// Nodes that have a mark, or were told to write one, in the order of their ids. A node leaves when it has shown
+    /// that it has no data.
     pub holders: Vec<NodeId>,
     pub kept: Vec<KeptCopy>,
     /// Disk space of all volumes.

@@ -287,3 +287,21 @@ fn damage_outlasts_later_backups_until_a_verification_passes() {
     world.change(VolumeChange::Verified { group: GROUP, target: "far".into(), damage: String::new() }).unwrap();
     assert!(!is_reported(&world));
 }
+
+#[test]
+fn a_node_stops_being_a_holder_only_when_its_mark_shows_that_it_has_no_data() {
+    let mut world = World::new(VolumeSettings::default());
+    let empty = |world: &World| VolumeReport { mark: Some(Mark::default()), ..world.plain() };
+    world.step(Step::Begin { to: B, limit: Bytes(0), is_drain: false }).unwrap();
+    let outdated = empty(&world);
+    world.report(B, outdated.clone());
+    world.step(Step::Cancel { reason: "a user cancelled it".into() }).unwrap();
+    for report in [outdated, world.plain(), world.copied(1, None)] {
+        world.report(B, report);
+        assert_eq!(world.group().holders, [A, B]);
+    }
+    for report in [empty(&world), VolumeReport { seen: EntryId::default(), ..empty(&world) }] {
+        world.report(B, report);
+        assert_eq!(world.group().holders, [A]);
+    }
+}

@@ -3,6 +3,7 @@
 //! Facts about the disk always count. Everything else counts only if the node had the current orders.
 
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
+use rswarm_types::node::NodeState;
 use rswarm_types::volume::{
     BackupResult, BackupWork, CopyLabel, Invariant, KeptCopy, MarkAnswer, MarkRole, Phase, Progress, Purpose, Replica,
     VolumeGroup, VolumeReport, Work,
@@ -33,8 +34,23 @@ impl Draft {
             if report.seen == group.entry {
                 self.note_work(&mut group, node, report);
             }
+            // `put_group` adds the node again if it is the owner, receives copies or has a kept copy.
+            if (is_new || report.seen == group.entry) && self.has_nothing_left(&group, report) {
+                group.holders.retain(|holder| *holder != node);
+            }
             self.put_group(group);
         }
+    }
+
+    /// Returns whether a node has shown that it has no data of a settled group. It deletes its mark once the group has
+    /// left its orders.
+    fn has_nothing_left(&self, group: &VolumeGroup, report: &VolumeReport) -> bool {
+        let is_ready = |id: NodeId| self.state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+        // Without a mark, the disk may only be unmounted.
+        let is_empty = report.copy.is_none() && report.mark.as_ref().is_some_and(|m| m.role == MarkRole::Standby);
+        let is_settled = group.phase == Phase::Ready && group.is_marked && group.owner.is_some();
+        // An absent node may have an old owner's mark, which this node's mark would outdate in a new era.
+        is_empty && is_settled && group.nodes().into_iter().all(is_ready)
     }
 
     /// Returns a record for a group that was created after the backup from which this era began.
