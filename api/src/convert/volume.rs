@@ -25,7 +25,7 @@ wire_struct!(VolumeGroup => pb::VolumeGroup {
 });
 wire_struct!(MarkAnswer => pb::MarkAnswer { node, mark });
 wire_struct!(Move => pb::Move { to, limit, is_drain, is_drafted, has_images; began });
-wire_struct!(Restore => pb::Restore { to, is_filled, is_sealed; began, source });
+wire_struct!(Restore => pb::Restore { to, is_filled, is_sealed, problem; began, source });
 wire_struct!(Replica => pb::Replica { node, copy, problem; purpose });
 wire_struct!(CopyId => pb::CopyId { number; owned_since });
 wire_struct!(CopyLabel => pb::CopyLabel { at, wall, seal, backup, is_unpaused; id });

@@ -69,7 +69,7 @@ records! {
     MarkAnswer { node, mark }
     Mark { group, name, volumes, role, entry, sent, needs_lease }
     Move { to, began, limit, is_drain, is_drafted, has_images }
-    Restore { to, began, source, is_filled, is_sealed }
+    Restore { to, began, source, is_filled, is_sealed, problem }
     Replica { node, purpose, copy, problem }
     CopyId { owned_since, number }
     CopyLabel { id, at, wall, seal, backup, is_unpaused }

@@ -134,6 +134,8 @@ pub struct Restore {
     pub is_filled: bool,
     /// The owner has stopped its tasks and sealed its folders.
     pub is_sealed: bool,
+    /// Why the restoring node cannot do its work; empty = no problem.
+    pub problem: String,
 }
 
 /// Data to restore.

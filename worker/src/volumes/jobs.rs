@@ -1,5 +1,6 @@
 //! Carries out the jobs of a group, and decides when each one runs again.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +50,10 @@ pub(super) struct Run {
     /// Time of the next attempt; `None` = there is none.
     pub due: Option<Instant>,
     failures: u32,
+    /// The furthest that an attempt has come: its pass, and the bytes that were left.
+    furthest: (u32, Reverse<u64>),
+    /// Number of attempts since then that began to send, but came no further.
+    setbacks: u32,
 }
 
 #[derive(Debug)]
@@ -66,7 +71,7 @@ impl Run {
             Job::Standby { .. } | Job::Measure => Some(now + FIRST_COPY_AFTER),
             _ => Some(now),
         };
-        Self { attempt: None, progress: Progress::default(), ending: None, due, failures: 0 }
+        Self { attempt: None, progress: Progress::default(), ending: None, due, failures: 0, furthest: (0, Reverse(0)), setbacks: 0 }
     }
 
     pub fn look(&mut self) {
@@ -80,7 +85,17 @@ impl Run {
         self.look();
         let began = self.attempt.take().map_or(now, |attempt| attempt.began);
         self.failures = if ending.is_ok() { 0 } else { self.failures.saturating_add(1) };
-        let is_patient = matches!(job, Job::Draft { .. } | Job::Standby { .. });
+        let reached = (self.progress.pass, Reverse(self.progress.total.0.saturating_sub(self.progress.done.0)));
+        if reached > self.furthest {
+            (self.furthest, self.setbacks) = (reached, 0);
+        } else if self.progress.done.0 > 0 {
+            self.setbacks = self.setbacks.saturating_add(1);
+        }
+        // The leader ends a draft that sends nothing, but takes each attempt that sends something for progress.
+        let is_patient = match job {
+            Job::Draft { .. } => self.setbacks < TRANSFER_ATTEMPTS,
+            _ => matches!(job, Job::Standby { .. }),
+        };
         if let Err(TransferError::Interrupted(why)) = &ending
             && self.failures >= TRANSFER_ATTEMPTS
             && !is_patient
@@ -264,5 +279,20 @@ mod tests {
         assert_eq!((often.due, often.ending), (None, Some(Err(TransferError::Failed("cut".into())))));
         let draft = interrupt(Job::Draft { to, began: entry }, 100, now);
         assert_eq!((draft.due, draft.problem().is_some()), (Some(now + TRANSFER_RETRY_MAX), true));
+    }
+
+    #[test]
+    fn a_draft_fails_when_its_attempts_send_something_but_come_no_further() {
+        let has_failed = |done: fn(u64) -> u64| {
+            let (job, now) = (Job::Draft { to: NodeId(1), began: Default::default() }, Instant::now());
+            let mut run = Run::new(job, now);
+            for attempt in 0..=u64::from(TRANSFER_ATTEMPTS) {
+                run.progress = Progress { pass: 1, done: Bytes(done(attempt)), total: Bytes(1_000), last_pass: None };
+                run.end(job, Err(TransferError::Interrupted("cut".into())), Duration::ZERO, now);
+            }
+            matches!(run.ending, Some(Err(TransferError::Failed(_))))
+        };
+        assert!(has_failed(|_| 5));
+        assert!(!has_failed(|attempt| attempt + 1) && !has_failed(|_| 0));
     }
 }

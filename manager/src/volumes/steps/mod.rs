@@ -212,7 +212,11 @@ impl Moment<'_> {
     /// Returns the step that ends a wait, with the problem that the owner or the target has reported.
     fn give_up(self, what: &str, to: NodeId) -> Step {
         let replica = self.group.replica(to).map(|replica| &replica.problem);
-        let problem = [Some(&self.group.problem), replica].into_iter().flatten().find(|problem| !problem.is_empty());
+        let restorer = match &self.group.phase {
+            Phase::Restoring(restore) => Some(&restore.problem),
+            _ => None,
+        };
+        let problem = [restorer, Some(&self.group.problem), replica].into_iter().flatten().find(|problem| !problem.is_empty());
         cancel(problem.map_or_else(|| what.to_owned(), |problem| format!("{what}: {problem}")))
     }
 

@@ -305,3 +305,17 @@ fn a_node_stops_being_a_holder_only_when_its_mark_shows_that_it_has_no_data() {
         assert_eq!(world.group().holders, [A]);
     }
 }
+
+#[test]
+fn a_restore_that_never_begins_ends_with_the_problem_of_its_node() {
+    use rswarm_types::volume::{BackupTarget, RestoreSource};
+
+    let mut world = World::new(VolumeSettings::default());
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    let source = RestoreSource::Backup { target: "far".into(), repository: "db".into(), at: None, volume: None };
+    world.step(Step::BeginRestore { to: B, source }).unwrap();
+    world.report(B, VolumeReport { group: GROUP, problem: "the disk is full".into(), ..VolumeReport::default() });
+    world.pass(TRANSFER_PATIENCE_MS);
+    assert!(world.group().outcome.unwrap().message.ends_with(": the disk is full"));
+}

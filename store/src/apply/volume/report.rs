@@ -28,6 +28,11 @@ impl Draft {
             self.note_holder(&mut group, node, report);
             self.note_copies(&mut group, node, report, is_new);
             self.note_backup(&mut group, node, report);
+            if let Phase::Restoring(restore) = &mut group.phase
+                && restore.to == node
+            {
+                restore.problem.clone_from(&report.problem);
+            }
             if group.owner == Some(node) {
                 self.note_owner(&mut group, node, report);
             }
