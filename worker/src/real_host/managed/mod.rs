@@ -120,10 +120,10 @@ impl Managed {
             own.update(|_, _| {});
             // This completes changes that a crash has interrupted, and reports damaged marks.
             own.folders.holdings()?;
-            for marked in own.folders.groups()?.into_iter().filter_map(|group| own.folders.marked(group).ok()?) {
+            for (group, marked) in own.folders.all_marked()? {
                 match is_alone {
                     true => own.runtime.set_lease(&marked.mark.volumes, None)?,
-                    false => own.read(marked.mark.group)?,
+                    false => own.update(|marks, _| drop(marks.insert(group, marked))),
                 }
             }
             Ok(())

@@ -91,6 +91,26 @@ impl Folders {
         Ok(Some(Marked { mark: decoded(stored.mark)?, existing: stored.existing }))
     }
 
+    /// Returns the marks. For a mark that is missing or unreadable, the volumes that name its group get a sealed one,
+    /// which keeps them closed.
+    pub fn all_marked(&self) -> io::Result<BTreeMap<GroupId, Marked>> {
+        let readable = self.groups()?.into_iter().filter_map(|group| Some((group, self.marked(group).ok()??)));
+        let mut all: BTreeMap<GroupId, Marked> = readable.collect();
+        let mut lost: BTreeMap<GroupId, Vec<String>> = BTreeMap::new();
+        for name in names(&self.0)?.into_iter().filter(|name| self.volume(name).0.is_dir()) {
+            match self.placed(&name) {
+                Ok(Some((group, _))) if !all.contains_key(&group) => lost.entry(group).or_default().push(name),
+                Ok(_) => {}
+                Err(error) => tracing::error!(volume = name, %error, "cannot read the group of a volume"),
+            }
+        }
+        for (group, existing) in lost {
+            let mark = Mark { group, volumes: existing.clone(), role: MarkRole::Sealed, ..Mark::default() };
+            all.insert(group, Marked { mark, existing });
+        }
+        Ok(all)
+    }
+
     /// Completes interrupted changes, and returns what the disk has.
     pub fn holdings(&self) -> io::Result<BTreeMap<GroupId, Holding>> {
         let mut all = BTreeMap::new();

@@ -109,3 +109,17 @@ fn only_the_hashes_of_former_receivers_are_deleted() {
     folders.forget_receivers(GROUP, &[NodeId(2)]).unwrap();
     assert_eq!(names(&folders.of(GROUP).join("sent")).unwrap(), [NodeId(2).to_string()]);
 }
+
+#[test]
+fn the_volumes_of_an_unreadable_mark_are_still_known() {
+    let (_dir, folders) = disk();
+    for name in ["a", "ordinary"] {
+        fill(&folders.volume(name).data(), "one");
+    }
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    assert_eq!(folders.all_marked().unwrap()[&GROUP].mark, mark(MarkRole::Owner, 1));
+    fs::write(folders.of(GROUP).join(MARK), [0xff; 3]).unwrap();
+    let found = folders.all_marked().unwrap().remove(&GROUP).unwrap().mark;
+    assert_eq!((found.role, found.volumes), (MarkRole::Sealed, vec!["a".to_owned()]));
+    assert_eq!(holding(&folders).mark, None);
+}
