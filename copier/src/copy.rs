@@ -122,7 +122,7 @@ impl Copy {
 
     /// Discards drafts and applies all committed journals, so that the caller can rename the volumes' folders away.
     /// Returns the label and the volumes that are still here, so it can be repeated after a crash. From now on the copy
-    /// refuses transfers and readers, until [`Copy::remove`] or [`Copy::from_folders`].
+    /// refuses transfers and readers, until [`Copy::put_back`], [`Copy::remove`] or [`Copy::from_folders`].
     ///
     /// # Errors
     /// [`Error::Incomplete`], or [`Error::Busy`] if a transfer or a reader does not end within 10 s.
@@ -134,6 +134,14 @@ impl Copy {
         let label = self.require_complete()?;
         folder::write_atomically(&self.folder.join("taken"), &[])?;
         Ok((label, self.volumes()?))
+    }
+
+    /// Undoes [`Copy::take`], if it was called. The caller must not have renamed any folder away.
+    pub fn put_back(&self) -> Result<()> {
+        match fs::remove_file(self.folder.join("taken")) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.cannot("put back", self.name()),
+        }
     }
 
     /// Renames folders that nothing writes to into a complete copy in `folder`, on the same file system. The next

@@ -199,7 +199,13 @@ impl Folders {
     /// Carries out the stored change, if there is one. Each step can be repeated.
     fn complete_change(&self, group: GroupId) -> io::Result<()> {
         let file = self.of(group).join(CHANGE);
-        let Some(change) = read::<pb::StoredChange>(&file)? else { return Ok(()) };
+        let Some(change) = read::<pb::StoredChange>(&file)? else {
+            // A change that ended before it was stored may have taken the copy, but has moved nothing.
+            if let Err(error) = self.copy(group).put_back() {
+                tracing::error!(%group, %error, "cannot open the copy of managed volumes for transfers");
+            }
+            return Ok(());
+        };
         let (mark, kept): (Mark, KeptCopy) = (decoded(change.mark)?, decoded(change.kept)?);
         let kind = change.kind.ok_or(ErrorKind::InvalidData)?;
         match &kind {

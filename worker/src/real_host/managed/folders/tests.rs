@@ -123,3 +123,15 @@ fn the_volumes_of_an_unreadable_mark_are_still_known() {
     assert_eq!((found.role, found.volumes), (MarkRole::Sealed, vec!["a".to_owned()]));
     assert_eq!(holding(&folders).mark, None);
 }
+
+#[test]
+fn a_copy_that_was_taken_just_before_a_crash_is_usable_again() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("a").data(), "one");
+    folders.write_mark(&mark(MarkRole::Sealed, 1)).unwrap();
+    folders.change(&mark(MarkRole::Standby, 2), Kind::ToCopy(CopyLabel::default().to_pb()), &kept(1)).unwrap();
+    folders.copy(GROUP).take().unwrap();
+    assert!(folders.copy(GROUP).read().is_err());
+    assert_eq!(holding(&folders).copy, Some(CopyLabel::default()));
+    assert!(folders.copy(GROUP).read().is_ok());
+}
