@@ -489,7 +489,17 @@ impl Planner<'_> {
             self.note(format!("volume {name} will be on {}", self.state.node_name(to)));
         }
         let paths = repositories::of_volume(&self.state, self.name).0.map(|backup| backup.paths).unwrap_or_default();
-        if wanted.kept.is_empty() && !paths.is_empty() && paths.iter().all(|path| path != ".") {
+        let is_whole = |path: &String| path.split('/').all(|part| matches!(part, "" | "."));
+        if wanted.kept.is_empty() && !paths.is_empty() && !paths.iter().any(is_whole) {
+            // The state refuses to restore an unconfirmed volume while a node has its newest data.
+            if group.owner.is_some() && !matches!(group.phase, Phase::Unconfirmed { .. }) {
+                let why = format!(
+                    "only {} is backed up, so its tasks would start without their other files\n       \
+                     restore into a new volume: rswarm volume restore --as NAME {name}",
+                    paths.join(", ")
+                );
+                return Err(self.cannot("restore", &why));
+            }
             self.note(format!(
                 "warning: only {} is backed up, so the restored volume has nothing else",
                 paths.join(", ")
@@ -648,7 +658,7 @@ impl Planner<'_> {
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::volume::{BackupSettings, FailoverSettings, StandbySettings};
+    use rswarm_types::volume::{BackupSettings, BackupTarget, FailoverSettings, StandbySettings};
 
     use super::*;
     use crate::volumes::views::tests::{seen, with_database};
@@ -736,5 +746,26 @@ mod tests {
         lab.run(Body::Volume(Box::new(adoption))).unwrap();
         let remove = Action::Remove(asked::Remove { named: vec!["pgdata".into()] });
         assert!(planned(&lab.state, "pgdata", remove, &Seen::default()).unwrap_err().ends_with("uses it"));
+    }
+
+    #[test]
+    fn a_backup_of_some_paths_does_not_replace_a_volume_that_has_data() {
+        let restore = |path: &str, has_data: bool, new_name: &str| {
+            let (mut lab, home, _) = with_database();
+            let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+            let backup = Some(BackupSettings { paths: vec![path.into()], ..BackupSettings::new("far".into()) });
+            let settings = VolumeSettings { backup, ..VolumeSettings::default() };
+            for change in [
+                VolumeChange::SetTarget(Box::new(target)),
+                VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: has_data.then_some(home) },
+                VolumeChange::SetPolicy(Box::new(VolumePolicy { name: "pgdata".into(), stack: String::new(), settings })),
+            ] {
+                lab.run(Body::Volume(Box::new(change))).unwrap();
+            }
+            let wanted = asked::Restore { new_name: new_name.into(), node: home.to_string(), ..Default::default() };
+            planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default()).err()
+        };
+        assert!(restore("dump", true, "").unwrap().contains("only dump is backed up"));
+        assert_eq!([restore("./", true, ""), restore("dump", false, ""), restore("dump", true, "new")], [None, None, None]);
     }
 }
