@@ -125,8 +125,11 @@ async fn one(client: &Client, name: &str, kind: Kind, has_both: bool) -> Result<
         Kind::Image => Ok(image_store::document(&image_store::details(client, name).await?)),
         Kind::Network => network::shown(client, &local_networks::find(client, name).await?, false).await,
         Kind::Volume => {
-            let volume = client.node(reference(name), async |mut c, r| c.get_volume(r).await).await?;
-            Ok(docker_json::volume(&volume))
+            // Without `--type`, a volume on another node must not hide a service of the same name.
+            if has_both {
+                client.node(reference(name), async |mut c, r| c.get_volume(r).await).await?;
+            }
+            super::volume::inspected(client, name).await
         }
         Kind::Service => {
             let view = service_named(client, name).await?;

@@ -101,7 +101,7 @@ async fn inspect(client: &Client, args: Inspect) -> Result<()> {
 }
 
 /// Returns a volume of this node. A managed volume also has the cluster's record, and may be on another node.
-async fn inspected(client: &Client, name: &str) -> Result<Json> {
+pub(super) async fn inspected(client: &Client, name: &str) -> Result<Json> {
     let own = client.node(reference(name), async |mut c, r| c.get_volume(r).await).await;
     let managed = cluster_volume::managed(client, name).await;
     let record = managed.and_then(|volume| Some(render::cluster_volume::inspected(&volume, volume.group.as_ref()?)));
