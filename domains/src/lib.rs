@@ -16,8 +16,6 @@ mod fixture;
 
 pub use table::Edge;
 
-/// Feature level from which the cluster has an edge.
-pub const LEVEL: u32 = 3;
 
 /// Returns the latest content of the secret with exactly this name, or a message that says how to create it.
 fn secret<'a>(state: &'a rswarm_store::State, name: &str) -> Result<&'a std::sync::Arc<[u8]>, String> {

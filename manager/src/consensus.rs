@@ -33,8 +33,6 @@ use crate::feed::{Feed, Inbox};
 use crate::machine::{Snapshot, encode};
 use crate::peers::{PeerError, Peers, Proposed};
 
-/// Feature level from which a command contains the hash of the client's request ([`Command::asked`]).
-pub const ASKED_LEVEL: u32 = 2;
 /// Capacity of the leader's queue of commands. Further callers wait until there is room.
 const QUEUE_LENGTH: usize = 4_096;
 /// Maximum time to look for a leader during one call.
@@ -276,7 +274,7 @@ impl Consensus {
         caller: Caller,
         asked: Option<[u8; 32]>,
     ) -> Result<(u64, Answer), ProposeError> {
-        let needs_level = body.needs_level().max(if asked.is_some() { ASKED_LEVEL } else { 0 });
+        let needs_level = body.needs_level().max(if asked.is_some() { level::ASKED_LEVEL } else { 0 });
         let command = Command { at: TimestampMs(0), wall: TimestampMs(0), request, caller, needs_level, asked, body };
         let deadline = Instant::now() + PATIENCE;
         self.wait_for_level(needs_level, deadline).await?;

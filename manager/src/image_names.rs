@@ -95,7 +95,7 @@ impl<'a> Holdings<'a> {
     }
 
     fn all(&self) -> impl Iterator<Item = (&Node, &HeldImage)> {
-        let nodes = self.state.nodes().filter(|node| !level::is_older(node, crate::images::GIVE_LEVEL));
+        let nodes = self.state.nodes().filter(|node| !level::is_older(node, level::GIVE_LEVEL));
         let listed = nodes.flat_map(|node| node.description.images.iter().map(|image| (&**node, image)));
         listed.chain(self.unlisted.iter().map(|(node, image)| (*node, image)))
     }

@@ -23,8 +23,6 @@ use crate::dispatcher::{Turn, call};
 use crate::grpc_peers::GrpcPeers;
 use crate::image_names::Holdings;
 
-/// Feature level of nodes that provide images to others.
-pub const GIVE_LEVEL: u32 = 2;
 /// Maximum number of chunks that wait for the receiving node. Each has up to 256 KiB.
 const QUEUE_LENGTH: usize = 4;
 /// Maximum time between two chunks. After that, another node is tried.
@@ -38,7 +36,7 @@ fn is_named(held: &HeldImage, wanted: &ImageName) -> bool {
 }
 
 fn may_give(node: &Node) -> bool {
-    node.status.state == NodeState::Ready && !level::is_older(node, GIVE_LEVEL)
+    node.status.state == NodeState::Ready && !level::is_older(node, level::GIVE_LEVEL)
 }
 
 /// Returns the nodes that may have a service's image: nodes that reported it, and nodes that run it.

@@ -33,6 +33,37 @@ use crate::template;
 /// First version that supports each level, starting with level 1.
 const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
+/// Level from which the cluster has secrets and configs.
+pub const PAYLOADS_LEVEL: u32 = 2;
+
+/// Level from which a command contains the hash of the client's request.
+pub const ASKED_LEVEL: u32 = 2;
+
+/// Feature level of nodes whose containers can be entered through a manager.
+pub const ENTER_LEVEL: u32 = 2;
+
+/// Feature level from which one request can name several logs.
+pub const MERGED_LOGS_LEVEL: u32 = 2;
+
+/// Feature level from which nodes send the details that log options select. On lower levels, the manager reads them
+/// from the task's spec.
+pub const LOG_DETAILS_LEVEL: u32 = 3;
+
+/// Feature level of nodes that provide images to others.
+pub const GIVE_LEVEL: u32 = 2;
+
+/// Feature level from which managers also store a spec's original form, if it came from a client of Docker's API.
+pub const AS_GIVEN_LEVEL: u32 = 3;
+
+/// Level from which the cluster has an edge, and labels with domains have a meaning.
+pub const EDGE_LEVEL: u32 = 3;
+
+/// Feature level from which nodes end the connections to a node that stays down by themselves.
+pub const SILENCE_LEVEL: u32 = 4;
+
+/// Feature level from which nodes attach programs with tcx.
+pub const TCX_LEVEL: u32 = 4;
+
 /// Level from which nodes use eBPF programs for container networks.
 pub const FAST_PATH_LEVEL: u32 = 3;
 

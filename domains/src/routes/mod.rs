@@ -12,7 +12,7 @@ use rswarm_types::edge::domain::{self, Domain, Tls, covers, is_private};
 use rswarm_types::edge::settings::EdgeSpec;
 use rswarm_types::edge::table::{Backend, Certificate, Matcher, Middleware, Route};
 use rswarm_types::edge::{EXTENDED_LEVEL, path};
-use rswarm_types::level::version_of;
+use rswarm_types::level::{EDGE_LEVEL, version_of};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Protocol, STACK_LABEL, ServiceSpec};
 
@@ -84,7 +84,7 @@ struct Context<'a> {
 
 impl Routing {
     pub fn of(state: &State) -> Self {
-        let Some(cluster) = state.cluster().filter(|_| state.level() >= crate::LEVEL) else { return Self::default() };
+        let Some(cluster) = state.cluster().filter(|_| state.level() >= EDGE_LEVEL) else { return Self::default() };
         let context = Context { state, settings: &cluster.spec.edge };
         let mut services: Vec<&Service> = state.services().map(AsRef::as_ref).filter(|s| !s.removing).collect();
         services.sort_by_key(|service| (service.meta.created_at, &service.spec.name));

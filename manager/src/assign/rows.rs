@@ -20,8 +20,6 @@ use rswarm_types::{NetworkId, NodeId, ServiceId, Table, level};
 
 use crate::volumes::usage;
 
-/// Feature level from which nodes end the connections to a node that stays down by themselves.
-const SILENCE_LEVEL: u32 = 4;
 
 pub fn orders(state: &State, node: &Node) -> NodeOrders {
     NodeOrders {
@@ -202,7 +200,7 @@ pub fn service_alone(task: &Task, networks: &Table<AssignedNetwork>) -> Assigned
 pub fn endpoint(state: &State, task: &Task, service: ServiceId, networks: &Table<AssignedNetwork>) -> Option<Endpoint> {
     let node = state.node(task.node?)?;
     let dead = EndpointState::Dead;
-    let may_wait = state.level() >= SILENCE_LEVEL;
+    let may_wait = state.level() >= level::SILENCE_LEVEL;
     let endpoint_state = match (node.status.state, task.endpoint_state()) {
         // The node may return with its task, so the task keeps its connections until it is told to stop.
         (NodeState::Down, EndpointState::Starting | EndpointState::Ready) if may_wait => EndpointState::Starting,

@@ -78,7 +78,7 @@ impl ControlService {
             return Ok(pb::GetRootCaReply { certificate: root.certificate.clone() });
         }
         self.permit(&request, Need::Write)?;
-        if let Some(refusal) = level::lacking(rswarm_domains::LEVEL, state.nodes().map(AsRef::as_ref)) {
+        if let Some(refusal) = level::lacking(level::EDGE_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }
         let root = certificates::root(&Replicated::new(&self.core.consensus)).await.map_err(Status::unavailable)?;

@@ -18,8 +18,6 @@ use super::authorize::Need;
 use super::{ControlService, refuse};
 use crate::dispatcher::{call, forward};
 
-/// Feature level of nodes that support this.
-const ENTER_LEVEL: u32 = 2;
 
 pub(super) type EnterStream = BoxStream<'static, Result<pb::EnterMessage, Status>>;
 
@@ -53,7 +51,7 @@ impl ControlService {
             true => Refusal::Conflict(format!("the node cannot be reached: {why}")),
             false => unreachable(node, why),
         };
-        let needed = if is_for_build { BUILD_LEVEL } else { ENTER_LEVEL };
+        let needed = if is_for_build { BUILD_LEVEL } else { level::ENTER_LEVEL };
         if level::is_older(&node, needed) {
             return Err(refuse(
                 level::lacking(needed, [&*node]).unwrap_or_else(|| unreachable(&node, "its version is too old")),

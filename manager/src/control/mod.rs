@@ -28,10 +28,11 @@ mod watch;
 use rswarm_api::{Reason, status};
 use rswarm_store::State;
 use rswarm_types::command::{Answer, Body};
+use rswarm_types::level::ASKED_LEVEL;
 use rswarm_types::{NodeId, Refusal, RequestId};
 use tonic::Status;
 
-use crate::consensus::{ASKED_LEVEL, ProposeError};
+use crate::consensus::ProposeError;
 use crate::core::Core;
 use crate::grpc_peers::GrpcPeers;
 use crate::machine::Snapshot;

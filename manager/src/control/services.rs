@@ -12,7 +12,7 @@ use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{Availability, FileRef, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, TimestampMs, validate};
+use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, TimestampMs, validate, level};
 use tonic::{Request, Status};
 
 use super::authorize::Need;
@@ -22,8 +22,6 @@ use super::{ControlService, found, node_named, refuse, unexpected};
 use crate::orchestrate::{depend, home, restart};
 use crate::schedule;
 
-/// Feature level from which managers also store a spec's original form, if it came from a client of Docker's API.
-const AS_GIVEN_LEVEL: u32 = 3;
 
 /// Checks a service's spec, and replaces the names of networks with their ids.
 ///
@@ -35,7 +33,7 @@ pub(super) fn prepare(
     own: &dyn Fn(&str) -> Option<String>,
     made: &[NewPayload],
 ) -> Result<ServiceSpec, Status> {
-    if state.level() < AS_GIVEN_LEVEL {
+    if state.level() < level::AS_GIVEN_LEVEL {
         spec.as_given.clear();
     }
     let mut violations = validate::service_spec(&spec);

@@ -8,7 +8,7 @@ use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
 use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::Addresses;
 use rswarm_types::spec::NetworkDriver;
-use rswarm_types::{ClusterId, NetworkId, TaskId};
+use rswarm_types::{ClusterId, NetworkId, TaskId, level};
 
 use super::pools::Pool;
 use super::reach::Reach;
@@ -17,8 +17,6 @@ use super::self_managed::is_admin;
 use super::{Desired, DnsPorts, PATH_MTU, View};
 use crate::model::{Link, LinkKind, Mac, NamespaceKey, names};
 
-/// Feature level from which nodes attach programs with tcx.
-const TCX_LEVEL: u32 = 4;
 
 /// Which parts of the fast path this node uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -135,7 +133,7 @@ pub(super) fn add(view: &View<'_>, reach: &Reach, sandboxes: &Sandboxes, desired
     let mut plan = FastPlan {
         data_path: Some(view.facts.data_path),
         udp_port: view.data_path_port(),
-        may_use_tcx: node.cluster == ClusterId::default() || node.level >= TCX_LEVEL,
+        may_use_tcx: node.cluster == ClusterId::default() || node.level >= level::TCX_LEVEL,
         nodes: view.others().map(|peer| peer.address).collect(),
         virtual_addresses: reach.virtual_addresses.map.clone(),
         backends: reach.on_overlays.set.clone(),

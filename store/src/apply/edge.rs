@@ -1,6 +1,6 @@
 //! Commands for the edge's certificates, and the rule that each domain belongs to one service.
 
-use rswarm_types::Refusal;
+use rswarm_types::{Refusal, level};
 use rswarm_types::command::Answer;
 use rswarm_types::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
 use rswarm_types::edge::rule::Rule;
@@ -11,8 +11,6 @@ use rswarm_types::task::Task;
 use super::{Draft, check_version};
 use crate::state::State;
 
-/// Feature level from which labels with domains have a meaning.
-const EDGE_LEVEL: u32 = 3;
 
 impl Draft {
     pub(super) fn change_edge(&mut self, change: &EdgeChange) -> Result<Answer, Refusal> {
@@ -40,7 +38,7 @@ impl Draft {
     /// Refuses domains that this entry gives to a service while another service has them. The check runs after the
     /// whole entry, so that services of a stack can swap domains.
     pub(super) fn check_domains(&self, before: &State) -> Result<(), Refusal> {
-        if self.state.level() < EDGE_LEVEL {
+        if self.state.level() < level::EDGE_LEVEL {
             return Ok(());
         }
         let domains = |service: &Service| match service.removing {
@@ -81,7 +79,7 @@ impl Draft {
 
     /// Refuses the removal of a secret that the edge needs.
     pub(super) fn check_edge_secret(&self, name: &str) -> Result<(), Refusal> {
-        let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= EDGE_LEVEL) else { return Ok(()) };
+        let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= level::EDGE_LEVEL) else { return Ok(()) };
         let edge = &cluster.spec.edge;
         let settings = [("--acme-eab", &edge.acme.eab), ("--acme-dns", &edge.acme.dns)];
         let settings = settings.into_iter().filter(|(_, secret)| *secret == name);

@@ -15,7 +15,7 @@ use rswarm_types::log::{self, Labelled};
 use rswarm_types::session::{LogBatch, LogSource};
 use rswarm_types::task::{Task, swarm_labels};
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
+use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs, level};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -33,11 +33,6 @@ const QUEUE_LENGTH: usize = 2;
 const TAP_QUEUE: usize = 1;
 /// Minimum time between two searches for new tasks. Tasks that start together are then requested together.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
-/// Feature level from which one request can name several logs.
-const MERGED_LEVEL: u32 = 2;
-/// Feature level from which nodes send the details that log options select. On lower levels, the manager reads them
-/// from the task's spec.
-const DETAILS_LEVEL: u32 = 3;
 
 pub(super) type LogStream = BoxStream<'static, Result<pb::StreamData, Status>>;
 
@@ -191,8 +186,8 @@ impl Reading {
     /// Requests the logs of new tasks, with one request per node. Returns whether more tasks may follow.
     fn ask(&mut self, state: &State, is_first: bool, merge: &mut Merge, taps: &mut JoinSet<()>) -> bool {
         let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
-        let is_merged = level >= MERGED_LEVEL;
-        let with_details = self.wanted.with_details && level >= DETAILS_LEVEL;
+        let is_merged = level >= level::MERGED_LOGS_LEVEL;
+        let with_details = self.wanted.with_details && level >= level::LOG_DETAILS_LEVEL;
         let mut nodes: BTreeMap<(NodeId, Option<TaskId>), BTreeMap<TaskId, LogSource>> = BTreeMap::new();
         let tasks: Vec<_> = match self.target {
             Target::Service(id) => state.tasks_of_service(id).collect(),
