@@ -7,7 +7,7 @@ pub mod life;
 mod config_file;
 mod daemon;
 mod daemon_options;
-mod docker_doors;
+mod docker_listeners;
 mod options;
 
 mod view;

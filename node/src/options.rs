@@ -17,7 +17,7 @@ use rswarm_types::spec::LogDriver;
 use crate::DaemonOptions;
 use crate::address::{self, AddressError};
 use crate::config_file::FileError;
-use crate::docker_doors::{DockerDoors, DockerOptions, DoorsError};
+use crate::docker_listeners::{DockerListeners, DockerOptions, ListenersError};
 use crate::remap::{Remap, RemapError};
 
 /// Folder for persistent data.
@@ -68,7 +68,7 @@ pub enum OptionsError {
     #[error("invalid --group \"{0}\": this machine has no such group\n       make it with: groupadd --system {0}")]
     Group(String),
     #[error(transparent)]
-    DockerDoors(#[from] DoorsError),
+    DockerListeners(#[from] ListenersError),
     #[error(transparent)]
     Remap(#[from] RemapError),
     #[error(transparent)]
@@ -114,7 +114,7 @@ pub struct Settings {
     /// Address for Prometheus.
     pub metrics_addr: Option<SocketAddr>,
     /// Additional addresses of the Docker API, besides the socket in `run_dir`.
-    pub docker: DockerDoors,
+    pub docker: DockerListeners,
     /// Group whose members may use the sockets like root.
     pub group: Option<u32>,
     pub log_level: String,
@@ -234,7 +234,7 @@ fn merge(options: DaemonOptions, file: DaemonOptions) -> Result<Settings, Option
         tls_cert: options.tlscert.or(file.tlscert),
         tls_key: options.tlskey.or(file.tlskey),
     };
-    let mut docker = docker.doors()?;
+    let mut docker = docker.listeners()?;
     docker_sockets.append(&mut docker.sockets);
     docker.sockets = docker_sockets;
     let tunnel_key_life = key_life(options.tunnel_key_life.or(file.tunnel_key_life).as_deref())?;

@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use crate::docker_doors::DockerDoors;
+use crate::docker_listeners::DockerListeners;
 use crate::gateway::Gateway;
 use crate::local::LocalApi;
 
@@ -110,9 +110,9 @@ pub fn docker(listeners: &Listeners, engine: &Arc<Engine>, tasks: &TaskTracker) 
 /// # Errors
 ///
 /// If a port is in use, or the certificates cannot be used.
-pub async fn docker_ports(doors: &DockerDoors, engine: &Arc<Engine>, tasks: &TaskTracker) -> Result<(), ServeError> {
-    let guard = doors.certificates.as_ref().map(Certificates::guard).transpose()?;
-    for address in &doors.ports {
+pub async fn docker_ports(listeners: &DockerListeners, engine: &Arc<Engine>, tasks: &TaskTracker) -> Result<(), ServeError> {
+    let guard = listeners.certificates.as_ref().map(Certificates::guard).transpose()?;
+    for address in &listeners.ports {
         let listener = bind(*address).await?;
         match &guard {
             Some(_) => tracing::info!(%address, "Docker's API is served to clients with certificates"),

@@ -22,7 +22,7 @@ pub struct DockerOptions {
 
 /// Validated addresses of the Docker API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DockerDoors {
+pub struct DockerListeners {
     pub sockets: Vec<PathBuf>,
     pub ports: Vec<SocketAddr>,
     /// Certificates for TCP ports. With `None`, clients are not authenticated.
@@ -30,7 +30,7 @@ pub struct DockerDoors {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DoorsError {
+pub enum ListenersError {
     #[error("invalid --host \"{0}\": must be {ALLOWED}")]
     Host(String),
     #[error(
@@ -49,31 +49,31 @@ impl DockerOptions {
     /// # Errors
     /// If an address is invalid, a certificate file is missing, or a TCP port would be open to everybody without an
     /// explicit `--tlsverify=false`.
-    pub fn doors(self) -> Result<DockerDoors, DoorsError> {
-        let mut doors = DockerDoors::default();
+    pub fn listeners(self) -> Result<DockerListeners, ListenersError> {
+        let mut listeners = DockerListeners::default();
         if self.tls_verify == Some(true) {
-            let given = |file: Option<PathBuf>, flag| file.ok_or(DoorsError::Missing(flag));
-            doors.certificates = Some(Certificates {
+            let given = |file: Option<PathBuf>, flag| file.ok_or(ListenersError::Missing(flag));
+            listeners.certificates = Some(Certificates {
                 ca: given(self.tls_ca_cert, "--tlscacert")?,
                 cert: given(self.tls_cert, "--tlscert")?,
                 key: given(self.tls_key, "--tlskey")?,
             });
         }
-        let port = if doors.certificates.is_some() { PORTS.0 } else { PORTS.1 };
+        let port = if listeners.certificates.is_some() { PORTS.0 } else { PORTS.1 };
         for host in self.hosts {
-            let wrong = || DoorsError::Host(host.clone());
+            let wrong = || ListenersError::Host(host.clone());
             if let Some(path) = host.strip_prefix("unix://") {
                 let path = PathBuf::from(path);
-                doors.sockets.push(if path.is_absolute() { path } else { return Err(wrong()) });
+                listeners.sockets.push(if path.is_absolute() { path } else { return Err(wrong()) });
                 continue;
             }
             let address = host.strip_prefix("tcp://").and_then(|text| address(text, port)).ok_or_else(wrong)?;
             if self.tls_verify.is_none() {
-                return Err(DoorsError::Open(host));
+                return Err(ListenersError::Open(host));
             }
-            doors.ports.push(address);
+            listeners.ports.push(address);
         }
-        Ok(doors)
+        Ok(listeners)
     }
 }
 
@@ -91,32 +91,32 @@ fn address(text: &str, port: u16) -> Option<SocketAddr> {
 mod tests {
     use super::*;
 
-    fn doors(hosts: &[&str], verify: Option<bool>) -> Result<DockerDoors, DoorsError> {
+    fn listeners(hosts: &[&str], verify: Option<bool>) -> Result<DockerListeners, ListenersError> {
         let file = |name: &str| Some(PathBuf::from(name));
         let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
         let (tls_ca_cert, tls_cert, tls_key) = (file("ca.pem"), file("cert.pem"), file("key.pem"));
-        DockerOptions { hosts, tls_verify: verify, tls_ca_cert, tls_cert, tls_key }.doors()
+        DockerOptions { hosts, tls_verify: verify, tls_ca_cert, tls_cert, tls_key }.listeners()
     }
 
     #[test]
     fn hosts_are_parsed_as_in_dockerd() {
-        let found = doors(&["tcp://0.0.0.0", "tcp://[::]:99", "tcp://:5", "unix:///run/d.sock"], Some(true)).unwrap();
+        let found = listeners(&["tcp://0.0.0.0", "tcp://[::]:99", "tcp://:5", "unix:///run/d.sock"], Some(true)).unwrap();
         let ports: Vec<String> = found.ports.iter().map(ToString::to_string).collect();
         assert_eq!(ports, ["0.0.0.0:2376", "[::]:99", "127.0.0.1:5"]);
         assert_eq!(found.sockets, [PathBuf::from("/run/d.sock")]);
         assert_eq!(found.certificates.unwrap().ca, PathBuf::from("ca.pem"));
-        assert_eq!(doors(&["tcp://127.0.0.1"], Some(false)).unwrap().ports[0].port(), 2_375);
+        assert_eq!(listeners(&["tcp://127.0.0.1"], Some(false)).unwrap().ports[0].port(), 2_375);
     }
 
     #[test]
     fn an_unauthenticated_port_must_be_requested_explicitly() {
-        let error = doors(&["tcp://0.0.0.0:2375"], None).unwrap_err().to_string();
+        let error = listeners(&["tcp://0.0.0.0:2375"], None).unwrap_err().to_string();
         assert!(error.contains("--tlsverify=false") && error.contains("as good as root"), "{error}");
-        assert!(doors(&["tcp://0.0.0.0:2375"], Some(false)).unwrap().certificates.is_none());
+        assert!(listeners(&["tcp://0.0.0.0:2375"], Some(false)).unwrap().certificates.is_none());
         for wrong in ["0.0.0.0:1", "tcp://m1:1", "unix://a.sock", "fd://", "tcp://"] {
-            assert_eq!(doors(&[wrong], Some(true)), Err(DoorsError::Host(wrong.into())));
+            assert_eq!(listeners(&[wrong], Some(true)), Err(ListenersError::Host(wrong.into())));
         }
         let bare = DockerOptions { tls_verify: Some(true), ..DockerOptions::default() };
-        assert_eq!(bare.doors(), Err(DoorsError::Missing("--tlscacert")));
+        assert_eq!(bare.listeners(), Err(ListenersError::Missing("--tlscacert")));
     }
 }
