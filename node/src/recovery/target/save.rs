@@ -147,7 +147,15 @@ async fn save(
         }
         repository.forget(KEEP).await.map_err(|error| format!("old backups were not removed: {error}"))?;
         if target.cluster.running.as_ref().is_some_and(|run| run.maintains) {
-            repository.maintain(result.wall).await.map_err(|error| format!("checking or pruning failed: {error}"))?;
+            // Only a check of all data shows that known damage is gone.
+            let checked = match target.cluster.damage_on(&target.name) {
+                Some(_) => repository.verify(false).await,
+                None => repository.maintain(result.wall).await,
+            };
+            if let Err(ResticError::Damaged(damage)) = &checked {
+                result.damage.clone_from(damage);
+            }
+            checked.map_err(|error| format!("checking or pruning failed: {error}"))?;
         }
         Ok(())
     };
