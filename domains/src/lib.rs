@@ -16,7 +16,6 @@ mod fixture;
 
 pub use table::Edge;
 
-
 /// Returns the latest content of the secret with exactly this name, or a message that says how to create it.
 fn secret<'a>(state: &'a rswarm_store::State, name: &str) -> Result<&'a std::sync::Arc<[u8]>, String> {
     let found = state.find_payload(rswarm_types::payload::PayloadKind::Secret, name).ok();

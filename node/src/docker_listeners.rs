@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn hosts_are_parsed_as_in_dockerd() {
-        let found = listeners(&["tcp://0.0.0.0", "tcp://[::]:99", "tcp://:5", "unix:///run/d.sock"], Some(true)).unwrap();
+        let found =
+            listeners(&["tcp://0.0.0.0", "tcp://[::]:99", "tcp://:5", "unix:///run/d.sock"], Some(true)).unwrap();
         let ports: Vec<String> = found.ports.iter().map(ToString::to_string).collect();
         assert_eq!(ports, ["0.0.0.0:2376", "[::]:99", "127.0.0.1:5"]);
         assert_eq!(found.sockets, [PathBuf::from("/run/d.sock")]);

@@ -110,7 +110,11 @@ pub fn docker(listeners: &Listeners, engine: &Arc<Engine>, tasks: &TaskTracker) 
 /// # Errors
 ///
 /// If a port is in use, or the certificates cannot be used.
-pub async fn docker_ports(listeners: &DockerListeners, engine: &Arc<Engine>, tasks: &TaskTracker) -> Result<(), ServeError> {
+pub async fn docker_ports(
+    listeners: &DockerListeners,
+    engine: &Arc<Engine>,
+    tasks: &TaskTracker,
+) -> Result<(), ServeError> {
     let guard = listeners.certificates.as_ref().map(Certificates::guard).transpose()?;
     for address in &listeners.ports {
         let listener = bind(*address).await?;

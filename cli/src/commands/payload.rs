@@ -22,7 +22,6 @@ use crate::view::ServiceView;
 use crate::wait::{Awaited, converge};
 use crate::{docker_json, inspect, render};
 
-
 pub async fn secret(client: &Client, command: Secret) -> Result<()> {
     let kind = PayloadKind::Secret;
     match command {
@@ -82,7 +81,8 @@ fn is_template(driver: &str) -> Result<bool> {
 /// Checks that all nodes support secrets and configs. Otherwise, returns an error that names an older node.
 pub async fn check_level(client: &Client) -> Result<()> {
     let nodes = nodes(client).await?;
-    level::lacking(level::PAYLOADS_LEVEL, nodes.iter().map(|view| &view.node)).map_or(Ok(()), |refusal| Err(refusal.into()))
+    level::lacking(level::PAYLOADS_LEVEL, nodes.iter().map(|view| &view.node))
+        .map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 
 async fn create(client: &Client, kind: PayloadKind, args: Create) -> Result<()> {

@@ -20,7 +20,6 @@ use rswarm_types::{NetworkId, NodeId, ServiceId, Table, level};
 
 use crate::volumes::usage;
 
-
 pub fn orders(state: &State, node: &Node) -> NodeOrders {
     NodeOrders {
         id: node.id,

@@ -107,7 +107,8 @@ impl ControlService {
             list => list?,
         };
         if let Some(group) = group.filter(|_| verifies) {
-            let change = VolumeChange::Verified { group: group.id, target: target.name.clone(), damage: list.damage.clone() };
+            let change =
+                VolumeChange::Verified { group: group.id, target: target.name.clone(), damage: list.damage.clone() };
             if let Err(error) = self.core.consensus.propose_own(Body::Volume(Box::new(change))).await {
                 let found = if list.damage.is_empty() { "no errors" } else { list.damage.as_str() };
                 return Err(Status::unknown(format!("cannot record the verification: {error}; restic found: {found}")));

@@ -61,7 +61,9 @@ fn volume(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampM
         kept_copies: group.kept.len() as u64,
         standbys_desired: settings.standby.map_or(0, |standby| standby.copies.into()),
         standby_ages_s: ages.collect(),
-        backups: settings.backup.map(|backup| backups_of(&group.backup, &backup.target, backups::overdue(state, group, wall).is_some())),
+        backups: settings
+            .backup
+            .map(|backup| backups_of(&group.backup, &backup.target, backups::overdue(state, group, wall).is_some())),
     }
 }
 

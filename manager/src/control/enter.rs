@@ -18,7 +18,6 @@ use super::authorize::Need;
 use super::{ControlService, refuse};
 use crate::dispatcher::{call, forward};
 
-
 pub(super) type EnterStream = BoxStream<'static, Result<pb::EnterMessage, Status>>;
 
 impl ControlService {

@@ -12,7 +12,7 @@ use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{Availability, FileRef, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, TimestampMs, validate, level};
+use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, TimestampMs, level, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Need;
@@ -21,7 +21,6 @@ use super::named::with_nearest;
 use super::{ControlService, found, node_named, refuse, unexpected};
 use crate::orchestrate::{depend, home, restart};
 use crate::schedule;
-
 
 /// Checks a service's spec, and replaces the names of networks with their ids.
 ///

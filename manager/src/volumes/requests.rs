@@ -758,7 +758,11 @@ mod tests {
             for change in [
                 VolumeChange::SetTarget(Box::new(target)),
                 VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: has_data.then_some(home) },
-                VolumeChange::SetPolicy(Box::new(VolumePolicy { name: "pgdata".into(), stack: String::new(), settings })),
+                VolumeChange::SetPolicy(Box::new(VolumePolicy {
+                    name: "pgdata".into(),
+                    stack: String::new(),
+                    settings,
+                })),
             ] {
                 lab.run(Body::Volume(Box::new(change))).unwrap();
             }
@@ -766,6 +770,9 @@ mod tests {
             planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default()).err()
         };
         assert!(restore("dump", true, "").unwrap().contains("only dump is backed up"));
-        assert_eq!([restore("./", true, ""), restore("dump", false, ""), restore("dump", true, "new")], [None, None, None]);
+        assert_eq!(
+            [restore("./", true, ""), restore("dump", false, ""), restore("dump", true, "new")],
+            [None, None, None]
+        );
     }
 }

@@ -17,7 +17,6 @@ use super::self_managed::is_admin;
 use super::{Desired, DnsPorts, PATH_MTU, View};
 use crate::model::{Link, LinkKind, Mac, NamespaceKey, names};
 
-
 /// Which parts of the fast path this node uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FastFacts {

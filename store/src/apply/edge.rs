@@ -1,16 +1,15 @@
 //! Commands for the edge's certificates, and the rule that each domain belongs to one service.
 
-use rswarm_types::{Refusal, level};
 use rswarm_types::command::Answer;
 use rswarm_types::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
 use rswarm_types::edge::rule::Rule;
 use rswarm_types::edge::{domain, has_routes};
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
+use rswarm_types::{Refusal, level};
 
 use super::{Draft, check_version};
 use crate::state::State;
-
 
 impl Draft {
     pub(super) fn change_edge(&mut self, change: &EdgeChange) -> Result<Answer, Refusal> {
@@ -79,7 +78,9 @@ impl Draft {
 
     /// Refuses the removal of a secret that the edge needs.
     pub(super) fn check_edge_secret(&self, name: &str) -> Result<(), Refusal> {
-        let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= level::EDGE_LEVEL) else { return Ok(()) };
+        let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= level::EDGE_LEVEL) else {
+            return Ok(());
+        };
         let edge = &cluster.spec.edge;
         let settings = [("--acme-eab", &edge.acme.eab), ("--acme-dns", &edge.acme.dns)];
         let settings = settings.into_iter().filter(|(_, secret)| *secret == name);

@@ -1,9 +1,10 @@
 //! The bytes of managed volumes, their settings and backup targets.
 
 use rswarm_types::volume::{
-    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage, DrainPolicy,
-    EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase, Progress,
-    Purpose, Replica, Restore, RestoreSource, Retention, StandbySettings, VolumeGroup, VolumePolicy, VolumeSettings,
+    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage,
+    DrainPolicy, EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase,
+    Progress, Purpose, Replica, Restore, RestoreSource, Retention, StandbySettings, VolumeGroup, VolumePolicy,
+    VolumeSettings,
 };
 use rswarm_types::{GroupId, KeptId};
 

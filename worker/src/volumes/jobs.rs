@@ -71,7 +71,15 @@ impl Run {
             Job::Standby { .. } | Job::Measure => Some(now + FIRST_COPY_AFTER),
             _ => Some(now),
         };
-        Self { attempt: None, progress: Progress::default(), ending: None, due, failures: 0, furthest: (0, Reverse(0)), setbacks: 0 }
+        Self {
+            attempt: None,
+            progress: Progress::default(),
+            ending: None,
+            due,
+            failures: 0,
+            furthest: (0, Reverse(0)),
+            setbacks: 0,
+        }
     }
 
     pub fn look(&mut self) {

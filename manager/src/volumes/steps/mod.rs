@@ -216,7 +216,8 @@ impl Moment<'_> {
             Phase::Restoring(restore) => Some(&restore.problem),
             _ => None,
         };
-        let problem = [restorer, Some(&self.group.problem), replica].into_iter().flatten().find(|problem| !problem.is_empty());
+        let problem =
+            [restorer, Some(&self.group.problem), replica].into_iter().flatten().find(|problem| !problem.is_empty());
         cancel(problem.map_or_else(|| what.to_owned(), |problem| format!("{what}: {problem}")))
     }
 
