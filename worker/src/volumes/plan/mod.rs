@@ -91,6 +91,7 @@ impl Change {
     pub fn verb(&self) -> &'static str {
         match self {
             Self::Mark(Mark { role: MarkRole::Standby, .. }) => "mark as standby",
+            Self::Mark(Mark { role: MarkRole::Sealed, .. }) => "mark as sealed",
             Self::Mark(_) => "mark as owner",
             Self::Seal(_) => "seal",
             Self::TakeOver(..) => "take over",
