@@ -208,7 +208,7 @@ async fn upgrade(
     let daemon = machine.into_client().await?;
     let waiting = async {
         // This connection breaks if the daemon ends, so a crash is an error even if systemd restarts the daemon.
-        let own = async || {
+        let own = async || -> Result<Option<String>> {
             let info = daemon.node(pb::Empty {}, async |mut c, r| c.info(r).await).await;
             let info = info.map_err(|_| Error::Failed("its daemon has ended, or the connection was lost".into()))?;
             if info.swarm_state == "locked" {
@@ -217,7 +217,7 @@ async fn upgrade(
             let is_active = info.swarm_state == "active" && !(info.is_manager && info.leader.is_empty());
             Ok((!is_active).then(|| format!("its daemon is \"{}\" {}", info.swarm_state, info.swarm_error)))
         };
-        let look = async || {
+        let look = async || -> Result<Option<String>> {
             if let Some(problem) = own().await? {
                 return Ok(Some(problem));
             }
