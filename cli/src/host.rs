@@ -256,9 +256,18 @@ struct SshOutput {
 
 impl AsyncRead for SshOutput {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.end.is_none() {
+        while self.end.is_none() {
             let before = buffer.filled().len();
             ready!(Pin::new(&mut self.reader).poll_read(cx, buffer))?;
+            if self.ssh.is_some() && buffer.filled().len() > before {
+                // Skip the text of login scripts. The daemon's first HTTP/2 frame starts with a zero byte.
+                let text = buffer.filled()[before..].iter().take_while(|byte| **byte != 0).count();
+                buffer.filled_mut().copy_within(before + text.., before);
+                buffer.set_filled(buffer.filled().len() - text);
+                if buffer.filled().len() == before {
+                    continue;
+                }
+            }
             let ssh = self.ssh.take();
             let Some(mut ssh) = ssh.filter(|_| buffer.filled().len() == before) else { return Poll::Ready(Ok(())) };
             self.end = Some(Box::pin(async move { ssh.wait().await }));
