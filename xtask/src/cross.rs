@@ -57,7 +57,17 @@ impl Compiler {
     pub fn build_static(&self, package: &str, is_release: bool) -> Result<PathBuf> {
         let mut command = self.cargo("rustc");
         command.args(["--package", package, "--bin", package]).args(is_release.then_some("--release"));
-        sh::run(command.args(["--", "-C", "target-feature=+crt-static"]))?;
+        command.args(["--", "-C", "target-feature=+crt-static"]);
+        if self.arch == Arch::Arm64 {
+            // Debian's static glibc for arm64 reaches only the first 4,096 entries of the global offset table, and rswarm
+            // has more. GNU's linker mixes the entries, while lld keeps the order of the libraries.
+            install::ensure(&[install::LLD])?;
+            let specs = format!("-specs={}", sh::root().join("xtask/assets/libc-first.specs").display());
+            for option in ["-fuse-ld=lld", "-B/usr/lib/llvm-14/bin", &specs] {
+                command.args(["-C", &format!("link-arg={option}")]);
+            }
+        }
+        sh::run(&mut command)?;
         let folder = if self.arch.is_own() { sh::target_dir() } else { target_dir().join(self.target()) };
         Ok(folder.join(if is_release { "release" } else { "debug" }).join(package))
     }

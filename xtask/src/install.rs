@@ -115,6 +115,9 @@ pub fn cross_compiler(arch: Arch) -> &'static [Package] {
     }
 }
 
+/// Linker for static arm64 programs.
+pub const LLD: &[Package] = &[package("lld-14", "/usr/lib/llvm-14/bin/ld.lld")];
+
 /// Emulator for single programs of another processor.
 pub const EMULATOR: &[Package] = &[package("qemu-user", "qemu-aarch64")];
 
