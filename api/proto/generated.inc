@@ -752,6 +752,8 @@ pub struct Restore {
     pub is_filled: bool,
     #[prost(bool, tag = "5")]
     pub is_sealed: bool,
+    #[prost(string, tag = "6")]
+    pub problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreSource {
@@ -878,7 +880,7 @@ pub struct Outcome {
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupTarget {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -897,7 +899,7 @@ pub struct BackupTarget {
     #[prost(message, optional, tag = "8")]
     pub cluster: ::core::option::Option<BackupStatus>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {
     #[prost(message, optional, tag = "1")]
     pub running: ::core::option::Option<BackupRun>,
@@ -911,6 +913,15 @@ pub struct BackupStatus {
     pub maintained: u64,
     #[prost(string, repeated, tag = "6")]
     pub repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "7")]
+    pub damage: ::prost::alloc::vec::Vec<Damage>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Damage {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRun {
@@ -941,10 +952,12 @@ pub struct BackupResult {
     pub error: ::prost::alloc::string::String,
     #[prost(bool, tag = "6")]
     pub has_repository: bool,
+    #[prost(string, tag = "7")]
+    pub damage: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChange {
-    #[prost(oneof = "volume_change::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "volume_change::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub kind: ::core::option::Option<volume_change::Kind>,
 }
 /// Nested message and enum types in `VolumeChange`.
@@ -977,6 +990,15 @@ pub mod volume_change {
         pub reports: ::prost::alloc::vec::Vec<super::VolumeReport>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Verified {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub group: ::prost::bytes::Bytes,
+        #[prost(string, tag = "2")]
+        pub target: ::prost::alloc::string::String,
+        #[prost(string, tag = "3")]
+        pub damage: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct ClusterBackup {
         #[prost(string, tag = "1")]
         pub target: ::prost::alloc::string::String,
@@ -1003,6 +1025,8 @@ pub mod volume_change {
         RemoveTarget(::prost::alloc::string::String),
         #[prost(message, tag = "8")]
         ClusterBackup(ClusterBackup),
+        #[prost(message, tag = "9")]
+        Verified(Verified),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
