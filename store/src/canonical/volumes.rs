@@ -1,9 +1,10 @@
 //! The bytes of managed volumes, their settings and backup targets.
 
 use rswarm_types::volume::{
-    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, DrainPolicy,
-    EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase, Progress,
-    Purpose, Replica, Restore, RestoreSource, Retention, StandbySettings, VolumeGroup, VolumePolicy, VolumeSettings,
+    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage,
+    DrainPolicy, EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase,
+    Progress, Purpose, Replica, Restore, RestoreSource, Retention, StandbySettings, VolumeGroup, VolumePolicy,
+    VolumeSettings,
 };
 use rswarm_types::{GroupId, KeptId};
 
@@ -69,7 +70,7 @@ records! {
     MarkAnswer { node, mark }
     Mark { group, name, volumes, role, entry, sent, needs_lease }
     Move { to, began, limit, is_drain, is_drafted, has_images }
-    Restore { to, began, source, is_filled, is_sealed }
+    Restore { to, began, source, is_filled, is_sealed, problem }
     Replica { node, purpose, copy, problem }
     CopyId { owned_since, number }
     CopyLabel { id, at, wall, seal, backup, is_unpaused }
@@ -86,7 +87,8 @@ records! {
     FailoverSettings { max_loss }
 
     BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster }
-    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories }
+    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage }
+    Damage { target, message }
     BackupRun { entry, since, target, node, maintains, progress }
-    BackupResult { entry, wall, snapshot, size, error, has_repository }
+    BackupResult { entry, wall, snapshot, size, error, has_repository, damage }
 }

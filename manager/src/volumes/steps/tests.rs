@@ -261,3 +261,61 @@ fn settings_with_the_slot_template_apply_to_every_number() {
         assert_eq!(world.lab.state.volume_policy(name).is_some(), applies, "{name}");
     }
 }
+
+#[test]
+fn damage_outlasts_later_backups_until_a_verification_passes() {
+    use rswarm_types::volume::{BackupResult, BackupSettings, BackupTarget, BackupWork};
+
+    let mut world = World::new(VolumeSettings::default());
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    let settings = VolumeSettings { backup: Some(BackupSettings::new("far".into())), ..VolumeSettings::default() };
+    let policy = VolumePolicy { name: "db".into(), stack: String::new(), settings };
+    world.change(VolumeChange::SetPolicy(Box::new(policy))).unwrap();
+    let is_reported = |world: &World| {
+        let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
+        found.iter().any(|finding| finding.code == "backup-damaged" && finding.is_fault)
+    };
+    for (damage, maintains) in [("bad pack", true), ("", false)] {
+        world.step(Step::StartBackup { node: A, maintains: true }).unwrap();
+        let run = world.group().backup.running.unwrap();
+        assert_eq!(run.maintains, maintains);
+        let result = BackupResult { snapshot: "a".into(), damage: damage.into(), ..BackupResult::default() };
+        world.report(A, VolumeReport { backup: Some((run.entry, BackupWork::Ended(result))), ..world.marked(1) });
+        assert!(is_reported(&world));
+    }
+    world.change(VolumeChange::Verified { group: GROUP, target: "far".into(), damage: String::new() }).unwrap();
+    assert!(!is_reported(&world));
+}
+
+#[test]
+fn a_node_stops_being_a_holder_only_when_its_mark_shows_that_it_has_no_data() {
+    let mut world = World::new(VolumeSettings::default());
+    let empty = |world: &World| VolumeReport { mark: Some(Mark::default()), ..world.plain() };
+    world.step(Step::Begin { to: B, limit: Bytes(0), is_drain: false }).unwrap();
+    let outdated = empty(&world);
+    world.report(B, outdated.clone());
+    world.step(Step::Cancel { reason: "a user cancelled it".into() }).unwrap();
+    for report in [outdated, world.plain(), world.copied(1, None)] {
+        world.report(B, report);
+        assert_eq!(world.group().holders, [A, B]);
+    }
+    for report in [empty(&world), VolumeReport { seen: EntryId::default(), ..empty(&world) }] {
+        world.report(B, report);
+        assert_eq!(world.group().holders, [A]);
+    }
+}
+
+#[test]
+fn a_restore_that_never_begins_ends_with_the_problem_of_its_node() {
+    use rswarm_types::volume::{BackupTarget, RestoreSource};
+
+    let mut world = World::new(VolumeSettings::default());
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    let source = RestoreSource::Backup { target: "far".into(), repository: "db".into(), at: None, volume: None };
+    world.step(Step::BeginRestore { to: B, source }).unwrap();
+    world.report(B, VolumeReport { group: GROUP, problem: "the disk is full".into(), ..VolumeReport::default() });
+    world.pass(TRANSFER_PATIENCE_MS);
+    assert!(world.group().outcome.unwrap().message.ends_with(": the disk is full"));
+}
