@@ -108,6 +108,12 @@ fn problems_change_no_host(lab: &Lab) {
     says(&sh(laptop, &with("\"$PASSWORD\"", "guest")), false, &["sudo does not start a shell", "sudoers"]);
     let cut = "head -c 4096 /run/lab/bin/rswarm > /run/lab/cut; rswarm node add --init --program /run/lab/cut m1";
     says(&sh(laptop, cut), false, &["m1: the program does not run there"]);
+    // A stopped node may have its data in another folder.
+    let moved = "mkdir /run/lab/data; echo damaged > /run/lab/data/node.json; \
+                 sed -i '1i data-dir = \"/run/lab/data\"' /etc/rswarm/config.toml";
+    says(&sh(m1, moved), true, &[]);
+    says(&sh(laptop, "rswarm node add --init m1"), false, &["m1: it was in a cluster"]);
+    says(&sh(m1, "sed -i 1d /etc/rswarm/config.toml"), true, &[]);
     assert_eq!(installed(m1), "rswarm* /etc/systemd/system/rswarm*");
 }
 

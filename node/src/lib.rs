@@ -38,6 +38,7 @@ mod open_files;
 mod serve;
 mod shutdown;
 
+pub use address::is_address;
 pub use daemon::run_daemon;
 pub use daemon_options::DaemonOptions;
 pub use describe::VERSION;

@@ -1,7 +1,6 @@
 //! The command `node add`.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
@@ -27,7 +26,8 @@ use crate::view::NodeView;
 /// Time for which `doctor` is repeated if it finds a fault, because new nodes need a moment to find each other.
 const SETTLE: Duration = Duration::from_secs(10);
 const SETTLE_PAUSE: Duration = Duration::from_secs(1);
-const TO_CREATE: &str = "to create a new cluster on the first host, add --init";
+const TO_CREATE: &str = "to create a new cluster on the first host, add --init\n       \
+                         to use a cluster elsewhere, add -H ssh://USER@MANAGER";
 
 /// A host that has been examined.
 struct NewHost {
@@ -128,7 +128,8 @@ async fn plan(daemon: &Host, args: &Add, destinations: Vec<(Destination, String)
                 plan.known = Some(existing_cluster(machine).await?);
             }
             Ok(machine) => {
-                let found = check(&machine, plan.known.as_ref(), &plan.hosts, &programs);
+                let mut found = check(&machine, plan.known.as_ref(), &plan.hosts, &programs);
+                found.extend(machine.facts.problem_to_advertise(&advertise).filter(|_| machine.facts.member.is_none()));
                 problems.extend(found.into_iter().map(|problem| machine.error(problem)));
                 plan.hosts.push(NewHost { machine, advertise });
             }
@@ -157,12 +158,10 @@ fn read_flags(args: &Add) -> Result<Flags> {
     let labels = problems.labels("--label", &args.label);
     problems.broken(validate::node_spec(&NodeSpec { labels: labels.clone(), ..NodeSpec::default() }));
     let count = args.destinations.len();
-    let is_address =
-        |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok();
     let addresses = match &args.advertise_addr[..] {
         [] => vec![String::new(); count],
         all if all.len() == count => all.to_vec(),
-        [interface] if !is_address(interface) => vec![interface.clone(); count],
+        [interface] if !rswarm_node::is_address(interface) => vec![interface.clone(); count],
         _ => {
             problems.add(
                 "--advertise-addr",

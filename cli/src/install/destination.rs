@@ -10,8 +10,10 @@ use crate::errors::{Error, Result};
 use crate::host::{self, Host, Proofs};
 
 const LOCAL: &str = "localhost";
-/// Options for SSH: ignore a command in the user's configuration, and notice a dead connection within a minute.
-const SSH_OPTIONS: [&str; 4] = ["-o", "RemoteCommand=none", "-o", "ServerAliveInterval=20"];
+/// Options for SSH: ignore a command and forwarded ports in the user's configuration, and notice a dead connection
+/// within a minute.
+const SSH_OPTIONS: [&str; 6] =
+    ["-o", "RemoteCommand=none", "-o", "ClearAllForwardings=yes", "-o", "ServerAliveInterval=20"];
 
 /// A machine, as the user names it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,19 +1,24 @@
 # Prints the facts about a machine as lines of KEY=VALUE, and changes nothing. facts.rs reads them.
-# $ports lists the ports to look at, such as tcp/2377.
+# $ports lists the ports to look at, such as tcp/2377. $program, $config and $data_dir are the defaults.
 set +e
 echo "machine=$(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"
 echo "hostname=$(uname -n)"
 echo "system=$(uname -s)"
 echo "kernel=$(uname -r)"
 echo "processor=$(uname -m)"
+for path in /sys/class/net/*; do
+    [ -d "$path" ] && echo "interface=${path##*/}"
+done
 
 pid=0
+flags=
 if [ -d /run/systemd/system ]; then
     property() { systemctl show --property "$1" --value rswarm.service; }
     echo "unit=$(property LoadState)"
     pid=$(property MainPID)
     started=$(property ExecStart | sed -n 's/^{ path=\([^;]*\) ;.*/\1/p')
     program=${started:-$program}
+    flags=$(property ExecStart | sed -n 's/.* argv\[\]=\([^;]*\) ;.*/\1/p')
 fi
 echo "program=$program"
 echo "pid=$pid"
@@ -25,8 +30,15 @@ client=$program
 echo "client=$client"
 if folder=$(timeout 30 "$client" info --format '{{.DockerRootDir}}' 2> /dev/null); then
     echo "answers=yes"
-    data_dir=$folder
+else
+    # A stopped daemon cannot tell its folder. Look where it would: in the unit's flags, and then in its file.
+    flag() { printf '%s\n' "$flags" | sed -n "s/.* --$1[ =]\([^ ]*\).*/\1/p"; }
+    file=$(flag config)
+    folder=$(flag data-dir)
+    setting="^[[:space:]]*[\"']?data-dir[\"']?[[:space:]]*=[[:space:]]*(\"([^\"]*)\"|'([^']*)').*"
+    [ -n "$folder" ] || folder=$(sed -n -E "s/$setting/\2\3/p" "${file:-$config}" 2> /dev/null)
 fi
+data_dir=${folder:-$data_dir}
 if [ -e "$data_dir/node.json" ]; then
     echo "node=$(tr -d '\n' < "$data_dir/node.json")"
 elif command -v docker > /dev/null; then

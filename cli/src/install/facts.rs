@@ -35,6 +35,7 @@ pub struct Facts {
     pub member: Option<(ClusterId, NodeId)>,
     is_in_docker_swarm: bool,
     used_ports: Vec<String>,
+    interfaces: Vec<String>,
     /// Seconds by which the machine's clock is ahead of ours.
     skew_s: i64,
 }
@@ -82,6 +83,7 @@ impl Facts {
             member: member.transpose()?,
             is_in_docker_swarm: !["", "inactive"].contains(&text("docker").as_str()),
             used_ports: all("used").map(str::to_owned).collect(),
+            interfaces: all("interface").map(str::to_owned).collect(),
             skew_s: time.saturating_sub(now_s),
         })
     }
@@ -125,6 +127,18 @@ impl Facts {
             _ => None,
         };
         rswarm_node::kernel_problem(&self.kernel).into_iter().chain(service).collect()
+    }
+
+    /// Returns the problem if `--advertise-addr` names an interface that the machine does not have.
+    pub fn problem_to_advertise(&self, text: &str) -> Option<String> {
+        let name = text.split(':').next().unwrap_or_default();
+        let is_fine = text.is_empty() || rswarm_node::is_address(text) || self.interfaces.iter().any(|own| own == name);
+        (!is_fine).then(|| {
+            format!(
+                "invalid --advertise-addr \"{text}\": must be an IP address or one of its interfaces: {}",
+                self.interfaces.join(", ")
+            )
+        })
     }
 
     /// Returns the reasons why the machine cannot become a node.
@@ -187,6 +201,17 @@ mod tests {
         }
         let without = Facts::parse(&FRESH.replace("unit=not-found\n", ""), 1_000).unwrap();
         assert!(without.problems_to_install()[0].contains("does not run systemd"));
+    }
+
+    #[test]
+    fn an_advertised_interface_must_exist() {
+        let facts = Facts::parse(&format!("interface=eth0\ninterface=lo\n{FRESH}"), 0).unwrap();
+        for text in ["", "eth0", "eth0:99", "192.0.2.1", "[fd00::1]:99"] {
+            assert_eq!(facts.problem_to_advertise(text), None, "{text}");
+        }
+        for text in ["eth9", "192.0.2.300"] {
+            assert!(facts.problem_to_advertise(text).unwrap().ends_with("eth0, lo"), "{text}");
+        }
     }
 
     #[test]

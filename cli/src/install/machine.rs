@@ -1,7 +1,7 @@
 //! A machine with a root shell, and the steps that install rswarm there.
 
 use futures::{StreamExt as _, stream};
-use rswarm_node::DATA_DIR;
+use rswarm_node::{CONFIG_FILE, DATA_DIR};
 
 use super::facts::Facts;
 use super::program::Program;
@@ -48,7 +48,7 @@ impl Machine {
         let shell = Shell::open(&to, passwords).await.map_err(|error| Error::Failed(format!("{name}: {error}")))?;
         let mut machine =
             Self { name, to, facts: Facts::default(), shell, staged: String::new(), version: String::new() };
-        let variables = [("ports", ports), ("program", PROGRAM), ("data_dir", DATA_DIR)];
+        let variables = [("ports", ports), ("program", PROGRAM), ("config", CONFIG_FILE), ("data_dir", DATA_DIR)];
         let output = machine.run(include_str!("examine.sh"), &variables, "cannot examine it").await?;
         let facts = Facts::parse(&output, jiff::Timestamp::now().as_second());
         machine.facts = facts.map_err(|problem| machine.error(problem))?;
@@ -87,6 +87,8 @@ impl Machine {
             self.run(script, &variables, "the copy of the program is damaged\n       run the command again").await?;
         }
         let variables = [("staged", staged.as_str())];
+        let failure = "the program is not executable there\n       check that its folder is mounted without \"noexec\"";
+        self.run("ls -l \"$staged\"\ntest -x \"$staged\"", &variables, failure).await?;
         let failure = "the program does not run there, for example because its C library is older\n       \
                        add a build of rswarm for that system: --program FILE";
         let output = self.run("timeout 60 \"$staged\" --version", &variables, failure).await?;
