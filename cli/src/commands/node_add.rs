@@ -27,7 +27,7 @@ use crate::view::NodeView;
 const SETTLE: Duration = Duration::from_secs(10);
 const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 const TO_CREATE: &str = "to create a new cluster on the first host, add --init\n       \
-                         to use a cluster elsewhere, add -H ssh://USER@MANAGER";
+                         to use a cluster elsewhere, begin with: rswarm -H ssh://USER@MANAGER node add";
 
 /// A host that has been examined.
 struct NewHost {
