@@ -79,7 +79,7 @@ impl Known {
 pub async fn run(daemon: &Host, args: &Add) -> Result<()> {
     let (destinations, labels) = read_flags(args)?;
     let Plan { known, mut founder, hosts } = plan(daemon, args, destinations).await?;
-    let (mut hosts, mut names, mut problems) = (hosts.into_iter(), Vec::new(), Vec::new());
+    let (mut hosts, mut added, mut problems) = (hosts.into_iter(), Vec::new(), Vec::new());
     let client = match known {
         Some(known) => known.client,
         None => {
@@ -91,19 +91,19 @@ pub async fn run(daemon: &Host, args: &Add) -> Result<()> {
         }
     };
     if let Some((to, id)) = &founder {
-        names.push(finish(&client, (to, *id), Role::Manager, &labels).await?);
+        added.push(finish(&client, (to, *id), Role::Manager, &labels).await?);
     }
     let role = if args.manager { Role::Manager } else { Role::Worker };
     for host in hosts {
         let to = host.machine.to.clone();
         let adding = async { finish(&client, (&to, join(&client, host, role).await?), role, &labels).await };
         match adding.await {
-            Ok(name) => names.push(name),
+            Ok(node) => added.push(node),
             Err(error) => problems.push(error),
         }
     }
-    if !names.is_empty() {
-        problems.extend(diagnose(&client, &names).await.err());
+    if !added.is_empty() {
+        problems.extend(diagnose(&client, &added).await.err());
     }
     if let Some(url) = founder.and_then(|(to, _)| to.label()) {
         note(&format!("to use this cluster from here: rswarm context create NAME --docker host={url}\n"));
@@ -283,13 +283,13 @@ async fn join(cluster: &Client, NewHost { mut machine, advertise }: NewHost, rol
     Ok(Wire::from_pb(reply.node)?)
 }
 
-/// Gives a node its labels and its role, and waits until it is healthy. Returns its name.
+/// Gives a node its labels and its role, and waits until it is healthy. Returns its id and its name.
 async fn finish(
     cluster: &Client,
     (to, id): (&Destination, NodeId),
     role: Role,
     labels: &BTreeMap<String, String>,
-) -> Result<String> {
+) -> Result<(NodeId, String)> {
     let finishing = async {
         let change = |view: &NodeView, spec: &mut NodeSpec| {
             spec.labels.extend(to.label().map(|label| (Destination::LABEL.to_owned(), label)));
@@ -309,20 +309,28 @@ async fn finish(
     };
     let node = finishing.await.map_err(|error| at(&to.to_string(), &error))?.node;
     line(&format!("Node {} is ready as a {}.", node.display_name(), node.spec.role))?;
-    Ok(node.display_name())
+    Ok((id, node.display_name()))
+}
+
+/// Returns whether a finding is a fault of one of these ready nodes. A machine that has joined again shares its name
+/// with its former node, which is down.
+fn is_fault_of(finding: &pb::Finding, names: &[String]) -> bool {
+    finding.is_fault && finding.code != "node-down" && finding.nodes.iter().any(|name| names.contains(name))
 }
 
 /// Runs `doctor`, and fails if it finds a fault of one of these nodes.
-async fn diagnose(cluster: &Client, names: &[String]) -> Result<()> {
+async fn diagnose(cluster: &Client, added: &[(NodeId, String)]) -> Result<()> {
+    let names: Vec<String> = added.iter().map(|(_, name)| name.clone()).collect();
+    let is_added = |id: NodeId| added.iter().any(|(other, _)| *other == id);
     let began = Instant::now();
     loop {
         let diagnosis = doctor::examine(&cluster.waiting_for("checking the nodes".into()), &|_| {}).await?;
-        let is_ours =
-            |finding: &&pb::Finding| finding.is_fault && finding.nodes.iter().any(|name| names.contains(name));
-        let is_healthy = diagnosis.findings.iter().filter(is_ours).count() == 0;
+        let views = nodes(cluster).await?;
+        let are_ready = views.iter().filter(|view| is_added(view.node.id)).all(|view| health::problem(view).is_none());
+        let is_healthy = are_ready && !diagnosis.findings.iter().any(|finding| is_fault_of(finding, &names));
         if is_healthy || began.elapsed() > SETTLE {
             out(&render::doctor::text(&diagnosis))?;
-            if nodes(cluster).await?.iter().filter(|view| view.node.membership.is_voter).count() == 2 {
+            if views.iter().filter(|view| view.node.membership.is_voter).count() == 2 {
                 note(&format!("{OF_TWO_MANAGERS}\n"));
             }
             let failure = "the nodes are in the cluster, but have faults\n       fix them, and then run: rswarm doctor";
@@ -343,6 +351,16 @@ mod tests {
         let line = format!("rswarm node add {flags}");
         let Command::Node(Node::Add(args)) = parse(line.split(' ').map(Into::into)).unwrap().command else { panic!() };
         Ok(read_flags(&args)?.0.into_iter().map(|(_, address)| address).collect())
+    }
+
+    #[test]
+    fn the_former_node_of_a_machine_is_no_fault_of_the_new_one() {
+        let counts = |code: &str, node: &str| {
+            let finding =
+                pb::Finding { code: code.into(), nodes: vec![node.into()], is_fault: true, ..Default::default() };
+            is_fault_of(&finding, &["w1".to_owned()])
+        };
+        assert!(counts("disk", "w1") && !counts("disk", "w2") && !counts("node-down", "w1"));
     }
 
     #[test]

@@ -116,10 +116,15 @@ fn destination(view: &NodeView, daemon: &Host, user: Option<&str>) -> Result<Des
 }
 
 fn how_to_reach(view: &NodeView) -> String {
-    let (label, name) = (Destination::LABEL, view.node.display_name());
+    // A machine that has joined again has two nodes with the same name.
+    let (label, id) = (Destination::LABEL, view.node.id.short());
+    let removal = match view.node.status.state {
+        NodeState::Ready => String::new(),
+        _ => format!("\n       if this node is gone for good: rswarm node rm {id}"),
+    };
     format!(
-        "\n       to reach it in another way: rswarm node update --label-add {label}=USER@HOST {name}\n       \
-         to leave it out, name the other nodes"
+        "\n       to reach it in another way: rswarm node update --label-add {label}=USER@HOST {id}\n       \
+         to leave it out, name the other nodes{removal}"
     )
 }
 
