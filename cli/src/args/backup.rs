@@ -10,7 +10,7 @@ use super::cluster::Addresses;
 pub enum Backup {
     Save(Save),
     Inspect(Inspect),
-    Restore(Restore),
+    Restore(Box<Restore>),
 }
 
 /// The passphrase of a backup.

@@ -189,7 +189,7 @@ async fn on_swarm(client: &Client, command: Swarm) -> Result<()> {
 async fn on_backups(client: &Client, command: Backup) -> Result<()> {
     match command {
         Backup::Save(args) => backup::save(client, args).await,
-        Backup::Restore(args) => backup::restore(client, args).await,
+        Backup::Restore(args) => backup::restore(client, *args).await,
         Backup::Inspect(args) => backup::inspect(&args),
     }
 }

@@ -71,7 +71,7 @@ mod tests {
         let looks = Cell::new(0);
         let fails_every = async |period: u32| {
             looks.set(0);
-            let look = async || Ok((looks.replace(looks.get() + 1) % period == 0).then(|| "down".to_owned()));
+            let look = async || Ok(looks.replace(looks.get() + 1).is_multiple_of(period).then(|| "down".to_owned()));
             until_healthy("w1", 8 * LOOK, look).await.map_err(|error| error.to_string())
         };
         assert_eq!(fails_every(8).await, Err("not healthy after 120 s: down".into()));
