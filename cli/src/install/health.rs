@@ -68,7 +68,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_keeps_failing_in_between_is_not_healthy() {
-        let looks = Cell::new(0);
+        let looks = Cell::new(0_u32);
         let fails_every = async |period: u32| {
             looks.set(0);
             let look = async || Ok(looks.replace(looks.get() + 1).is_multiple_of(period).then(|| "down".to_owned()));
