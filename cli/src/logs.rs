@@ -68,6 +68,23 @@ pub fn moment(flag: &str, text: &str, now: Timestamp) -> Result<u64> {
     })
 }
 
+/// Like [`moment`], for a time that must have passed.
+///
+/// # Errors
+/// Returns an error if the text is not a time, or if it is in the future.
+pub fn past_moment(flag: &str, text: &str, now: Timestamp) -> Result<u64> {
+    // The time may come from a node whose clock is a little ahead of ours.
+    const AHEAD_MAX_NS: i128 = 60_000_000_000;
+    let at = moment(flag, text, now)?;
+    if i128::from(at) > now.as_nanosecond() + AHEAD_MAX_NS {
+        return Err(Error::Usage(format!(
+            "invalid {flag} \"{text}\": this time is in the future\n       a time without a zone is in UTC, where it is now {}",
+            now.strftime("%Y-%m-%dT%H:%M")
+        )));
+    }
+    Ok(at)
+}
+
 /// Parses a time, or a duration before `now`. Returns Unix nanoseconds.
 pub fn time(text: &str, now: Timestamp) -> Option<u64> {
     let ago = |ago: Duration| now.as_nanosecond() - i128::try_from(ago.as_nanos()).unwrap_or(i128::MAX);
@@ -175,6 +192,16 @@ mod tests {
     use super::*;
     use rswarm_types::spec::{ServiceMode, ServiceSpec};
     use rswarm_types::{NodeId, ServiceId};
+
+    #[test]
+    fn a_time_in_the_future_is_refused() {
+        let now: Timestamp = "2026-01-05T03:00:00Z".parse().unwrap();
+        for text in ["36h", "2026-01-05T03:00", "2026-01-05T03:00:30Z"] {
+            assert!(past_moment("--at", text, now).is_ok(), "{text}");
+        }
+        let error = past_moment("--at", "2026-01-05T04:00", now).unwrap_err().to_string();
+        assert!(error.contains("in the future") && error.ends_with("2026-01-05T03:00"), "{error}");
+    }
 
     fn task(slot: u64) -> Task {
         let spec = ServiceSpec {

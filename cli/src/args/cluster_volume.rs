@@ -144,11 +144,11 @@ pub struct Backup {
 /// Volumes that share a task are restored together.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:
-  rswarm volume restore shop_data --at 2027-01-05T03:00
+  rswarm volume restore shop_data --at 2026-01-05T03:00
   rswarm volume restore shop_data --as shop_trial
   rswarm volume restore --all")]
 pub struct Restore {
-    /// Use the last backup up to this time, e.g. 2027-01-05T03:00 (UTC) or 36h (ago) [default: the latest]
+    /// Use the last backup up to this time, e.g. 2026-01-05T03:00 (UTC) or 36h (ago) [default: the latest]
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// Restore into a new volume with this name, and leave the original as it is

@@ -134,7 +134,7 @@ async fn restore_from(client: &Client, request: pb::RestoreRequest, args: FromTa
     if request.force && !args.keep_nodes {
         return Err(Error::Usage("--force needs --keep-nodes; without it, the saved cluster is not replaced".into()));
     }
-    let at = args.at.as_deref().map(|text| logs::moment("--at", text, jiff::Timestamp::now())).transpose()?;
+    let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, jiff::Timestamp::now())).transpose()?;
     let url = args.from.unwrap_or_default();
     let credentials = match &args.credentials_file {
         Some(path) => File::open(path)

@@ -155,7 +155,7 @@ pub async fn backup(client: &Client, args: Backup) -> Result<()> {
 }
 
 pub async fn restore(client: &Client, args: Restore) -> Result<()> {
-    let at = args.at.as_deref().map(|text| logs::moment("--at", text, Timestamp::now())).transpose()?;
+    let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, Timestamp::now())).transpose()?;
     let given = [("--as", &args.new_name), ("--target", &args.target), ("--kept", &args.kept), ("--node", &args.node)];
     // An unset variable in a script must not turn a trial into a restore of the original.
     if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
