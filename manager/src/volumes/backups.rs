@@ -8,13 +8,17 @@ use rswarm_types::command::Change;
 use rswarm_types::limits::{BACKUP_RUN_MS, TRANSFERS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::spec::Schedule;
-use rswarm_types::volume::{BackupRun, BackupStatus, Consistency, Phase, Purpose, Step, VolumeChange, VolumeGroup};
+use rswarm_types::volume::{
+    BackupRun, BackupStatus, Consistency, EntryId, Phase, Purpose, Step, VolumeChange, VolumeGroup,
+};
 use rswarm_types::{NodeId, TimestampMs};
 
 use crate::schedule;
 
 /// Time after which a failed backup is retried, if the schedule has no earlier run. Each attempt freezes the tasks.
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);
+/// The same, if the volume has got another owner since the attempt began. Its hooks need the tasks to run there first.
+const RETRY_AFTER_MOVE: Duration = Duration::from_secs(60);
 /// Time by which a backup may be late. It may have to wait for a move or for other backups.
 const GRACE: Duration = Duration::from_secs(3_600);
 /// Time between two runs that prune and check a repository. It is a little less than a week, so that a daily backup
@@ -45,7 +49,7 @@ pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
 fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTreeMap<NodeId, usize>) -> Option<Step> {
     let settings = state.volume_settings(group).backup?;
     let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(state, group.owner?);
-    if !is_idle || next_run(&settings.schedule, &group.backup)? > wall {
+    if !is_idle || next_run(&settings.schedule, &group.backup, group.owned_since)? > wall {
         return None;
     }
     let node = runner(state, group)?;
@@ -55,8 +59,11 @@ fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTree
     (*running <= TRANSFERS_MAX).then_some(Step::StartBackup { node, maintains })
 }
 
-fn next_run(schedule: &Schedule, status: &BackupStatus) -> Option<TimestampMs> {
-    let retry = has_failed(status).then(|| status.scheduled_from.after(RETRY_AFTER));
+fn next_run(schedule: &Schedule, status: &BackupStatus, owned_since: EntryId) -> Option<TimestampMs> {
+    let retry = status.last.as_ref().filter(|_| has_failed(status)).map(|last| {
+        let usual = status.scheduled_from.after(RETRY_AFTER);
+        if last.entry < owned_since { usual.min(last.wall.after(RETRY_AFTER_MOVE)) } else { usual }
+    });
     schedule::next(schedule, status.scheduled_from).into_iter().chain(retry).min()
 }
 
@@ -169,8 +176,15 @@ mod tests {
 
     #[test]
     fn a_failed_backup_is_retried_before_the_next_scheduled_one() {
-        assert_eq!(next_run(&daily(), &status(None)), Some(hour(48)));
-        assert_eq!(next_run(&daily(), &status(Some(48))), Some(hour(49)));
+        assert_eq!(next_run(&daily(), &status(None), EntryId::default()), Some(hour(48)));
+        assert_eq!(next_run(&daily(), &status(Some(48)), EntryId::default()), Some(hour(49)));
+    }
+
+    #[test]
+    fn a_backup_that_failed_under_the_previous_owner_is_retried_soon() {
+        let moved = EntryId { era: 0, index: 1 };
+        assert_eq!(next_run(&daily(), &status(Some(48)), moved), Some(hour(48).after(RETRY_AFTER_MOVE)));
+        assert_eq!(next_run(&daily(), &status(None), moved), Some(hour(48)));
     }
 
     #[test]
