@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rswarm_store::State;
 use rswarm_types::parse::format_duration;
-use rswarm_types::volume::{Phase, Purpose, StandbySettings, VolumeGroup};
+use rswarm_types::volume::{BackupStatus, Phase, Purpose, StandbySettings, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
 use super::requests::{age, time};
@@ -67,7 +67,9 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
                 let problem = format!("the backup of the cluster to {name} {what}: {}", last.error);
                 found.push(finding("backup-failed", last.snapshot.is_empty(), problem, again.clone()));
             }
-            if let Some(why) = cluster_backup::overdue(state, target, wall) {
+            if let Some(why) =
+                cluster_backup::overdue(state, target, wall).filter(|_| !has_only_failed(&target.cluster))
+            {
                 let problem = format!("the backup of the cluster to {name} is overdue: {why}");
                 found.push(finding("backup-overdue", true, problem, again));
             }
@@ -75,6 +77,11 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
     }
     found.sort_by_key(|finding| !finding.is_fault);
     found
+}
+
+/// Returns whether all backups so far have failed. `backup-failed` then says all that `backup-overdue` would.
+fn has_only_failed(status: &BackupStatus) -> bool {
+    status.last_success.is_none() && status.last.as_ref().is_some_and(|last| !last.error.is_empty())
 }
 
 fn finding(code: &'static str, is_fault: bool, problem: String, advice: String) -> Finding {
@@ -111,7 +118,7 @@ fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Timestam
         let advice = format!("repair the repository with restic, and then: rswarm volume backups --verify {name}");
         add("backup-damaged", true, problem, advice);
     }
-    if let Some(why) = backups::overdue(state, group, wall) {
+    if let Some(why) = backups::overdue(state, group, wall).filter(|_| !has_only_failed(&group.backup)) {
         add("backup-overdue", true, format!("its backup is overdue: {why}"), again);
     }
     let is_settled = is_up && group.phase == Phase::Ready;

@@ -289,6 +289,24 @@ fn damage_outlasts_later_backups_until_a_verification_passes() {
 }
 
 #[test]
+fn a_failed_first_backup_is_reported_once() {
+    use rswarm_types::volume::{BackupSettings, BackupTarget};
+
+    let mut world = World::new(VolumeSettings::default());
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    let settings = VolumeSettings { backup: Some(BackupSettings::new("far".into())), ..VolumeSettings::default() };
+    let policy = VolumePolicy { name: "db".into(), stack: String::new(), settings };
+    world.change(VolumeChange::SetPolicy(Box::new(policy))).unwrap();
+    world.step(Step::StartBackup { node: A, maintains: false }).unwrap();
+    world.step(Step::FailBackup { reason: "the disk is full".into() }).unwrap();
+    let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
+    let codes: Vec<&str> =
+        found.iter().map(|finding| finding.code).filter(|code| code.starts_with("backup-")).collect();
+    assert_eq!(codes, ["backup-failed"]);
+}
+
+#[test]
 fn a_node_stops_being_a_holder_only_when_its_mark_shows_that_it_has_no_data() {
     let mut world = World::new(VolumeSettings::default());
     let empty = |world: &World| VolumeReport { mark: Some(Mark::default()), ..world.plain() };
