@@ -129,7 +129,9 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         Goal::Running
     } else {
         retry_stale(async || {
-            let own = volume_named(client, name).await?.own_settings;
+            let volume = volume_named(client, name).await?;
+            check_turned_off(client, &volume, &args.settings).await?;
+            let own = volume.own_settings;
             let mut wanted = own.clone();
             specs::change_volume(&args.settings, &mut wanted)?;
             let update = request::Update { before: Some(own.to_pb()), after: Some(wanted.to_pb()) };
@@ -139,6 +141,35 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         Goal::Owned
     };
     follow(client, name, goal, &before, &Waiting::default()).await
+}
+
+/// Returns the flags that turn off one of these settings.
+fn turning_off(flags: &SettingFlags, settings: &VolumeSettings) -> Vec<&'static str> {
+    let all = [
+        ("--no-backup", flags.no_backup && settings.backup.is_some()),
+        ("--standby 0", flags.standby == Some(0) && settings.standby.is_some()),
+        ("--no-auto-failover", flags.no_auto_failover && settings.failover.is_some()),
+    ];
+    all.into_iter().filter_map(|(flag, turns_off)| turns_off.then_some(flag)).collect()
+}
+
+/// Refuses to turn off a setting that the volume only has from another volume of its group.
+async fn check_turned_off(client: &Client, volume: &ClusterVolume, flags: &SettingFlags) -> Result<()> {
+    let (name, own) = (&volume.view.name, turning_off(flags, &volume.own_settings));
+    let foreign = turning_off(flags, &volume.settings).into_iter().find(|flag| !own.contains(flag));
+    let (Some(flag), Some(group)) = (foreign, &volume.group) else { return Ok(()) };
+    for other in &group.volumes {
+        let settings = volume_named(client, other).await?.own_settings;
+        let held = turning_off(flags, &settings);
+        if held.contains(&flag) {
+            return Err(Error::Failed(format!(
+                "{flag} has no effect on volume {name}, because volume {other} has this setting for their group\n       \
+                 run: rswarm volume update {} {other}",
+                held.join(" ")
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub async fn backup(client: &Client, args: Backup) -> Result<()> {
