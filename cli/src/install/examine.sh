@@ -22,6 +22,7 @@ if [ -d /run/systemd/system ]; then
 fi
 echo "program=$program"
 echo "pid=$pid"
+command -v sha256sum > /dev/null || echo "missing=sha256sum"
 [ -f "$program" ] && echo "checksum=$(sha256sum < "$program" | cut -c 1-64)"
 [ "/proc/$pid/exe" -ef "$program" ] && echo "runs_program=yes"
 

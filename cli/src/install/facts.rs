@@ -34,6 +34,8 @@ pub struct Facts {
     /// The machine's place in a cluster.
     pub member: Option<(ClusterId, NodeId)>,
     is_in_docker_swarm: bool,
+    /// Programs that the installation needs and the machine lacks.
+    missing: Vec<String>,
     used_ports: Vec<String>,
     interfaces: Vec<String>,
     /// Seconds by which the machine's clock is ahead of ours.
@@ -82,6 +84,7 @@ impl Facts {
             answers: text("answers") == "yes",
             member: member.transpose()?,
             is_in_docker_swarm: !["", "inactive"].contains(&text("docker").as_str()),
+            missing: all("missing").map(str::to_owned).collect(),
             used_ports: all("used").map(str::to_owned).collect(),
             interfaces: all("interface").map(str::to_owned).collect(),
             skew_s: time.saturating_sub(now_s),
@@ -126,7 +129,9 @@ impl Facts {
             )),
             _ => None,
         };
-        rswarm_node::kernel_problem(&self.kernel).into_iter().chain(service).collect()
+        let missing =
+            self.missing.iter().map(|name| format!("it has no program {name}\n       install coreutils there"));
+        rswarm_node::kernel_problem(&self.kernel).into_iter().chain(service).chain(missing).collect()
     }
 
     /// Returns the problem if `--advertise-addr` names an interface that the machine does not have.
@@ -186,6 +191,7 @@ mod tests {
         for (lines, problem) in [
             ("system=FreeBSD", "it runs FreeBSD"),
             ("kernel=4.19.0-27-amd64", "needs 5.10"),
+            ("missing=sha256sum", "no program sha256sum"),
             ("unit=masked", "systemctl unmask"),
             ("unit=", "cannot load its unit"),
             ("unit=loaded\nprogram=/usr/bin/nice", "starts /usr/bin/nice instead"),
