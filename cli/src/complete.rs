@@ -359,6 +359,7 @@ mod tests {
             tree.find_subcommand("join-token").unwrap(),
             tree.find_subcommand("daemon").unwrap(),
             tree.find_subcommand("run").unwrap(),
+            tree.find_subcommand("volume").and_then(|volume| volume.find_subcommand("update")).unwrap(),
         ];
         for (id, words) in CHOICES {
             let arg = commands.iter().flat_map(|command| command.get_arguments()).find(|arg| arg.get_id() == id);

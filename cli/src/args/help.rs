@@ -144,7 +144,7 @@ mod tests {
     fn every_way_to_ask_for_help_shows_it() {
         let first = help("rswarm --help");
         assert_eq!(help("rswarm help"), first);
-        let steps = "First steps:\n  init          Create a cluster, with this node as its first manager\n";
+        let steps = "First steps:\n  init           Create a cluster, with this node as its first manager\n";
         assert!(first.contains(steps) && first.contains("\nOptions:\n  -H, --host"), "{first}");
         let create = help("rswarm service create --help");
         assert_eq!(help("rswarm help service create"), create);

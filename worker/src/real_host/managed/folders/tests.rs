@@ -10,7 +10,7 @@ fn disk() -> (tempfile::TempDir, Folders) {
 
 fn mark(role: MarkRole, index: u64) -> Mark {
     let entry = EntryId { era: 0, index };
-    Mark { group: GROUP, volumes: vec!["a".into(), "b".into()], role, entry, ..Mark::default() }
+    Mark { group: GROUP, volumes: vec!["va".into(), "vb".into()], role, entry, ..Mark::default() }
 }
 
 fn kept(id: u128) -> KeptCopy {
@@ -33,37 +33,37 @@ fn holding(folders: &Folders) -> Holding {
 #[test]
 fn an_owner_whose_volume_is_gone_has_no_mark_even_after_an_empty_one_appears() {
     let (_dir, folders) = disk();
-    fill(&folders.volume("a").data(), "one");
+    fill(&folders.volume("va").data(), "one");
     folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
     assert_eq!(holding(&folders).mark, Some(mark(MarkRole::Owner, 1)));
-    fs::remove_dir_all(folders.volume("a").0).unwrap();
-    assert!(folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap_err().to_string().contains("volume a is gone"));
-    fs::create_dir_all(folders.volume("a").data()).unwrap();
+    fs::remove_dir_all(folders.volume("va").0).unwrap();
+    assert!(folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap_err().to_string().contains("volume va is gone"));
+    fs::create_dir_all(folders.volume("va").data()).unwrap();
     assert_eq!(holding(&folders).mark, None);
 }
 
 #[test]
 fn sealed_folders_become_a_copy_and_return_while_a_stranger_of_the_same_name_is_kept() {
     let (_dir, folders) = disk();
-    fill(&folders.volume("a").data(), "ours");
+    fill(&folders.volume("va").data(), "ours");
     folders.write_mark(&mark(MarkRole::Sealed, 1)).unwrap();
     let label = CopyLabel { seal: Some(EntryId { era: 0, index: 1 }), ..CopyLabel::default() };
     folders.change(&mark(MarkRole::Standby, 2), Kind::ToCopy(label.to_pb()), &kept(1)).unwrap();
-    assert!(!folders.volume("a").0.exists());
+    assert!(!folders.volume("va").0.exists());
     assert_eq!((holding(&folders).copy, holding(&folders).kept.len()), (Some(label), 0));
 
-    fill(&folders.volume("a").data(), "stranger");
-    fill(&folders.volume("b").data(), "other stranger");
+    fill(&folders.volume("va").data(), "stranger");
+    fill(&folders.volume("vb").data(), "other stranger");
     folders.change(&mark(MarkRole::Owner, 3), Kind::FromCopy(pb::Plain {}), &kept(2)).unwrap();
-    assert_eq!(text(&folders.volume("a").data()), "ours");
-    assert!(!folders.volume("b").0.exists());
+    assert_eq!(text(&folders.volume("va").data()), "ours");
+    assert!(!folders.volume("vb").0.exists());
     let now = holding(&folders);
     assert_eq!((now.mark, now.copy), (Some(mark(MarkRole::Owner, 3)), None));
-    assert_eq!(now.kept[0].volumes, ["a", "b"]);
+    assert_eq!(now.kept[0].volumes, ["va", "vb"]);
 
     folders.release(GROUP, true).unwrap();
-    assert!(!folders.volume("a").0.exists());
-    assert_eq!(text(&folders.kept(GROUP, KeptId(2)).join("a/_data")), "stranger");
+    assert!(!folders.volume("va").0.exists());
+    assert_eq!(text(&folders.kept(GROUP, KeptId(2)).join("va/_data")), "stranger");
     folders.remove_kept(GROUP, KeptId(2)).unwrap();
     assert_eq!(folders.groups().unwrap(), []);
 }
@@ -71,18 +71,18 @@ fn sealed_folders_become_a_copy_and_return_while_a_stranger_of_the_same_name_is_
 #[test]
 fn a_change_that_stopped_after_its_first_volume_is_completed() {
     let (_dir, folders) = disk();
-    for name in ["a", "b"] {
+    for name in ["va", "vb"] {
         fill(&folders.volume(name).data(), "old");
         fill(&folders.restore(GROUP).join("volumes").join(name), "restored");
     }
     folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
     // A file in the place of the second volume's new folder interrupts the change.
-    write(&folders.of(GROUP).join("new/b"), b"").unwrap();
+    write(&folders.of(GROUP).join("new/vb"), b"").unwrap();
     folders.change(&mark(MarkRole::Owner, 2), Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap_err();
     assert_eq!(holding(&folders).mark, None);
-    fs::remove_file(folders.of(GROUP).join("new/b")).unwrap();
+    fs::remove_file(folders.of(GROUP).join("new/vb")).unwrap();
     assert_eq!(holding(&folders).mark, Some(mark(MarkRole::Owner, 2)));
-    for name in ["a", "b"] {
+    for name in ["va", "vb"] {
         assert_eq!(text(&folders.volume(name).data()), "restored");
         assert_eq!(text(&folders.kept(GROUP, KeptId(1)).join(name).join("_data")), "old");
     }
@@ -91,7 +91,7 @@ fn a_change_that_stopped_after_its_first_volume_is_completed() {
 #[test]
 fn releasing_an_absorbed_group_leaves_the_volumes_of_the_other_one() {
     let (_dir, folders) = disk();
-    fill(&folders.volume("a").data(), "one");
+    fill(&folders.volume("va").data(), "one");
     folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
     let other = Mark { group: GroupId(8), ..mark(MarkRole::Owner, 2) };
     folders.write_mark(&other).unwrap();
@@ -113,21 +113,21 @@ fn only_the_hashes_of_former_receivers_are_deleted() {
 #[test]
 fn the_volumes_of_an_unreadable_mark_are_still_known() {
     let (_dir, folders) = disk();
-    for name in ["a", "ordinary"] {
+    for name in ["va", "ordinary"] {
         fill(&folders.volume(name).data(), "one");
     }
     folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
     assert_eq!(folders.all_marked().unwrap()[&GROUP].mark, mark(MarkRole::Owner, 1));
     fs::write(folders.of(GROUP).join(MARK), [0xff; 3]).unwrap();
     let found = folders.all_marked().unwrap().remove(&GROUP).unwrap().mark;
-    assert_eq!((found.role, found.volumes), (MarkRole::Sealed, vec!["a".to_owned()]));
+    assert_eq!((found.role, found.volumes), (MarkRole::Sealed, vec!["va".to_owned()]));
     assert_eq!(holding(&folders).mark, None);
 }
 
 #[test]
 fn a_copy_that_was_taken_just_before_a_crash_is_usable_again() {
     let (_dir, folders) = disk();
-    fill(&folders.volume("a").data(), "one");
+    fill(&folders.volume("va").data(), "one");
     folders.write_mark(&mark(MarkRole::Sealed, 1)).unwrap();
     folders.change(&mark(MarkRole::Standby, 2), Kind::ToCopy(CopyLabel::default().to_pb()), &kept(1)).unwrap();
     folders.copy(GROUP).take().unwrap();
