@@ -53,6 +53,7 @@ fn watching(lab: &Lab, work: impl FnOnce() + Send) -> String {
 }
 
 #[test]
+#[ignore = "copies the program many times, which keeps a core busy for minutes: cargo xtask test --long"]
 fn hosts_are_checked_added_and_upgraded_over_ssh() {
     let lab = Lab::builder().hosts(["m1", "w1", "w2"]).build().unwrap();
     let (m1, w1, w2, laptop) = (lab.host("m1"), lab.host("w1"), lab.host("w2"), lab.client());

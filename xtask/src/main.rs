@@ -43,7 +43,8 @@ cargo xtask COMMAND
   test [--quick]      run all tests that this user may run, and name the others; --quick
                       skips those with whole clusters
   test --long         move PostgreSQL 20 times under load while its hosts fail, then fail it
-                      over, and check each acknowledged transaction; needs root
+                      over, and check each acknowledged transaction; also test `node add` and
+                      `node upgrade` with all their faults; needs root
   bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N]
                       measure the release build [default: all groups of measurements];
                       --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,

@@ -73,15 +73,17 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
     Ok(if is_good && !skipped.is_failure() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs the tests that take too long for [`run`]: PostgreSQL under load, while it moves and its hosts fail.
+/// Runs the tests that take too long for [`run`]: PostgreSQL under load, while it moves and its hosts fail, and
+/// `node add` with `node upgrade`.
 pub fn run_long() -> Result<ExitCode> {
     require_tokio_unstable()?;
     Rights::Hosts.require("the long test")?;
-    install::ensure(&[install::DEMO, install::DATABASE])?;
+    install::ensure(&[install::DEMO, install::HOST_TESTS, install::DATABASE])?;
     images::build()?;
     images::build_postgres()?;
     sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
-    let args = ["test", "--workspace", "--test", "netns_volumes", "--", "--ignored", "--nocapture"];
+    let args = ["test", "--workspace", "--no-fail-fast", "--test", "netns_volumes", "--test", "netns_node_add"];
+    let args = [&args[..], &["--", "--ignored", "--nocapture"]].concat();
     let (Counts { passed, failed }, is_good) = counted(&mut cargo("cargo", &args))?;
     println!("{passed} passed, {failed} failed");
     Ok(if is_good && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
