@@ -105,7 +105,7 @@ fn build() -> Result<()> {
         command.args(["--package", package]);
     }
     command.args(["--bin", "rswarm", "--bin", "bench", "--example", "writes", "--example", "place"]);
-    command.args(["--example", "measure"]);
+    command.args(["--example", "copy"]);
     sh::run(&mut command)
 }
 

@@ -93,7 +93,7 @@ impl Cost {
 
 /// Returns the command line for a transfer by the copier alone.
 fn copier(kind: &str, from: &str, work: &str) -> Result<String> {
-    let program = lab::binary()?.with_file_name("examples/measure");
+    let program = lab::binary()?.with_file_name("examples/copy");
     Ok(format!("{} {kind} {from} {work}/state {work}/copy", program.display()))
 }
 

@@ -1,6 +1,6 @@
 //! Runs one transfer between two local folders, and prints what it cost.
 //!
-//! `measure draft|paused|still VOLUME STATE COPY [compress]` freezes nothing, so nothing may write meanwhile. The
+//! `copy draft|paused|still VOLUME STATE COPY [compress]` freezes nothing, so nothing may write meanwhile. The
 //! shell script in `MEASURE_BEFORE`, if any, runs between the drafts and the last pass.
 
 use std::error::Error;
@@ -40,7 +40,7 @@ impl Pause for Nobody {
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let usage = "usage: measure draft|paused|still VOLUME STATE COPY [compress]";
+    let usage = "usage: copy draft|paused|still VOLUME STATE COPY [compress]";
     let (kind, volume, state, copy, rest) = match &args[..] {
         [end] if end == "end" => return Ok(rswarm_copier::main()),
         [kind, volume, state, copy, rest @ ..] if rest.is_empty() || rest == ["compress"] => {
