@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::emulator::Emulator;
 use super::lan::{Lan, SUBNET_V4, SUBNET_V6};
-use super::machine::{Machine, Size};
+use super::machine::{Machine, Output, Size};
 use super::steps::{ensure, step, until};
 use super::wire::Message;
 use crate::{Result, images, lab};
@@ -17,6 +17,8 @@ const SIZE: Size = Size { memory_mib: 1024, cpus: 1, counts_instructions: false 
 const HOSTS: &str = "m1:1,w1:2,registry:254";
 pub const IMAGE: &str = "busybox:1.35";
 const PORT: u16 = 8080;
+/// Exit code of `join` if no manager answers in time.
+const UNAVAILABLE: u8 = 4;
 /// Text that must not be readable on the network.
 const CANARY: &str = "a-canary-in-a-coal-mine";
 
@@ -123,7 +125,16 @@ impl<'a> Cluster<'a> {
     pub fn form(&self) -> Result<()> {
         self.manager.ask(&["rswarm", "init"])?;
         let token = self.manager.ask(&["rswarm", "join-token", "--quiet", "worker"])?;
-        self.worker.ask(&["rswarm", "join", "--token", token.trim(), &format!("{SUBNET_V4}1:2377")])?;
+        let join = ["rswarm", "join", "--token", token.trim(), &format!("{SUBNET_V4}1:2377")];
+        // An emulated manager can be busy with its first networks for longer than `join` waits.
+        let mut output = Output::default();
+        let has_ended = until(|| {
+            output = self.worker.run(&join)?;
+            Ok(output.code != UNAVAILABLE)
+        });
+        let said = String::from_utf8_lossy(&output.err);
+        has_ended.map_err(|error| format!("{error}: {said}"))?;
+        ensure(output.code == 0, || format!("join ended with {}: {said}", output.code))?;
         self.until_ready()
     }
 
