@@ -349,7 +349,7 @@ impl Wire for (EntryId, BackupWork) {
     }
 }
 
-/// Why the hook of a backup failed.
+/// The error of the hook of a backup.
 impl Wire for (EntryId, String) {
     type Pb = pb::volume_report::HookError;
     fn to_pb(&self) -> Self::Pb {
@@ -360,7 +360,7 @@ impl Wire for (EntryId, String) {
     }
 }
 
-/// Why a transfer to a node failed.
+/// The error of a transfer to a node.
 impl Wire for (NodeId, String) {
     type Pb = pb::volume_report::FailedSend;
     fn to_pb(&self) -> Self::Pb {

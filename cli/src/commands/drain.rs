@@ -1,4 +1,4 @@
-//! What `node update --availability drain` says beforehand, and what it waits for.
+//! Shows the effects of `node update --availability drain`, and waits for the drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::volume_wait::{Meter, patiently, until, volume_named};
 
 const LOOK: Duration = Duration::from_millis(200);
 
-/// What a drain is about to do with the data on a node.
+/// The effects of a drain on the data of a node.
 #[derive(Default)]
 pub struct Outlook {
     /// Lines for the user.

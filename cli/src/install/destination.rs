@@ -18,7 +18,7 @@ const SSH_OPTIONS: [&str; 6] =
 /// A machine, as the user names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// This machine, without SSH.
+    /// The local machine, which needs no SSH.
     Local,
     Ssh {
         /// `[USER@]HOST`.

@@ -23,13 +23,13 @@ pub struct Facts {
     pub program: String,
     /// Checksum of that file; empty if there is none.
     pub checksum: String,
-    /// Whether the unit's daemon runs.
+    /// Set if the unit's daemon runs.
     pub is_running: bool,
     /// Whether that daemon runs the file at `program`, and not one that was replaced.
     pub runs_program: bool,
     /// Path of any rswarm on the machine.
     pub client: String,
-    /// Whether a daemon answers on the default socket.
+    /// Set if a daemon answers on the default socket.
     pub answers: bool,
     /// The machine's place in a cluster.
     pub member: Option<(ClusterId, NodeId)>,
