@@ -118,6 +118,8 @@ id!(/// A group of managed volumes.
     GroupId);
 id!(/// A kept copy of managed volumes.
     KeptId);
+id!(/// An access token, or the session of a user.
+    TokenId);
 id!(/// One request of one client, kept across its retries.
     RequestId);
 

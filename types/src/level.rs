@@ -33,6 +33,12 @@ use crate::template;
 /// First version that supports each level, starting with level 1.
 const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
+/// Level from which the cluster has users, tokens, roles and the audit log.
+pub const ACCESS_LEVEL: u32 = 4;
+
+/// Feature level of nodes that keep samples of their load.
+pub const LOAD_LEVEL: u32 = 4;
+
 /// Level from which the cluster has secrets and configs.
 pub const PAYLOADS_LEVEL: u32 = 2;
 

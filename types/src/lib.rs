@@ -10,6 +10,7 @@ pub mod units;
 
 pub mod spec;
 
+pub mod access;
 pub mod cluster;
 pub mod network;
 pub mod node;
@@ -44,7 +45,7 @@ pub mod standalone;
 pub mod template;
 pub mod validate;
 
-pub use id::{ClusterId, GroupId, KeptId, MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
+pub use id::{ClusterId, GroupId, KeptId, MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TokenId};
 pub use refusal::Refusal;
 pub use table::Table;
 pub use tunnel::TunnelKey;

@@ -1,0 +1,18 @@
+//! Metadata that says on whose behalf a call is made.
+
+/// `Bearer TOKEN`. A call with this key has only the rights that both the token and the calling node have.
+pub const TOKEN_KEY: &str = "authorization";
+
+/// Limits the call. Only the daemon's second socket sets it. A manager refuses values that it does not know.
+pub const LIMIT_KEY: &str = "rswarm-limit";
+/// Value of [`LIMIT_KEY`]: the call fails without a valid token, unless it is a step of a sign-in.
+pub const NEEDS_TOKEN: &str = "token";
+/// Value of [`LIMIT_KEY`]: the call comes from the read-only Docker socket.
+pub const READ_ONLY: &str = "read-only";
+
+/// `unix:NAME` or `certificate:NAME`, in UTF-8. The daemon sets it for callers without a token.
+pub const AUTHOR_KEY: &str = "rswarm-author-bin";
+/// The IP address of a remote client, as seen by Docker's API or the dashboard.
+pub const ADDRESS_KEY: &str = "rswarm-address";
+/// `rswarm`, `docker` or `dashboard`; absent = `rswarm`.
+pub const CLIENT_KEY: &str = "rswarm-client";

@@ -1,0 +1,12 @@
+//! Users, tokens and roles, the limits of deployers, and the audit log.
+
+pub mod allowance;
+pub mod audit;
+pub mod confine;
+pub mod hide;
+mod records;
+mod rights;
+pub mod ui;
+
+pub use records::{AccessChange, Holder, Subject, SubjectKind, TOKEN_PREFIX, Token};
+pub use rights::{AccessRole, Grant, Rights};

@@ -1,0 +1,96 @@
+//! Roles, and what a caller may do with them.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// A role includes the roles before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum AccessRole {
+    Viewer,
+    Deployer,
+    Admin,
+}
+
+/// A role for the cluster or for one stack, written as `viewer` or `deployer:shop`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Grant {
+    pub role: AccessRole,
+    /// `None` = the whole cluster. Admins never have a stack.
+    pub stack: Option<String>,
+}
+
+/// Everything that a caller may do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rights {
+    pub grants: Vec<Grant>,
+    /// Callers on the read-only Docker socket may not read logs.
+    pub has_logs: bool,
+}
+
+impl Rights {
+    pub fn new(grants: Vec<Grant>) -> Self {
+        Self { grants, has_logs: true }
+    }
+
+    pub fn admin() -> Self {
+        Self::new(vec![Grant { role: AccessRole::Admin, stack: None }])
+    }
+
+    /// Returns the rights of callers on the read-only Docker socket.
+    pub fn read_only() -> Self {
+        Self { grants: vec![Grant { role: AccessRole::Viewer, stack: None }], has_logs: false }
+    }
+
+    /// Returns the highest role for the objects of a stack. `None` stands for objects outside stacks, for which only
+    /// grants for the whole cluster count.
+    pub fn role(&self, stack: Option<&str>) -> Option<AccessRole> {
+        let applies = |grant: &&Grant| grant.stack.is_none() || grant.stack.as_deref() == stack;
+        self.grants.iter().filter(applies).map(|grant| grant.role).max()
+    }
+
+    pub fn has(&self, role: AccessRole, stack: Option<&str>) -> bool {
+        self.role(stack) >= Some(role)
+    }
+
+    pub fn is_admin(&self) -> bool {
+        self.has(AccessRole::Admin, None)
+    }
+}
+
+impl fmt::Display for AccessRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Viewer => "viewer",
+            Self::Deployer => "deployer",
+            Self::Admin => "admin",
+        })
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.stack {
+            Some(stack) => write!(f, "{}:{stack}", self.role),
+            None => write!(f, "{}", self.role),
+        }
+    }
+}
+
+impl FromStr for Grant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (role, stack) = text.split_once(':').map_or((text, None), |(role, stack)| (role, Some(stack)));
+        let role = match (role, stack) {
+            ("admin", Some(_)) => return Err(format!("invalid role {text:?}: admin exists only for the cluster")),
+            ("admin", None) => AccessRole::Admin,
+            ("deployer", _) if stack != Some("") => AccessRole::Deployer,
+            ("viewer", _) if stack != Some("") => AccessRole::Viewer,
+            _ => {
+                let allowed = "viewer, deployer, admin, viewer:STACK or deployer:STACK";
+                return Err(format!("invalid role {text:?}\n       allowed: {allowed}"));
+            }
+        };
+        Ok(Self { role, stack: stack.map(str::to_owned) })
+    }
+}
