@@ -9,6 +9,7 @@ use rswarm_api::pb::build_output::Output;
 use rswarm_client::now_ns;
 use rswarm_dockerfile::{ImageName, Lines, Plan, Planned};
 use rswarm_image::{Digest, Layer};
+use rswarm_types::sort::SortExt;
 use tokio::sync::Barrier;
 
 use crate::base_image::{self, BaseImage};
@@ -123,7 +124,7 @@ impl Build {
                 Planned::Ready(plan) => return Ok((plan, images)),
                 Planned::NeedsImages(missing) => missing,
             };
-            missing.sort_by(|a, b| a.0.cmp(&b.0));
+            missing.order_by(|a, b| a.0.cmp(&b.0));
             missing.dedup_by(|a, b| a.0 == b.0);
             let found = missing.into_iter().map(|(name, lines)| async move {
                 let image = base_image::get(self, &name).await.map_err(|failure| failure.at(lines))?;

@@ -9,6 +9,7 @@ use clap_complete::engine::{
 };
 use clap_complete::env::{CompleteEnv, Shells};
 use rswarm_api::pb;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::STACK_LABEL;
 
 use crate::args::{self, Addressee, completion::Completion};
@@ -184,7 +185,7 @@ impl Kind {
         let asked = runtime.block_on(async { tokio::time::timeout(PATIENCE, self.names()).await });
         let mut names = asked.ok().and_then(Result::ok).unwrap_or_default();
         names.retain(|name| is_plain(name, self.own_characters()));
-        names.sort_unstable();
+        names.order();
         names.dedup();
         names.into_iter().map(CompletionCandidate::new).collect()
     }

@@ -10,6 +10,7 @@ use futures::stream::{self, BoxStream};
 use rswarm_api::pb;
 use rswarm_types::TimestampMs;
 use rswarm_types::node::NodeState;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::PublishMode;
 use tokio::time::Instant;
 
@@ -257,7 +258,7 @@ async fn warn_of_ports(client: &Client, trackers: &[Option<Tracker>]) {
         .flat_map(|view| view.service.ports.iter().map(move |port| (view.service.spec.name.clone(), *port)))
         .filter(|(_, port)| port.mode == PublishMode::Ingress)
         .map(|(service, port)| ((port.published, port.protocol), service))
-        .collect();
+        .collect_tree();
     if ports.is_empty() {
         return;
     }

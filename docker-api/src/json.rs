@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
 use gtmpl_ng::Value;
+use rswarm_types::sort::CollectExt;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 /// A JSON value.
@@ -288,7 +289,7 @@ impl Json {
                     _ => &[],
                 };
                 let is_there = |key: &str| key != ABSENT && !absent.iter().any(|name| *name == Value::from(key));
-                let sorted: BTreeMap<&String, &Value> = map.iter().filter(|(key, _)| is_there(key)).collect();
+                let sorted: BTreeMap<&String, &Value> = map.iter().filter(|(key, _)| is_there(key)).collect_tree();
                 Self::Object(sorted.into_iter().map(|(k, v)| (k.clone(), Self::from_template(v))).collect())
             }
         }

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use rswarm_types::PayloadId;
 use rswarm_types::command::NewPayload;
 use rswarm_types::payload::PayloadKind;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{MountKind, NetworkSpec, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -82,7 +83,7 @@ impl Plan {
         }
         plan.secrets = rows(&objects.secrets).map(|secret| text(secret, "/Spec/Name").to_owned()).collect();
         let names: BTreeMap<&str, &str> =
-            rows(&objects.networks).map(|network| (text(network, "/Id"), text(network, "/Name"))).collect();
+            rows(&objects.networks).map(|network| (text(network, "/Id"), text(network, "/Name"))).collect_tree();
         for service in rows(&objects.services) {
             let name = text(service, "/Spec/Name");
             let made = service_spec(service_given(service, &names), None);

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use rswarm_types::parse::nearest;
+use rswarm_types::sort::SortExt;
 
 use crate::command::{Command, Statement};
 use crate::limits;
@@ -160,7 +161,7 @@ impl Checks {
 
     /// Returns the warnings in the order of their lines, or an error if the Dockerfile forbids warnings.
     pub(crate) fn finish(mut self) -> Result<Vec<Warning>, Error> {
-        self.warnings.sort_by_key(|warning| warning.lines.first);
+        self.warnings.order_by_key(|warning| warning.lines.first);
         self.warnings.dedup();
         if !self.is_error || self.warnings.is_empty() {
             return Ok(self.warnings);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rswarm_types::sort::SortExt;
 use serde_json::{Map, Value, json};
 
 use crate::checks::{self, Checks};
@@ -390,7 +391,7 @@ impl Planner<'_> {
         self.budget.spend(env.iter().chain(&proxy_env).chain([&user, &dir]).map(String::len).sum())?;
 
         let mut declared: Vec<(&String, &usize)> = state.args.iter().collect();
-        declared.sort_by_key(|(_, order)| **order);
+        declared.order_by_key(|(_, order)| **order);
         let mut history = if declared.is_empty() { "RUN".to_owned() } else { format!("RUN |{}", declared.len()) };
         for (name, _) in declared {
             history.extend([" ", name, "=", state.variables.get(name).map_or("", String::as_str)]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rswarm_types::sort::SortExt;
 use serde_json::{Map, Value, json};
 
 use crate::command::Flags;
@@ -72,7 +73,7 @@ impl Setting {
             Self::Label(pairs) => Self::Label(pairs.expanded(expander)?),
             Self::Expose(words) => {
                 let mut sorted = words.clone();
-                sorted.sort();
+                sorted.order();
                 Self::Expose(expander.words(&sorted)?.join(" ").split_whitespace().map(str::to_owned).collect())
             }
             Self::StopSignal(signal) => Self::StopSignal(expander.word(signal)?),

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use rswarm_types::ClusterId;
 use rswarm_types::edge::domain::is_private;
 use rswarm_types::edge::table::{Challenge, ChallengeKind};
+use rswarm_types::sort::CollectExt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
@@ -55,7 +56,7 @@ pub(crate) fn challenge(cluster: ClusterId, name: &str) -> Challenge {
 /// Resolves a name on this host, and asks each address.
 pub async fn probe(cluster: ClusterId, name: &str) -> Probed {
     let found = timeout(TIMEOUT, lookup_host((name, 80))).await.ok().and_then(Result::ok);
-    let found: BTreeSet<SocketAddr> = found.into_iter().flatten().collect();
+    let found: BTreeSet<SocketAddr> = found.into_iter().flatten().collect_tree();
     let expected = &challenge(cluster, name).key_authorization;
     let reach = |address: SocketAddr| async move {
         let reach = match timeout(TIMEOUT, ask(address, name)).await {

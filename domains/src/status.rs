@@ -9,6 +9,7 @@ use rswarm_types::edge::domain::Tls;
 use rswarm_types::edge::rule::url_host;
 use rswarm_types::edge::table::{PortState, Route};
 use rswarm_types::node::Node;
+use rswarm_types::sort::CollectExt;
 
 use crate::Edge;
 use crate::certificates::plan::{self, Facts, Step};
@@ -48,7 +49,7 @@ pub fn domains<'a>(state: &State, edge: &'a Edge, now: TimestampMs) -> Vec<(&'a 
     // The errors of a node that still has an earlier table may be solved already.
     let current =
         edge_nodes(state).map(|node| &node.description.edge).filter(|status| status.version == edge.table.version);
-    let errors: BTreeSet<&String> = current.flat_map(|status| &status.errors).collect();
+    let errors: BTreeSet<&String> = current.flat_map(|status| &status.errors).collect_tree();
     let status = |entry: &Entry| {
         if let Some(reason) = &entry.refusal {
             return Status { condition: Condition::Refused, detail: reason.clone(), ..Status::default() };

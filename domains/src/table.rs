@@ -11,6 +11,7 @@ use rswarm_types::edge::table::{
     Certificate, Challenge, ChallengeKind, DEFAULT_CERTIFICATE, EdgeTable, Middleware, PortState,
 };
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::sort::CollectExt;
 
 use crate::probe;
 use crate::routes::{Routing, Source, redirects};
@@ -81,7 +82,7 @@ fn certificates(state: &State, routing: &Routing) -> Vec<Certificate> {
     let hosts = routing.served().filter(|entry| entry.tls != Tls::Off).flat_map(|entry| &entry.hosts);
     let awaits_wildcard =
         |host: &&String| routing.source_of(host).is_some_and(|(name, _)| name != *host && issued(name).is_none());
-    all.extend(hosts.filter(awaits_wildcard).collect::<BTreeSet<_>>().into_iter().filter_map(|host| issued(host)));
+    all.extend(hosts.filter(awaits_wildcard).collect_tree::<BTreeSet<_>>().into_iter().filter_map(|host| issued(host)));
     let default =
         routing.served().find(|entry| entry.is_tls_default).and_then(|entry| routing.source_of(entry.hosts.first()?));
     let default = default.and_then(|(name, source)| source.own(name).or_else(|| issued(name)));

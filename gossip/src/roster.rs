@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use rswarm_types::NodeId;
+use rswarm_types::sort::SortExt;
 
 use super::limits::MEMBERS_MAX;
 
@@ -43,7 +44,7 @@ impl Roster {
         if members.len() > MEMBERS_MAX {
             return Err(RosterError::TooMany(members.len()));
         }
-        members.sort_by_key(|member| member.id);
+        members.order_by_key(|member| member.id);
         match members.windows(2).find(|pair| pair[0].id == pair[1].id) {
             Some(pair) => Err(RosterError::Twice(pair[0].id)),
             None => Ok(Self { members }),

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
+use rswarm_types::sort::SortExt;
 use serde::{Deserialize, Serialize};
 
 /// Platform of an image.
@@ -211,7 +212,7 @@ pub(crate) fn places(images: &[Platform]) -> Vec<(String, String)> {
             places.iter().filter(|(_, arch)| arch == narrow).map(|(os, _)| (os.clone(), wide.to_owned())).collect();
         places.extend(more);
     }
-    places.sort();
+    places.order();
     places.dedup();
     places
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rswarm_raft::{HEARTBEAT_MS, MemberId, SLOWNESS_MAX, in_step};
+use rswarm_types::sort::SortExt;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -44,7 +45,7 @@ impl Distances {
                 return None;
             }
             let mut sorted: Vec<Duration> = times.iter().copied().collect();
-            sorted.sort_unstable();
+            sorted.order();
             sorted.get(sorted.len() / 2).copied()
         };
         self.0.values().filter_map(middle).max().unwrap_or_default()

@@ -9,6 +9,7 @@ use rswarm_types::network::Network;
 use rswarm_types::node::Node;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::{PayloadId, TimestampMs};
 
@@ -54,7 +55,7 @@ pub fn happened(old: &State, new: &State, changed: &Changed, wall: TimestampMs) 
         tell("service", id.to_string(), of(old.as_deref(), new.as_deref(), name, service_changes));
     }
     if changed.payloads {
-        let ids: BTreeSet<PayloadId> = old.payloads().chain(new.payloads()).map(|payload| payload.id).collect();
+        let ids: BTreeSet<PayloadId> = old.payloads().chain(new.payloads()).map(|payload| payload.id).collect_tree();
         for id in ids {
             let (old, new) = (old.payload(id).map(AsRef::as_ref), new.payload(id).map(AsRef::as_ref));
             let Some(kind) = new.or(old).map(|payload| payload.spec.kind) else { continue };

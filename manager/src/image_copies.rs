@@ -14,6 +14,7 @@ use rswarm_types::constraint::{Constraint, go_arch};
 use rswarm_types::level::IMAGE_NAMES_LEVEL;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::parse::ImageName;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::{NodeId, ServiceId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -93,7 +94,7 @@ fn target(state: &State, shortage: &Shortage, may: impl Fn(NodeId) -> bool) -> O
     let services = || shortage.services.iter().filter_map(|id| state.service(*id));
     let tasks = services().flat_map(|service| state.tasks_of_service(service.id));
     let tasks = tasks.filter(|task| task.is_live() && task.spec.task.container.image.ends_with(&shortage.digest));
-    let with_task: BTreeSet<NodeId> = tasks.filter_map(|task| task.node).collect();
+    let with_task: BTreeSet<NodeId> = tasks.filter_map(|task| task.node).collect_tree();
     let could_run = |node: &Node| {
         services().map(|service| &service.spec.task.placement).any(|placement| {
             let own = go_arch(&node.description.platform.architecture);

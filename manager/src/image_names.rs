@@ -15,6 +15,7 @@ use rswarm_types::level::{self, IMAGE_NAMES_LEVEL};
 use rswarm_types::limits::HELD_IMAGES_MAX;
 use rswarm_types::node::{HeldImage, Naming, Node, NodeState};
 use rswarm_types::parse::ImageName;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Control, Role};
 use rswarm_types::{NodeId, TimestampMs};
 use tonic::Status;
@@ -105,7 +106,7 @@ impl<'a> Holdings<'a> {
     pub fn with(&self, digest: &str, is_local: bool) -> Vec<&Node> {
         let held = self.all().filter(|(_, image)| image.digest == digest && (image.is_local || !is_local));
         let mut nodes: Vec<&Node> = held.map(|(node, _)| node).collect();
-        nodes.sort_by_key(|node| node.id);
+        nodes.order_by_key(|node| node.id);
         nodes.dedup_by_key(|node| node.id);
         nodes
     }

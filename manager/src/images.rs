@@ -11,6 +11,7 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_store::State;
 use rswarm_types::node::{HeldImage, Node, NodeState};
 use rswarm_types::parse::ImageName;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, ServiceId, level};
@@ -47,7 +48,7 @@ fn holders(state: &State, service: ServiceId, image: &str) -> Vec<NodeId> {
         (TaskState::Ready..=TaskState::Complete).contains(&task.status.state) && task.spec.task.container.image == image
     };
     let run = state.tasks_of_service(service).filter(has_it).filter_map(|task| task.node);
-    let nodes: BTreeSet<NodeId> = told.map(|node| node.id).chain(run).collect();
+    let nodes: BTreeSet<NodeId> = told.map(|node| node.id).chain(run).collect_tree();
     nodes.into_iter().filter(|id| state.node(*id).is_some_and(|node| may_give(node))).collect()
 }
 

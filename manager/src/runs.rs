@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -42,7 +43,7 @@ pub(crate) fn of<'a>(state: &'a State, service: &Service) -> Option<Runs<'a>> {
     let is_job = service.spec.mode.is_job();
     for slot in slots(state, service) {
         let mut tasks: Vec<&Task> = state.tasks_of_slot(service.id, slot).map(AsRef::as_ref).collect();
-        tasks.sort_by_key(|task| (task.created, task.id));
+        tasks.order_by_key(|task| (task.created, task.id));
         let is_live = tasks.iter().any(|task| task.is_live());
         // A task that the cluster stopped has no result, unless nothing takes its place.
         let last = tasks.iter().rfind(|task| task.ended_by_itself() || !is_live).copied();

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use rswarm_types::node::NodeDescription;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Platform;
 use rswarm_types::units::{Bytes, NanoCpus};
 use rswarm_types::validate::{Violation, node_hostname};
@@ -86,7 +87,7 @@ pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -
 pub fn own_addresses() -> Vec<IpAddr> {
     let is_routed = |local: &Local| local.is_loopback && !local.address.is_loopback();
     let all = local_addresses().into_iter().filter(|local| local.is_visible() || is_routed(local));
-    all.map(|a| a.address).collect::<BTreeSet<_>>().into_iter().collect()
+    all.map(|a| a.address).collect_tree::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns an id for this boot and this data folder. It includes the inode, so that a copy of the folder on the same

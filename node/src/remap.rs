@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Gid, Group, Uid, User};
 use rswarm_runtime::{IdRange, UserMap};
+use rswarm_types::sort::SortExt;
 
 const USERS_FILE: &str = "/etc/subuid";
 const GROUPS_FILE: &str = "/etc/subgid";
@@ -146,7 +147,7 @@ fn overlap(one: IdRange, other: IdRange) -> bool {
 
 /// Returns the lowest new range that overlaps none of the others.
 fn free_range(mut taken: Vec<IdRange>) -> IdRange {
-    taken.sort_by_key(|range| range.first);
+    taken.order_by_key(|range| range.first);
     let behind = |new: IdRange, other: IdRange| match overlap(new, other) {
         true => IdRange { first: other.first + other.count, ..new },
         false => new,

@@ -12,6 +12,7 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use rswarm_types::assignment::{AssignedTask, Assignments, Peer};
 use rswarm_types::examination::{Echo, KernelDifference, KernelKind, NameProblem, ProbeSizes};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::task::EndpointState;
 use rswarm_types::{NodeId, Table, TaskId};
 
@@ -57,7 +58,7 @@ impl Answers {
     /// Converts netd's result. `peers` contains the addresses of the nodes inside the tunnels.
     pub fn new(reached: &Reached, peers: &Table<Peer>) -> Self {
         let echo = |reach: Reach| Echo { is_answered: reach.is_answered, is_heard: reach.is_heard };
-        let nodes: BTreeMap<_, _> = peers.iter().map(|peer| (inner_address(peer.number), peer.id)).collect();
+        let nodes: BTreeMap<_, _> = peers.iter().map(|peer| (inner_address(peer.number), peer.id)).collect_tree();
         let tunnels = reached.tunnels.iter();
         Self {
             gossip: reached.gossip.iter().map(|member| (member.node, echo(member.echo))).collect(),

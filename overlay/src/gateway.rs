@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rswarm_types::TaskId;
 use rswarm_types::network::Addresses;
+use rswarm_types::sort::CollectExt;
 
 use crate::model::Mac;
 
@@ -97,7 +98,7 @@ pub fn allocate(
     if addresses.len() == tasks.len() {
         return;
     }
-    let mut used: BTreeSet<Ipv4Addr> = addresses.values().copied().collect();
+    let mut used: BTreeSet<Ipv4Addr> = addresses.values().copied().collect_tree();
     used.insert(gateway.addr());
     let (first, end) = (u32::from(gateway.network()) + 1, u32::from(gateway.broadcast()));
     for task in tasks {

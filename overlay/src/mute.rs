@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rswarm_types::assignment::{Assignments, Endpoint};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::limits::GOSSIP_PORT;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::task::EndpointState;
 use rswarm_types::{NodeId, TaskId};
 
@@ -22,10 +23,10 @@ pub fn muted(assignments: &Assignments, view: &GossipView) -> BTreeSet<TaskId> {
         let endpoint = assignments.endpoints.get(withdrawn.task);
         endpoint.is_some_and(|e| e.node == withdrawn.node && is_ready(e))
     });
-    let mut muted: BTreeSet<TaskId> = withdrawn.map(|withdrawn| withdrawn.task).collect();
+    let mut muted: BTreeSet<TaskId> = withdrawn.map(|withdrawn| withdrawn.task).collect_tree();
     // Skip nodes that the managers consider down, because their tasks get no new connections anyway.
     let is_up = |node: &NodeId| assignments.peers.get(*node).is_none_or(|peer| peer.is_up);
-    let dead: BTreeSet<NodeId> = view.dead.iter().copied().filter(|node| *node != own && is_up(node)).collect();
+    let dead: BTreeSet<NodeId> = view.dead.iter().copied().filter(|node| *node != own && is_up(node)).collect_tree();
     if !dead.is_empty() {
         let there = assignments.endpoints.iter().filter(|e| dead.contains(&e.node) && is_ready(e));
         muted.extend(there.map(|e| e.task));

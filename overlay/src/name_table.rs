@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use imbl::OrdSet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, AssignedTask, Assignments, Endpoint};
 use rswarm_types::network::Addresses;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::standalone::{link_parts, links_on};
 use rswarm_types::table::Row;
 use rswarm_types::task::{EndpointState, Slot};
@@ -43,7 +44,8 @@ impl NameTable {
         number: impl Fn(TaskId) -> u64,
     ) -> NetdTable {
         let changes = assignments.tasks.changes(&self.tasks);
-        let mut changed: BTreeSet<TaskId> = changes.filter_map(|c| c.before().or(c.after())).map(Row::id).collect();
+        let mut changed: BTreeSet<TaskId> =
+            changes.filter_map(|c| c.before().or(c.after())).map(Row::id).collect_tree();
         let others = OtherNetworks::between(&self.networks, &assignments.networks);
         changed.extend(tasks.iter().filter(|task| others.concern(task)).map(|task| task.id));
         let last = self.sandboxes.clone();

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use rswarm_types::NodeId;
+use rswarm_types::sort::CollectExt;
 
 use crate::desired::{PATH_MTU, vxlan_overhead};
 use crate::echo::{Kind, PACKET_BYTES_MAX, Probe, Sockets, read, request, too_large};
@@ -202,7 +203,7 @@ pub fn narrow_paths_from(own: IpAddr, hosts: &BTreeSet<IpAddr>) -> io::Result<Ve
 
 /// Converts the results to the MTU for each node.
 pub fn by_node(narrow: &[Narrow], peers: &BTreeMap<NodeId, (IpAddr, u32)>) -> BTreeMap<NodeId, u32> {
-    let carries: BTreeMap<IpAddr, u32> = narrow.iter().map(|path| (path.to, path.carries)).collect();
+    let carries: BTreeMap<IpAddr, u32> = narrow.iter().map(|path| (path.to, path.carries)).collect_tree();
     peers.iter().filter_map(|(node, (address, _))| Some((*node, *carries.get(address)?))).collect()
 }
 

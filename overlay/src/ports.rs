@@ -8,6 +8,7 @@ use imbl::OrdSet;
 use rswarm_netd::PublishedPort;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::limits::{HOST_PORTS, RESERVED_PORTS};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{PortConfig, PublishMode};
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::{ServiceId, TaskId};
@@ -51,7 +52,7 @@ pub fn plan(
     has_address: impl Fn(IpAddr) -> bool,
 ) -> PortPlan {
     let mut planning = Planning { assignments, refused, plan: PortPlan::default() };
-    let present: BTreeSet<TaskId> = tasks.iter().map(|task| task.id).collect();
+    let present: BTreeSet<TaskId> = tasks.iter().map(|task| task.id).collect_tree();
     let is_wanted = |task: &AssignedTask| task.is_standalone() && task.desired < DesiredState::Shutdown;
     let runs_again = |id: &TaskId| !present.contains(id) && assignments.tasks.get(*id).is_some_and(is_wanted);
     for ((task, port), number) in given.iter().filter(|((task, _), _)| runs_again(task)) {

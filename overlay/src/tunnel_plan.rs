@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use rswarm_types::NetworkId;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
 use rswarm_types::limits::ENCRYPTED_PORT;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::task::EndpointState;
 
 use crate::model::{Mac, names};
@@ -22,7 +23,7 @@ pub fn plan(
     keys: &[KeyFile],
     made: impl Fn(NetworkId) -> Option<PathBuf>,
 ) -> Option<TunnelPlan> {
-    let used: BTreeSet<NetworkId> = tasks.iter().flat_map(|t| t.attachments.iter().map(|a| a.network)).collect();
+    let used: BTreeSet<NetworkId> = tasks.iter().flat_map(|t| t.attachments.iter().map(|a| a.network)).collect_tree();
     let encrypted: Vec<_> =
         assignments.networks.iter().filter(|n| n.encrypted && (n.ingress || used.contains(&n.id))).collect();
     if encrypted.is_empty() {

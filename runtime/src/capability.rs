@@ -2,6 +2,7 @@
 
 use std::io;
 
+use rswarm_types::sort::SortExt;
 use rswarm_types::validate::CAPABILITIES;
 use rustix::thread::CapabilitySet;
 
@@ -43,7 +44,7 @@ impl DefaultCapabilities {
             Self::Docker => &DOCKER_ADDS,
         };
         let mut names: Vec<&'static str> = DEFAULT.iter().chain(added).copied().collect();
-        names.sort_unstable();
+        names.order();
         names
     }
 }
@@ -61,7 +62,7 @@ pub(crate) fn resolve(defaults: DefaultCapabilities, add: &[String], drop: &[Str
     } else {
         defaults.names().into_iter().filter(is_kept).map(str::to_owned).chain(add.iter().cloned()).collect()
     };
-    all.sort();
+    all.order();
     all.dedup();
     all
 }

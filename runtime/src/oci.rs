@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use rswarm_image::INIT_PATH;
 use rswarm_types::parse::mount::TMPFS_DEFAULTS;
+use rswarm_types::sort::SortExt;
 use serde_json::{Map, Value, json};
 
 use crate::device;
@@ -340,7 +341,7 @@ fn mounts(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Vec<Value> {
     for (mount, source) in plan.mounts.iter().zip(resolved.sources).filter(|(mount, _)| !is_late(&mount.target)) {
         later.push((mount.target.clone(), user_mount(mount, source)));
     }
-    later.sort_by_key(|(target, _)| target.matches('/').count());
+    later.order_by_key(|(target, _)| target.matches('/').count());
     all.extend(later.into_iter().map(|(_, mount)| mount));
     all
 }

@@ -1,5 +1,7 @@
 //! Resolves the user of a container's process with the image's own `/etc/passwd` and `/etc/group`.
 
+use rswarm_types::sort::SortExt;
+
 /// A user with numeric ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
@@ -60,7 +62,7 @@ pub fn resolve(user: &str, groups: &[String], passwd: &str, group: &str) -> Resu
         found.groups.push(group_of(wanted)?);
     }
     found.groups.push(found.gid);
-    found.groups.sort_unstable();
+    found.groups.order();
     found.groups.dedup();
     if found.home.is_empty() {
         "/".clone_into(&mut found.home);

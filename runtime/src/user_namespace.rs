@@ -13,6 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
 use nix::unistd::Pid;
 use rswarm_image::{is_disk_full, mount_rootfs};
+use rswarm_types::sort::SortExt;
 use rustix::fs::CWD;
 use rustix::mount::{MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree};
 
@@ -110,7 +111,7 @@ impl UserNamespace {
         let sorted = |text: &str| {
             let mut lines: Vec<String> =
                 text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-            lines.sort();
+            lines.order();
             lines
         };
         for (name, content) in map.files() {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rswarm_types::parse::{ParseError, parse_bytes, parse_cpus, parse_duration, parse_ratio};
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::units::{Bytes, NanoCpus, Ratio};
 use rswarm_types::validate::Violation;
 
@@ -199,7 +200,7 @@ impl<'a> Report<'a> {
     /// Remembers that a value uses variables that are not set. If there is an error in the value, the message mentions
     /// them.
     pub fn lacks(&mut self, place: Position, mut names: Vec<String>) {
-        names.sort();
+        names.order();
         names.dedup();
         if !names.is_empty() {
             self.unset.insert(place, names);
@@ -231,7 +232,7 @@ impl<'a> Report<'a> {
     }
 
     fn located_errors(&mut self) -> Vec<StackError> {
-        self.errors.sort_by_key(|(place, _)| *place);
+        self.errors.order_by_key(|(place, _)| *place);
         let located = |(place, message): &(Option<Position>, String)| StackError {
             location: place.map(|place| self.location(place)),
             message: message.clone(),
@@ -252,7 +253,7 @@ impl<'a> Report<'a> {
             return Err(self.into_errors());
         }
         if !self.ignored.is_empty() {
-            let names: BTreeSet<&str> = self.ignored.values().filter_map(|path| path.rsplit('.').next()).collect();
+            let names: BTreeSet<&str> = self.ignored.values().filter_map(|path| path.rsplit('.').next()).collect_tree();
             let names: Vec<&str> = names.into_iter().collect();
             let mut lines = vec![format!("Ignoring unsupported options: {}", names.join(", "))];
             lines.extend(self.ignored.iter().take(IGNORED_MAX).map(|(place, path)| {

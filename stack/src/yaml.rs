@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Parser, ScalarStyle, Tag};
+use rswarm_types::sort::CollectExt;
 
 use crate::scalar;
 use crate::tree::{Entry, Node, Position, Value};
@@ -233,7 +234,7 @@ impl Builder {
         let value = match open.kind {
             Kind::List(items) => Value::List(items),
             Kind::Map { mut entries, keys, merged, .. } => {
-                let mut known: BTreeSet<String> = keys.into_keys().collect();
+                let mut known: BTreeSet<String> = keys.into_keys().collect_tree();
                 for source in merged {
                     if let Value::Map(more) = source.value {
                         entries.extend(more.into_iter().filter(|entry| known.insert(entry.key.clone())));

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, Protocol, share_address};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -63,7 +64,7 @@ impl State {
         problems.extend(ids("VNI", vnis.collect()));
 
         let mut blocks: Vec<_> = self.networks().flat_map(|n| n.blocks.iter().map(|b| b.subnet)).collect();
-        blocks.sort_by_key(|subnet| subnet.network());
+        blocks.order_by_key(|subnet| subnet.network());
         for pair in blocks.windows(2) {
             if pair[0].broadcast() >= pair[1].network() {
                 problems.push(format!("subnets {} and {} overlap", pair[0], pair[1]));

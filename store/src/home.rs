@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::Home;
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::VolumeGroup;
@@ -41,7 +42,7 @@ impl State {
         let gone = known.filter(|home| home.sources.iter().any(|source| is_mounted(source)));
         let homes = tasks.chain(gone.map(|home| (home.at, home.node)));
         let mut homes: Vec<_> = homes.filter(|(at, _)| *at < before).collect();
-        homes.sort_unstable_by(|one, other| other.cmp(one));
+        homes.order_by(|one, other| other.cmp(one));
         homes.into_iter().find_map(|(_, node)| self.host_of(node))
     }
 

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 
 use crate::limits::HOST_ROUTES_MAX;
 use crate::network::{Network, overlap};
+use crate::sort::SortExt;
 
 /// Addresses that a host uses to reach other machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,13 +27,13 @@ impl HostNetwork {
     #[must_use]
     pub fn new(mut routes: Vec<IpNet>, resolvers: Vec<IpAddr>, gateways: Vec<IpAddr>) -> Self {
         routes.retain(|net| net.prefix_len() > 0 && is_on_others(net.network()));
-        routes.sort_by_key(|net| (net.prefix_len(), *net));
+        routes.order_by_key(|net| (net.prefix_len(), *net));
         routes.dedup();
         routes.truncate(HOST_ROUTES_MAX);
-        routes.sort();
+        routes.order();
         let sorted = |mut addresses: Vec<IpAddr>| {
             addresses.retain(|address| is_on_others(*address));
-            addresses.sort();
+            addresses.order();
             addresses.dedup();
             addresses
         };

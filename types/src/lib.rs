@@ -5,6 +5,7 @@
 
 pub mod id;
 pub mod limits;
+pub mod sort;
 pub mod table;
 pub mod units;
 

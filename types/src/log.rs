@@ -7,6 +7,7 @@ use regex::Regex;
 
 use crate::TimestampMs;
 use crate::parse::{parse_bytes, parse_duration, parse_go_bool};
+use crate::sort::SortExt;
 use crate::spec::LogDriver;
 use crate::template;
 
@@ -147,7 +148,7 @@ pub fn problems(driver: &LogDriver) -> Vec<(&'static str, String)> {
         let is_own = own.iter().any(|options| options.contains(&key.as_str()));
         if !is_own && !COMMON.contains(&key.as_str()) {
             let mut allowed: Vec<&str> = own.iter().flat_map(|options| options.iter().copied()).chain(COMMON).collect();
-            allowed.sort_unstable();
+            allowed.order();
             let allowed = allowed.join(", ");
             found.push((
                 "log-opt",

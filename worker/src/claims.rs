@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::device::is_class;
 use rswarm_types::node::GenericResource;
+use rswarm_types::sort::CollectExt;
 
 /// Prefix of the environment variables for generic resources, as in Docker.
 const PREFIX: &str = "DOCKER_RESOURCE_";
@@ -54,7 +55,7 @@ pub fn claims(
         let variable = variable(kind);
         let all = has.iter().find(|resource| resource.kind == *kind).map_or(&[][..], |resource| &resource.names);
         let taken = others.iter().flatten().filter_map(|text| text.strip_prefix(&variable)?.strip_prefix('='));
-        let taken: BTreeSet<&str> = taken.flat_map(|names| names.split(',')).collect();
+        let taken: BTreeSet<&str> = taken.flat_map(|names| names.split(',')).collect_tree();
         let free = all.iter().filter(|name| !taken.contains(name.as_str()));
         let names: Vec<String> = free.take(usize::try_from(*count).unwrap_or(usize::MAX)).cloned().collect();
         if is_class(kind) && (names.len() as u64) < *count {

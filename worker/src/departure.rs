@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rswarm_types::TaskId;
 use rswarm_types::session::Leaving;
+use rswarm_types::sort::CollectExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::host::{Host, StopSignal, VolumeRemoval};
@@ -90,7 +91,7 @@ impl Worker {
         let own = self.standings();
         let of_cluster = |host: &Arc<dyn Host>| {
             let all = host.containers().into_iter();
-            all.filter(|(id, _)| !own.contains_key(id)).collect::<BTreeMap<TaskId, Container>>()
+            all.filter(|(id, _)| !own.contains_key(id)).collect_tree::<BTreeMap<TaskId, Container>>()
         };
         let running = |host: &Arc<dyn Host>| -> BTreeSet<TaskId> {
             of_cluster(host).into_iter().filter(|(_, c)| c.is_running()).map(|(id, _)| id).collect()

@@ -19,6 +19,7 @@ use rswarm_types::examination::{
     DiskProbe, Examination, ExaminePeer, ExamineRequest, FastPathState, ManagerReach, NamesProbe, PathProbe,
 };
 use rswarm_types::limits::GOSSIP_PORT;
+use rswarm_types::sort::SortExt;
 use rswarm_types::units::TimestampMs;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -199,7 +200,7 @@ fn measure(folder: &Path) -> io::Result<DiskProbe> {
         (Err(error), _) => return Err(error),
         (Ok(()), removed) => removed?,
     }
-    times.sort_unstable();
+    times.order();
     let median = times.get(times.len() / 2).copied().unwrap_or_default();
     Ok(DiskProbe {
         path: folder.display().to_string(),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use rswarm_image::ImageConfig;
 use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Protocol;
 use rswarm_types::standalone::link_parts;
 use rswarm_types::task::Attachment;
@@ -50,7 +51,7 @@ fn ports(task: &AssignedTask, image: &ImageConfig) -> Vec<(u16, Protocol)> {
     };
     let mut all: Vec<(u16, Protocol)> = image.exposed_ports.iter().chain(&task.host.exposed).filter_map(read).collect();
     all.extend(task.spec.endpoint.ports.iter().map(|port| (port.target, port.protocol)));
-    all.sort_by_key(|(number, protocol)| (*protocol != Protocol::Tcp, protocol.to_string(), *number));
+    all.order_by_key(|(number, protocol)| (*protocol != Protocol::Tcp, protocol.to_string(), *number));
     all.dedup();
     all
 }

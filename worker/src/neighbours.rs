@@ -10,6 +10,7 @@ use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_image::{ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
 use rswarm_types::NodeId;
+use rswarm_types::sort::SortExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -57,7 +58,7 @@ impl Neighbours for OtherNodes {
 /// Returns the managers in the order in which to ask them. The order depends only on the part, so that all nodes ask
 /// the same manager first, which then knows who has the part.
 fn in_turn(mut managers: Vec<SocketAddr>, part: &str) -> Vec<SocketAddr> {
-    managers.sort();
+    managers.order();
     if !managers.is_empty() {
         let sum: usize = part.bytes().map(usize::from).sum();
         let first = sum % managers.len();

@@ -7,6 +7,7 @@ use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
 use rswarm_types::network::{Addresses, SubnetBlock};
 use rswarm_types::parse::network::is_exclusive;
 use rswarm_types::parse::parse_publish;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Mount, NetworkAttachment, PortConfig, PublishMode};
 use rswarm_types::task::swarm_labels;
 use rswarm_types::units::TimestampMs;
@@ -216,7 +217,7 @@ pub fn standalone_view(
     shown.service.clear();
     let exclusive = record.spec.task.networks.iter().map(|n| &n.target).filter(|target| is_exclusive(target));
     shown.networks.extend(exclusive.cloned());
-    shown.networks.sort();
+    shown.networks.order();
     shown.networks.dedup();
     (shown.state, shown.status) = state_words(standing, now).unwrap_or((shown.state, shown.status));
     if standing.phase != Phase::Running {
@@ -255,7 +256,7 @@ fn network_names(task: &AssignedTask, networks: &Table<AssignedNetwork>) -> Vec<
         is_named || (network.ingress && !task.ingress.is_empty())
     };
     let mut names: Vec<String> = networks.iter().filter(wanted).map(|network| network.name.clone()).collect();
-    names.sort();
+    names.order();
     names
 }
 

@@ -9,6 +9,7 @@ use rswarm_api::pb::build_cache_location::Location;
 use rswarm_api::pb::channel_message::Message;
 use rswarm_api::pb::open_channel::{CacheBlob, Wants};
 use rswarm_image::{Bundle, Digest, Layer, Reference};
+use rswarm_types::sort::CollectExt;
 
 use super::listing::{self, Entry, VERSION};
 use super::{CachedStep, lock};
@@ -37,7 +38,7 @@ impl UsedSteps {
     /// Describes the steps. `image` has the layers of the build's target.
     pub fn list(&self, image: &[Layer]) -> Vec<pb::BuildCachedStep> {
         // A step with `COPY --link` has the same key in several stages, so the layers below it do not count.
-        let in_image: BTreeSet<Digest> = image.iter().map(|layer| layer.id().diff_id).collect();
+        let in_image: BTreeSet<Digest> = image.iter().map(|layer| layer.id().diff_id).collect_tree();
         let describe = |(key, step): (&Digest, &CachedStep)| pb::BuildCachedStep {
             key: key.to_string(),
             diff_id: step.layer.id().diff_id.to_string(),
@@ -74,7 +75,7 @@ pub async fn write(
     parts: &[Part],
 ) -> Result<Vec<pb::BuildBlob>> {
     let mut layers: BTreeMap<Digest, Layer> =
-        parts.iter().flat_map(|part| &part.layers).map(|layer| (layer.id().diff_id, layer.clone())).collect();
+        parts.iter().flat_map(|part| &part.layers).map(|layer| (layer.id().diff_id, layer.clone())).collect_tree();
     let mut manifests = Vec::new();
     for export in exports {
         let location = export.location.as_ref().ok_or_else(|| Failure::invalid("--cache-to needs a location"))?;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use rswarm_api::pb;
 use rswarm_image::{Blob, Digest};
+use rswarm_types::sort::CollectExt;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -117,7 +118,7 @@ pub fn read_config(json: &[u8], layers: usize) -> Result<Listing> {
         let other: String = other.version.chars().take(40).collect();
         return Err(Failure::new(format!("rswarm {other} has written it, but this node runs {VERSION}")));
     }
-    let positions: BTreeMap<Digest, usize> = rootfs.diff_ids.into_iter().flatten().zip(0..layers).collect();
+    let positions: BTreeMap<Digest, usize> = rootfs.diff_ids.into_iter().flatten().zip(0..layers).collect_tree();
     let find = |entry: Entry| match positions.get(&entry.diff_id) {
         Some(position) => Ok((entry.key, (entry, *position))),
         None => Err(Failure::new(format!("it is damaged: layer {} is missing", entry.diff_id.short()))),

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rswarm_api::pb;
 use rswarm_image::{Digest, ImageStore, Layer, LayerId};
+use rswarm_types::sort::SortExt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -139,7 +140,7 @@ impl Cache {
         let of_images = self.images.layers_of_images();
         let mut steps: Vec<_> = lock(&self.steps).iter().map(|(key, step)| (*key, step.clone())).collect();
         // If several records have the same layer, its size counts for the one that is removed last.
-        steps.sort_by_key(|(_, (_, usage))| Reverse(usage.last_used));
+        steps.order_by_key(|(_, (_, usage))| Reverse(usage.last_used));
         let mut counted = BTreeSet::new();
         let mut records = self.folder_records();
         for (key, (layer, usage)) in steps {
@@ -148,7 +149,7 @@ impl Cache {
             records.push(pb::BuildCacheRecord { is_shared, ..usage.record(key, "regular", size) });
         }
         // The steps of a build have the same time of use. Later ones go first, because they need the earlier ones.
-        records.sort_by_key(|record| (record.last_used, Reverse(record.created)));
+        records.order_by_key(|record| (record.last_used, Reverse(record.created)));
         records
     }
 

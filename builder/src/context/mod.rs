@@ -19,6 +19,7 @@ use rswarm_api::pb::open_channel::{ReadFolder, Wants};
 use rswarm_dockerfile::limits::FILE_BYTES;
 use rswarm_dockerfile::{Action, CopySource, GitUrl, Mount, Patterns, Plan, Sharing, Source, with_line_feeds};
 use rswarm_image::{LayerWriter, Merged, is_archive};
+use rswarm_types::sort::SortExt;
 use tokio::sync::OnceCell;
 
 use crate::build::Build;
@@ -88,7 +89,7 @@ fn used_paths(plan: &Plan, name: &str) -> Vec<String> {
     let path =
         |(_, path)| clean(path).into_iter().take_while(|part| !part.contains("**")).collect::<Vec<_>>().join("/");
     let mut paths: Vec<String> = used.map(path).collect();
-    paths.sort();
+    paths.order();
     paths.dedup();
     if paths.iter().any(String::is_empty) { Vec::new() } else { paths }
 }

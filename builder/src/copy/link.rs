@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use rswarm_dockerfile::Copy;
 use rswarm_image::{Digest, Kind, Merged};
+use rswarm_types::sort::CollectExt;
 
 use super::write::Input;
 use crate::key::Key;
@@ -34,7 +35,7 @@ pub fn surroundings(
         }
     }
     // One source could write through a link that another one has brought.
-    if names.iter().collect::<BTreeSet<_>>().len() < names.len() {
+    if names.iter().collect_tree::<BTreeSet<_>>().len() < names.len() {
         return Ok(None);
     }
     let below = Merged::open(below)?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use rswarm_client::now_ns;
 use rswarm_dockerfile::{Patterns, has_wildcards, matches_name};
 use rswarm_image::{Digest, Hasher, Kind, Member, Merged, MergedFile};
+use rswarm_types::sort::SortExt;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::clean;
@@ -107,7 +108,7 @@ fn expand(files: &Merged, parts: &[&str], is_deep: bool) -> io::Result<Vec<PathB
                 next.extend(names.map(|name| path.join(name)));
             }
         }
-        next.sort();
+        next.order();
         next.dedup();
         paths = next;
     }

@@ -11,6 +11,7 @@ use rswarm_api::pb::open_channel::Wants;
 use rswarm_dockerfile::{Access, Mount, Run};
 use rswarm_image::Digest;
 use rswarm_runtime::{MountSource, PlannedMount, UserMap};
+use rswarm_types::sort::SortExt;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
@@ -93,7 +94,7 @@ impl Mounts {
             mounts.add(stages, number, mount, answer).await?;
         }
         // Outer mounts come first, so that they do not hide inner ones.
-        mounts.planned.sort_by_key(|mount| mount.target.matches('/').count());
+        mounts.planned.order_by_key(|mount| mount.target.matches('/').count());
         Ok(mounts)
     }
 

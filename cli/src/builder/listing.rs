@@ -12,6 +12,7 @@ use bytes::Bytes;
 use rswarm_api::pb::ContextEntry;
 use rswarm_api::pb::open_channel::ReadFolder;
 use rswarm_dockerfile::{Patterns, has_wildcards, matches_name};
+use rswarm_types::sort::SortExt;
 use rustix::fs::{lgetxattr, llistxattr};
 
 /// Maximum number of symlinks on the way to a file, as in the kernel.
@@ -193,7 +194,7 @@ impl Walk<'_> {
 fn sorted_entries(folder: &Path) -> io::Result<Vec<(OsString, DirEntry)>> {
     let named = fs::read_dir(folder)?.map(|entry| entry.map(|entry| (entry.file_name(), entry)));
     let mut entries = named.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+    entries.order_by(|(a, _), (b, _)| a.cmp(b));
     Ok(entries)
 }
 

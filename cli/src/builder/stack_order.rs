@@ -8,6 +8,7 @@ use rswarm_dockerfile::{Options, Planned, plan};
 use rswarm_stack::{Build, SERVICE_CONTEXT};
 use rswarm_types::constraint::go_arch;
 use rswarm_types::parse::ImageName;
+use rswarm_types::sort::CollectExt;
 
 /// The builds that a build waits for, by the names of their images.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,7 +27,7 @@ impl Needs {
             let service = source.strip_prefix(SERVICE_CONTEXT)?;
             Some((name.clone(), ImageName::of(&all.iter().find(|other| other.service == service)?.image)))
         });
-        let contexts: BTreeMap<String, ImageName> = contexts.collect();
+        let contexts: BTreeMap<String, ImageName> = contexts.collect_tree();
         let own = ImageName::of(&build.image);
         let builder_of = |reference: String| {
             let wanted = ImageName::of(&reference);

@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use rswarm_node::{CONFIG_FILE, ConfigProblem, check_config};
+use rswarm_types::sort::CollectExt;
 use serde_json::{Map, Value};
 
 use crate::args::image_from::Import;
@@ -103,7 +104,7 @@ fn write(path: &Path, text: &str) -> std::io::Result<()> {
 fn convert(given: &Map<String, Value>, known: &str) -> Converted {
     let mut converted = Converted::default();
     // Sort the settings by name, so that `log-driver` comes before `log-opts`.
-    for (key, value) in given.iter().collect::<BTreeMap<_, _>>() {
+    for (key, value) in given.iter().collect_tree::<BTreeMap<_, _>>() {
         let (name, value) = match (key.as_str(), value) {
             ("debug", Value::Bool(true)) => ("log-level", Value::from("debug")),
             ("log-level", Value::String(level)) if level == "fatal" => ("log-level", Value::from("error")),

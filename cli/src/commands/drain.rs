@@ -6,6 +6,7 @@ use std::time::Duration;
 use rswarm_api::pb::drained_volumes::Fate;
 use rswarm_api::{Wire, pb};
 use rswarm_types::ServiceId;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::task::{Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -92,7 +93,7 @@ async fn left_data(client: &Client, name: &str, plan: &pb::DrainPlan) -> Result<
     let node = node_named(client, name).await?.node;
     let all: Vec<_> = nodes(client).await?.into_iter().map(|view| view.node).collect();
     let bound = plan.groups.iter().filter(|group| is_bound(group));
-    let bound: BTreeSet<&String> = bound.flat_map(|group| &group.volumes).collect();
+    let bound: BTreeSet<&String> = bound.flat_map(|group| &group.volumes).collect_tree();
     let mut warnings = Vec::new();
     for view in services(client).await?.iter().filter(|view| view.service.spec.data().next().is_some()) {
         let request = pb::ListTasksRequest { service: view.service.id.to_string(), ..Default::default() };
@@ -180,7 +181,7 @@ const IS_DRAINED: &str = " is drained";
 async fn until_replaced(client: &Client, ended: &[Task]) -> Result<()> {
     let was_moved = |task: &&Task| matches!(task.slot, Slot::Number(_)) && task.desired_reason.contains(IS_DRAINED);
     let moved: BTreeSet<(ServiceId, Slot)> =
-        ended.iter().filter(was_moved).map(|task| (task.service, task.slot)).collect();
+        ended.iter().filter(was_moved).map(|task| (task.service, task.slot)).collect_tree();
     let deadline = Instant::now() + REPLACED_WITHIN;
     loop {
         let list = client.read(pb::ListTasksRequest::default(), async |mut c, r| c.list_tasks(r).await).await?;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _};
 use rswarm_api::pb;
+use rswarm_types::sort::SortExt;
 use tonic::Streaming;
 
 use crate::args::image::{History, InspectImages, Save, Tag};
@@ -147,6 +148,6 @@ pub async fn tags_of(client: &Client, repository: &str) -> Result<Vec<String>> {
     let images = client.node(pb::Empty {}, async |mut c, r| c.list_images(r).await).await?.images;
     let is_its = |tag: &String| tag.rsplit_once(':').is_some_and(|(name, _)| name == render::image_name(repository));
     let mut tags: Vec<String> = images.into_iter().flat_map(|image| image.tags).filter(is_its).collect();
-    tags.sort();
+    tags.order();
     if tags.is_empty() { Err(Error::NotFound(format!("no such image: {repository}"))) } else { Ok(tags) }
 }

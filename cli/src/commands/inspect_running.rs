@@ -9,6 +9,7 @@ use rswarm_api::Wire;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::pb::{self, ContainerUsage, ProcessesOrder, UsageOrder};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, Protocol};
 
 use super::container::{TASKS, each};
@@ -106,7 +107,7 @@ fn news(call: ContainerCall) -> impl Stream<Item = Result<ContainerUsage>> + Sen
 pub async fn port(client: &Client, args: Port) -> Result<()> {
     let ports = ask(client, &args.container, What::Ports(pb::PortsOrder {})).await?;
     let mut ports: Vec<PortConfig> = Wire::from_pb(ports)?;
-    ports.sort_by_key(|port| (port.target, port.protocol.to_string()));
+    ports.order_by_key(|port| (port.target, port.protocol.to_string()));
     let wanted = args.port.as_deref().map(read_port).transpose()?;
     let mut is_found = false;
     for port in ports {

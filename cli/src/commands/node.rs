@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NodeSpec, Role};
 use rswarm_types::task::Task;
 use tokio::time::{Instant, sleep};
@@ -225,7 +226,7 @@ async fn ps(client: &Client, args: Ps) -> Result<()> {
             Err(error) => missing.push(error),
         }
     }
-    tasks.sort_by_key(|task| task.id);
+    tasks.order_by_key(|task| task.id);
     tasks.dedup_by_key(|task| task.id);
     let (nodes, filters) = names_for(client, &filters, &render::task::NODE_FILTERS).await?;
     let shown = render::task::Shown::new(&args.tasks, &nodes);

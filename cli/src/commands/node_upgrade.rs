@@ -5,6 +5,7 @@ use std::time::Duration;
 use rswarm_api::pb;
 use rswarm_types::NodeId;
 use rswarm_types::node::NodeState;
+use rswarm_types::sort::SortExt;
 
 use super::node::node_named;
 use super::{autolock, cluster, doctor, nodes};
@@ -95,7 +96,7 @@ async fn chosen(client: &Client, names: &[String]) -> Result<Vec<NodeView>> {
                 _ => views.push(view),
             }
         }
-        views.sort_by_key(|view| view.node.display_name());
+        views.order_by_key(|view| view.node.display_name());
     }
     Ok(views)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_api::pb;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ANONYMOUS_LABEL;
 
 use super::{build, network, volume};
@@ -38,7 +39,7 @@ impl Chosen {
     }
 
     fn takes(&self, labels: impl IntoIterator<Item = (String, String)>, created_at_ms: u64) -> bool {
-        let labels: BTreeMap<String, String> = labels.into_iter().collect();
+        let labels: BTreeMap<String, String> = labels.into_iter().collect_tree();
         self.until.is_none_or(|until| created_at_ms.saturating_mul(1_000_000) < until)
             && self.filters.labels("label", &labels)
             && (!self.filters.has("label!") || !self.filters.labels("label!", &labels))

@@ -1,6 +1,7 @@
 //! The `service` commands that show or remove services.
 
 use rswarm_api::{Wire, pb};
+use rswarm_types::sort::SortExt;
 use rswarm_types::task::Task;
 
 use super::{names_for, networks, placement, service_change, service_logs, service_named, services};
@@ -70,7 +71,7 @@ async fn ps(client: &Client, args: Ps) -> Result<()> {
             Err(error) => missing.push(error),
         }
     }
-    tasks.sort_by_key(|task| task.id);
+    tasks.order_by_key(|task| task.id);
     tasks.dedup_by_key(|task| task.id);
     if missing.len() < args.services.len() {
         let (nodes, filters) = names_for(client, &filters, &render::task::FILTERS).await?;

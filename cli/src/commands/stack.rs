@@ -14,6 +14,7 @@ use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::node::Node;
 use rswarm_types::parse::with_tag;
 use rswarm_types::payload::PayloadKind;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, ServiceId};
@@ -101,7 +102,7 @@ fn with_files<T>(
     let files = args.compose_file.iter().map(compose_file).collect::<Result<Vec<_>>>()?;
     // Skip variables that are not valid UTF-8, because `${…}` can only insert text.
     let env: BTreeMap<String, String> =
-        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect();
+        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect_tree();
     let input = Input {
         name,
         files: &files,

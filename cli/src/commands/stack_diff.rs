@@ -7,6 +7,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::command::Fate;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::volume::VolumeSettings;
 
 use super::networks;
@@ -67,7 +68,7 @@ pub async fn show(client: &Client, change: pb::StackChange) -> Result<bool> {
         };
         services.push((name, spec(before), spec(after)));
     }
-    services.sort_by(|a, b| a.0.cmp(&b.0));
+    services.order_by(|a, b| a.0.cmp(&b.0));
     for (name, before, after) in &services {
         text.push_str(&service_lines(name, before.as_ref(), after.as_ref()));
     }

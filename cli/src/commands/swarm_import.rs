@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use rswarm_api::{Wire, pb};
 use rswarm_docker_api::swarm_import::{Objects, Plan};
 use rswarm_types::payload::{Payload, PayloadKind};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::{NetworkId, ServiceId};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -68,9 +69,10 @@ async fn read(from: &str) -> Result<Plan> {
 
 /// Removes objects from the plan if the cluster already uses their names. Returns these names.
 async fn leave_out_known(client: &Client, plan: &mut Plan) -> Result<Vec<String>> {
-    let networks: BTreeSet<String> = networks(client).await?.into_values().map(|network| network.spec.name).collect();
+    let networks: BTreeSet<String> =
+        networks(client).await?.into_values().map(|network| network.spec.name).collect_tree();
     let services: BTreeSet<String> =
-        services(client).await?.iter().map(|view| view.service.spec.name.clone()).collect();
+        services(client).await?.iter().map(|view| view.service.spec.name.clone()).collect_tree();
     let configs = names(client, PayloadKind::Config).await?;
     let mut known = Vec::new();
     let mut is_new = |kind: &str, name: &String, there: &BTreeSet<String>| {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::pb;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::validate;
 use rswarm_types::volume::{Phase, Purpose, VolumeGroup};
 
@@ -37,7 +38,7 @@ async fn create(client: &Client, args: Create) -> Result<()> {
     args.later.refuse()?;
     let mut problems = Problems::default();
     let labels = problems.labels("--label", &args.label);
-    let options: BTreeMap<String, String> = args.opt.iter().map(|text| option(text)).collect();
+    let options: BTreeMap<String, String> = args.opt.iter().map(|text| option(text)).collect_tree();
     for problem in validate::volume_driver(&args.driver, &options) {
         problems.say(problem);
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::UPDATE_MONITOR_MS;
 use rswarm_types::service::{ROLLED_BACK, Service, UpdateState, UpdateStatus};
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Dependency, ServiceMode, ServiceSpec};
 use rswarm_types::task::{ON_LOST_NODE, Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -326,7 +327,7 @@ fn slots<'a>(view: &ServiceView, tasks: &'a [Task]) -> BTreeMap<Slot, SlotView<'
     let mut slots: BTreeMap<Slot, SlotView<'a>> = BTreeMap::new();
     let mut present: Vec<&Task> = tasks.iter().filter(|t| t.spec_version == view.service.spec_version).collect();
     // The last task of a slot wins: tasks that should run come after others, and newer tasks after older ones.
-    present.sort_by_key(|t| (t.desired <= DesiredState::Running, t.created, t.meta.created_at, t.id));
+    present.order_by_key(|t| (t.desired <= DesiredState::Running, t.created, t.meta.created_at, t.id));
     for task in present {
         let error = task.status.error.as_str();
         let earlier = slots.get(&task.slot).map_or("", |slot| slot.error);
@@ -414,7 +415,7 @@ fn bars(view: &ServiceView, slots: &BTreeMap<Slot, SlotView<'_>>, total: u64, no
 /// remain. It gets a free number, because `5/3` would look like a mistake.
 fn numbers<'a>(slots: impl Iterator<Item = &'a Slot> + Clone, total: u64) -> impl Iterator<Item = u64> {
     let number = |slot: &Slot| if let Slot::Number(number) = slot { *number } else { 0 };
-    let own: BTreeSet<u64> = slots.clone().map(number).filter(|number| *number <= total).collect();
+    let own: BTreeSet<u64> = slots.clone().map(number).filter(|number| *number <= total).collect_tree();
     let mut free = (1..=total).filter(|number| !own.contains(number)).collect::<Vec<_>>().into_iter();
     slots.map(number).map(move |number| if number <= total { number } else { free.next().unwrap_or(number) })
 }

@@ -7,6 +7,7 @@ use rswarm_types::TimestampMs;
 use rswarm_types::limits::STOP_GRACE_MS;
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{UpdateState, UpdateStatus};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FailureAction, UpdateConfig};
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA, WAITS_FOR_SERVICES};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -187,7 +188,7 @@ fn ends_again_and_again(view: &ServiceView, slot: Slot, tasks: &[&Task], now: Ti
         // If a node lacks disk space for the image, the managers try another node, so such a task does not count.
         .filter(|task| is_short(task) && !task.status.lacks_space)
         .collect();
-    ends.sort_by_key(|task| (task.created, task.id));
+    ends.order_by_key(|task| (task.created, task.id));
     let mut next = now;
     let in_a_row = ends.iter().rev().take_while(|task| {
         let is_near = next.since(task.status.at) < RECENT;

@@ -1,6 +1,7 @@
 //! The output of `builder du`.
 
 use rswarm_api::pb;
+use rswarm_types::sort::SortExt;
 use rswarm_types::units::TimestampMs;
 
 use crate::human::{ago, ellipsis, size};
@@ -13,7 +14,7 @@ const DESCRIPTION_MAX: usize = 60;
 /// Returns the records, with the most recently used first.
 pub fn listing(records: &[pb::BuildCacheRecord], now: TimestampMs) -> Listing {
     let mut sorted: Vec<&pb::BuildCacheRecord> = records.iter().collect();
-    sorted.sort_by_key(|record| std::cmp::Reverse(record.last_used));
+    sorted.order_by_key(|record| std::cmp::Reverse(record.last_used));
     let since = |time_ns: u64| ago(TimestampMs(time_ns / 1_000_000), now);
     let row = |record: &pb::BuildCacheRecord| {
         Object::new()

@@ -6,6 +6,7 @@ use rswarm_api::pb;
 pub use rswarm_docker_api::docker_json::CONTAINER_FILTERS as FILTERS;
 use rswarm_types::TimestampMs;
 use rswarm_types::parse::fits_container;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::MountKind;
 
 use super::{image_name, ports};
@@ -64,7 +65,7 @@ pub fn listing(containers: Vec<pb::Container>, filters: &Filters, shown: Shown) 
             && before.is_none_or(|at| c.created_at < at)
             && since.is_none_or(|at| c.created_at > at)
     });
-    containers.sort_by(|a, b| {
+    containers.order_by(|a, b| {
         let (a, b) = (&a.container, &b.container);
         b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id))
     });

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rswarm_api::pb;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
+use rswarm_types::sort::CollectExt;
 
 use super::{build_cache, image_name};
 use crate::errors::Result;
@@ -58,7 +59,7 @@ impl Sum {
 
 impl Usage {
     fn containers_of(&self, image: &pb::Image) -> usize {
-        let names: BTreeSet<String> = image.tags.iter().map(|tag| image_name(tag)).collect();
+        let names: BTreeSet<String> = image.tags.iter().map(|tag| image_name(tag)).collect_tree();
         let digests =
             |name: &str| image.digests.iter().any(|digest| name.ends_with(digest.rsplit('@').next().unwrap_or(digest)));
         let is_its = |container: &&pb::Container| {

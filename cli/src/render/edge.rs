@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_api::pb::{self, domain_view::State};
 use rswarm_types::TimestampMs;
+use rswarm_types::sort::SortExt;
 
 use crate::human::{ago, duration, listed_second};
 use crate::json::Object;
@@ -11,7 +12,7 @@ use crate::listing::Listing;
 
 /// Returns the domains, sorted by name.
 pub fn domains(mut all: Vec<pb::DomainView>, now: TimestampMs) -> Listing {
-    all.sort_by_key(|view| (view.name.trim_start_matches("http://").to_owned(), view.name.len()));
+    all.order_by_key(|view| (view.name.trim_start_matches("http://").to_owned(), view.name.len()));
     let record = |view: &pb::DomainView| {
         let state = match view.state() {
             State::Serving => "Serving",

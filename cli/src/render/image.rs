@@ -2,6 +2,7 @@
 
 use rswarm_api::pb;
 use rswarm_types::TimestampMs;
+use rswarm_types::sort::SortExt;
 
 use super::image_name;
 use crate::docker_json::{find_image, fits_reference};
@@ -47,7 +48,7 @@ pub fn listing(mut images: Vec<pb::Image>, filters: &Filters, shown: Shown<'_>) 
             && since.is_none_or(|at| image.created_at > at)
             && until.is_none_or(|at| image.created_at.saturating_mul(1_000_000) < at)
     });
-    images.sort_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
+    images.order_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
     let mut records = Vec::new();
     for image in &images {
         for name in names(image) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{FOREVER, RestartCondition, ServiceSpec, format_wait};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
@@ -15,8 +16,8 @@ use crate::visible::one_line;
 /// Returns a line for each slot of a service whose latest data is on this node. `nodes` are all nodes of the cluster.
 pub fn warnings(node: &Node, nodes: &[Node], service: &Service, tasks: &[Task]) -> Vec<String> {
     let mut ran: Vec<&Task> = tasks.iter().filter(|task| task.has_run()).collect();
-    ran.sort_by_key(|task| (task.is_live(), task.running_since));
-    let latest: BTreeMap<Slot, &Task> = ran.into_iter().map(|task| (task.slot, task)).collect();
+    ran.order_by_key(|task| (task.is_live(), task.running_since));
+    let latest: BTreeMap<Slot, &Task> = ran.into_iter().map(|task| (task.slot, task)).collect_tree();
     let name = node.display_name();
     let constraints: Vec<Constraint> =
         service.spec.task.placement.constraints.iter().filter_map(|text| Constraint::parse(text).ok()).collect();

@@ -30,6 +30,7 @@ pub mod volume;
 use std::net::IpAddr;
 
 pub use rswarm_docker_api::docker_json::image_name;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, PublishMode};
 
 /// Returns the image name of a service. As in Docker, it always has a tag, and the default is `latest`.
@@ -43,7 +44,7 @@ pub fn service_image(image: &str) -> String {
 pub fn ports(ports: &[PortConfig], mode: Option<PublishMode>) -> String {
     let mut ports: Vec<&PortConfig> =
         ports.iter().filter(|p| p.published != 0 && mode.is_none_or(|m| m == p.mode)).collect();
-    ports.sort_by_key(|p| (p.protocol, p.address, p.target, p.published));
+    ports.order_by_key(|p| (p.protocol, p.address, p.target, p.published));
     let mut runs: Vec<(PortConfig, u16)> = Vec::new();
     for port in ports {
         match runs.last_mut() {

@@ -4,6 +4,7 @@ use rswarm_types::NetworkId;
 use rswarm_types::id::SHORT_ID_LENGTH;
 use rswarm_types::network::{DEFAULT_BRIDGE, Network};
 use rswarm_types::parse::fits_name;
+use rswarm_types::sort::SortExt;
 
 use crate::docker_json::scope;
 use crate::errors::{Error, Result};
@@ -71,7 +72,7 @@ pub fn listing(
             && filters.labels("label", &spec.labels)
             && filters.any("dangling", |value| matches!(value, "true" | "1") == is_dangling)
     });
-    networks.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+    networks.order_by(|a, b| a.spec.name.cmp(&b.spec.name));
     Ok(Listing {
         headers: &[
             ("ID", "NETWORK ID"),

@@ -1,5 +1,6 @@
 //! The output of `node ls`.
 
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Role;
 
 use crate::errors::Result;
@@ -30,7 +31,7 @@ pub fn listing(mut nodes: Vec<NodeView>, filters: &Filters) -> Result<Listing> {
             // All known nodes have been accepted, because nodes are accepted when they join.
             && filters.equals("membership", "accepted")
     });
-    nodes.sort_by_key(|view| (view.node.display_name(), view.node.id));
+    nodes.order_by_key(|view| (view.node.display_name(), view.node.id));
     Ok(Listing {
         headers: &[
             ("ID", "ID"),

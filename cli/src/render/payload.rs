@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::payload::{Payload, PayloadKind};
+use rswarm_types::sort::SortExt;
 
 use crate::filter::Filters;
 use crate::human::{ago, pretty_time};
@@ -22,7 +23,7 @@ pub fn listing(kind: PayloadKind, mut all: Vec<Payload>, filters: &Filters, now:
             && filters.prefix("id", &payload.id.to_string())
             && filters.labels("label", &payload.spec.labels)
     });
-    all.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+    all.order_by(|a, b| a.spec.name.cmp(&b.spec.name));
     let record = |payload: &Payload| {
         Object::new()
             .with("ID", payload.id.to_string())

@@ -1,6 +1,7 @@
 //! The output of `search`.
 
 use rswarm_api::pb;
+use rswarm_types::sort::SortExt;
 
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
@@ -28,7 +29,7 @@ pub fn listing(mut images: Vec<pb::HubImage>, filters: &Filters, no_trunc: bool)
     images.retain(|image| {
         image.stars >= stars && is("is-official", image.is_official) && is("is-automated", image.is_automated)
     });
-    images.sort_by_key(|image| std::cmp::Reverse(image.stars));
+    images.order_by_key(|image| std::cmp::Reverse(image.stars));
     let ok = |value: bool| if value { "[OK]" } else { "" };
     let record = |image: &pb::HubImage| {
         Object::new()

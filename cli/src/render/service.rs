@@ -1,6 +1,7 @@
 //! The output of `service ls` and `stack services`.
 
 use rswarm_types::id::SHORT_ID_LENGTH;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PublishMode, ServiceMode};
 
 use super::{ports, service_image};
@@ -18,7 +19,7 @@ use crate::view::ServiceView;
 pub fn listing(mut services: Vec<ServiceView>, filters: &Filters) -> Result<Listing> {
     filters.check("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     services.retain(|view| view.passes(filters));
-    services.sort_by(|a, b| a.service.spec.name.cmp(&b.service.spec.name));
+    services.order_by(|a, b| a.service.spec.name.cmp(&b.service.spec.name));
     Ok(Listing {
         headers: &[
             ("ID", "ID"),

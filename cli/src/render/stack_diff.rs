@@ -1,5 +1,6 @@
 //! Compares two specs key by key. The keys have the same names as in `service inspect`.
 
+use rswarm_types::sort::SortExt;
 use serde_json::Value;
 
 use crate::visible::visible;
@@ -63,7 +64,7 @@ fn compare(path: &str, before: &Value, after: &Value, lines: &mut Vec<String>) {
             let keys =
                 |value: &Value| value.as_object().into_iter().flat_map(|map| map.keys().cloned()).collect::<Vec<_>>();
             let mut all = [keys(before), keys(after)].concat();
-            all.sort();
+            all.order();
             all.dedup();
             for key in all {
                 let inner = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };

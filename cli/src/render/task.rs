@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::id::SHORT_ID_LENGTH;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::PublishMode;
 use rswarm_types::task::{Slot, Task};
 
@@ -49,7 +50,7 @@ impl<'a> Shown<'a> {
 pub fn listing(mut tasks: Vec<Task>, filters: &Filters, shown: Shown<'_>) -> Result<Listing> {
     filters.check("desired-state", &["running", "complete", "shutdown", "accepted", "ready", "remove"])?;
     tasks.retain(|task| passes(task, filters, shown));
-    tasks.sort_by_cached_key(|task| {
+    tasks.order_by_cached_key(|task| {
         (task.spec.name.clone(), task.slot, Reverse((task.meta.created_at, task.created, task.id)))
     });
     let mut before: Option<(String, Slot)> = None;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rswarm_api::pb;
 use rswarm_types::parse::fits_name;
+use rswarm_types::sort::SortExt;
 
 use crate::errors::Result;
 use crate::filter::Filters;
@@ -26,7 +27,7 @@ pub fn listing(mut volumes: Vec<pb::Volume>, filters: &Filters, used: &BTreeSet<
             && filters.labels("label", &labels(volume))
             && filters.any("dangling", |value| matches!(value, "true" | "1") != used.contains(&volume.name))
     });
-    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    volumes.order_by(|a, b| a.name.cmp(&b.name));
     Ok(Listing {
         headers: &[
             ("Driver", "DRIVER"),

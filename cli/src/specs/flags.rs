@@ -7,6 +7,7 @@ use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::{
     ParseError, parse_bytes, parse_cpus, parse_duration, parse_label, parse_ratio, parse_user, split_words,
 };
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{
     Healthcheck, LogDriver, Schedule, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, no_entrypoint, parse_wait,
 };
@@ -184,7 +185,7 @@ fn capabilities(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Proble
     container.cap_drop.retain(|name| !added.contains(name));
     for (names, list) in [(added, &mut container.cap_add), (dropped, &mut container.cap_drop)] {
         list.extend(names);
-        list.sort();
+        list.order();
         list.dedup();
     }
 }

@@ -7,6 +7,7 @@ use rswarm_types::parse::{
     parse_placement_pref, parse_publish, parse_ulimit, split_words, with_tag,
 };
 use rswarm_types::payload::PayloadKind;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{FileRef, HostEntry, PortConfig, Protocol, ServiceSpec, share_address};
 use rswarm_types::validate;
 
@@ -102,7 +103,7 @@ fn container(args: &Update, spec: &mut ServiceSpec, around: &Surroundings<'_>, p
     let label_add = ("--container-label-add", args.container_label_add.as_slice());
     labels(&mut container.labels, label_add, &args.container_label_rm, problems);
     let key = |text: &String| text.split('=').next().unwrap_or_default().to_owned();
-    let removed: BTreeSet<String> = args.env_rm.iter().map(key).collect();
+    let removed: BTreeSet<String> = args.env_rm.iter().map(key).collect_tree();
     container.env.retain(|variable| !removed.contains(&key(variable)));
     container.env.extend(problems.each("--env-add", &args.env_add, |text| parse_env(text, around.env)));
     container.env = last_of_each(std::mem::take(&mut container.env));

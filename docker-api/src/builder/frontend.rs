@@ -8,6 +8,7 @@ use rswarm_api::pb::build_cache_location::Location;
 use rswarm_api::pb::build_context::{Folder, Source};
 use rswarm_api::pb::build_output::Output;
 use rswarm_client::{add_cache_export, add_cache_import};
+use rswarm_types::sort::CollectExt;
 use serde_json::Value;
 use tonic::Status;
 
@@ -153,7 +154,7 @@ impl Plan {
         }
         // The client writes the same manifest into the index of each folder.
         let folders = self.request.cache_exports.iter().filter(|it| matches!(it.location, Some(Location::Folder(_))));
-        match folders.map(|export| export.has_all_stages).collect::<BTreeSet<_>>().len() {
+        match folders.map(|export| export.has_all_stages).collect_tree::<BTreeSet<_>>().len() {
             0 | 1 => Ok(()),
             _ => Err(Status::invalid_argument("invalid --cache-to: all folders must have the same mode")),
         }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use rswarm_api::{Wire, pb};
 use rswarm_types::network::{Addresses, LocalNetwork, Network, SubnetBlock};
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{NetworkDriver, NetworkSpec};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, TaskId};
@@ -48,7 +49,7 @@ impl Attached {
             })
         };
         let mut all: Vec<Self> = services.iter().filter_map(one).collect();
-        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all.order_by(|a, b| a.name.cmp(&b.name));
         all
     }
 }
@@ -67,7 +68,7 @@ impl OnNetwork {
     /// about.
     pub fn all(network: NetworkId, containers: &[pb::Container], tasks: &[Task]) -> Vec<Self> {
         let mut all: Vec<Self> = containers.iter().filter_map(|one| Self::of_container(one, network)).collect();
-        let own: BTreeSet<TaskId> = all.iter().map(|place| place.id).collect();
+        let own: BTreeSet<TaskId> = all.iter().map(|place| place.id).collect_tree();
         let others = tasks.iter().filter(|task| !own.contains(&task.id));
         all.extend(others.filter_map(|task| Self::of_task(task, network)));
         all

@@ -7,6 +7,7 @@ use rswarm_types::TimestampMs;
 use rswarm_types::log::DEFAULT_DRIVER;
 use rswarm_types::network::{Addresses, SubnetBlock};
 use rswarm_types::parse::network::is_exclusive;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Healthcheck, PortConfig, PortRange};
 use rswarm_types::standalone::{
     ADDRESS_OPTION, INTERFACE_OPTION, LINK_LOCAL_OPTION, LINKS_OPTION, MAC_OPTION, PRIORITY_OPTION, Standalone,
@@ -170,7 +171,7 @@ fn config(record: &Standalone, image: &Value, exposed: &[String]) -> Config {
     let of_image = image.get("Volumes").and_then(Value::as_object).into_iter().flat_map(|all| all.keys());
     let anonymous = container.mounts.iter().filter(|mount| mount.is_anonymous()).map(|mount| &mount.target);
     let mut volumes: Vec<String> = of_image.chain(anonymous).cloned().collect();
-    volumes.sort();
+    volumes.order();
     volumes.dedup();
     let hostname = if container.hostname.is_empty() { record.id.short() } else { container.hostname.clone() };
     let shown = Object::new()
@@ -212,7 +213,7 @@ fn exposed(record: &Standalone, image: &Value) -> Vec<String> {
         image.get("ExposedPorts").and_then(Value::as_object).into_iter().flat_map(|ports| ports.keys().cloned());
     let published = record.spec.endpoint.ports.iter().map(|port| format!("{}/{}", port.target, port.protocol));
     let mut all: Vec<String> = record.host.exposed.iter().cloned().chain(of_image).chain(published).collect();
-    all.sort();
+    all.order();
     all.dedup();
     all
 }

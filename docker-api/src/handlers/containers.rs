@@ -11,6 +11,7 @@ use rswarm_types::conflict::NameInUse;
 use rswarm_types::host_access::HostAccess;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::signal;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceSpec;
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -115,7 +116,7 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
             && before.is_none_or(|bound| at < bound)
             && since.is_none_or(|bound| at > bound)
     });
-    containers.sort_by(|a, b| {
+    containers.order_by(|a, b| {
         let (a, b) = (&a.container, &b.container);
         b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id))
     });

@@ -9,6 +9,7 @@ use http::StatusCode;
 use http_body_util::BodyExt as _;
 use rswarm_api::{Reason, pb};
 use rswarm_client::{Daemon, reference};
+use rswarm_types::sort::SortExt;
 use serde_json::Value;
 use tonic::{Code, Status, Streaming};
 
@@ -74,7 +75,7 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
         pb::Image { tags, ..image.clone() }
     };
     let mut wanted: Vec<pb::Image> = images.iter().filter(passes).map(named).collect();
-    wanted.sort_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
+    wanted.order_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
     let layers = if asked.is("shared-size") { Some(Layers::read(engine, &images).await?) } else { None };
     let shared = |image: &pb::Image| layers.as_ref().map(|layers| layers.shared(&image.id));
     let listed = |image| image_listed(image, users(&containers, &images, image), shared(image));
@@ -187,7 +188,7 @@ pub async fn push(engine: &Engine, asked: &Request, name: &str) -> Result<Respon
         _ => vec![format!("{repository}:{tag}")],
     };
     names.retain(|name| find_image(&images, name).is_some());
-    names.sort();
+    names.order();
     let missing =
         || ApiError::not_found(format!("An image does not exist locally with the tag: {}", image_name(repository)));
     let (first, others) = names.split_first().ok_or_else(missing)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_api::pb;
 use rswarm_client::reference;
+use rswarm_types::sort::CollectExt;
 use tonic::Code;
 
 use crate::answer::ApiError;
@@ -35,7 +36,7 @@ impl Layers {
 
     /// Returns the size of all layers in bytes. A shared layer counts once.
     pub fn total(&self) -> u64 {
-        self.0.values().flatten().collect::<BTreeMap<_, _>>().into_values().sum()
+        self.0.values().flatten().collect_tree::<BTreeMap<_, _>>().into_values().sum()
     }
 }
 

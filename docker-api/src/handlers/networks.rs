@@ -9,6 +9,7 @@ use rswarm_client::reference;
 use rswarm_types::conflict::{NameInUse, NetworkInUse};
 use rswarm_types::network::{DEFAULT_BRIDGE, LocalNetwork, Network, without_cluster};
 use rswarm_types::parse::fits_name;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{NetworkAttachment, NetworkDriver};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, Refusal};
@@ -100,7 +101,7 @@ async fn running(engine: &Engine) -> Result<Vec<pb::Container>, ApiError> {
 /// Returns the networks that services or containers use.
 async fn used(engine: &Engine, local: &[LocalNetwork]) -> Result<BTreeSet<NetworkId>, ApiError> {
     let mut used: BTreeSet<NetworkId> =
-        local.iter().filter(|one| !one.users.is_empty()).map(|one| one.network.id).collect();
+        local.iter().filter(|one| !one.users.is_empty()).map(|one| one.network.id).collect_tree();
     let services = services(engine).await.unwrap_or_default();
     let targets = services.iter().flat_map(|view| &view.service.spec.task.networks);
     used.extend(targets.filter_map(|attachment| attachment.target.parse::<NetworkId>().ok()));

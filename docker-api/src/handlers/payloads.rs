@@ -10,6 +10,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::PayloadId;
 use rswarm_types::command::NewPayload;
 use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec};
+use rswarm_types::sort::CollectExt;
 
 use crate::answer::{ApiError, Response, empty, json, ok};
 use crate::docker_json::payload;
@@ -88,7 +89,7 @@ pub(crate) fn read(given: SecretSpec, kind: PayloadKind) -> Result<Given, ApiErr
         other => return Err(ApiError::invalid(format!("invalid template driver \"{other}\": must be golang"))),
     };
     let bytes = decoded(&given.data.unwrap_or_default())?;
-    let labels: BTreeMap<String, String> = given.labels.unwrap_or_default().into_iter().collect();
+    let labels: BTreeMap<String, String> = given.labels.unwrap_or_default().into_iter().collect_tree();
     Ok(Given {
         spec: PayloadSpec { kind, name: given.name.unwrap_or_default(), labels },
         content: (!bytes.is_empty()).then(|| Content { bytes: bytes.into(), is_template }),

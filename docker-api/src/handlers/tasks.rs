@@ -7,6 +7,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_client::reference;
 use rswarm_types::ServiceId;
 use rswarm_types::service::Service;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::{Slot, Task};
 
@@ -58,7 +59,7 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
         None => all(engine).await?,
     };
     let services: BTreeMap<ServiceId, Service> =
-        views.into_iter().map(|view| (view.service.id, view.service)).collect();
+        views.into_iter().map(|view| (view.service.id, view.service)).collect_tree();
     let list = engine.daemon.read(request, |mut c, r| async move { c.list_tasks(r).await }).await?;
     let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
     // The filters for services and nodes accept names as well as ids.

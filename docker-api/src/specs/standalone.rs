@@ -10,6 +10,7 @@ use rswarm_types::host_access::HostAccess;
 use rswarm_types::network::Addresses;
 use rswarm_types::parse::network::is_exclusive;
 use rswarm_types::parse::{ParseError, parse_host, parse_tmpfs, parse_volume};
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
     ContainerSpec, Healthcheck, LogDriver, Mount, MountKind, NetworkAttachment, PortConfig, PortRange, Privileges,
@@ -52,7 +53,7 @@ pub fn standalone_spec(name: &str, mac: &str, mut given: ContainerCreateBody) ->
     let mut privileges = Privileges::default();
     let access = host_access(&given, &mut host, &mut privileges)?;
     let endpoints = given.networking_config.take().and_then(|config| config.endpoints_config).unwrap_or_default();
-    let endpoints: BTreeMap<String, EndpointSettings> = endpoints.into_iter().collect();
+    let endpoints: BTreeMap<String, EndpointSettings> = endpoints.into_iter().collect_tree();
     let mut networks = networks(host.network_mode.as_deref().unwrap_or_default(), endpoints)?;
     if given.network_disabled == Some(true) {
         networks = vec![NetworkAttachment { target: "none".into(), ..NetworkAttachment::default() }];
@@ -185,7 +186,7 @@ fn links(given: Option<Vec<String>>) -> Vec<String> {
         format!("{container}:{}", name.rsplit('/').next().unwrap_or(name))
     };
     let mut all: Vec<String> = given.unwrap_or_default().into_iter().map(read).collect();
-    all.sort();
+    all.order();
     all.dedup();
     all
 }
@@ -360,7 +361,7 @@ pub fn exposed_port(text: &str) -> Read<PortConfig> {
 /// Reads port bindings such as `{"80/tcp": [{"HostIp": "", "HostPort": "8080"}]}`.
 fn ports(given: PortMap) -> Read<Vec<PortConfig>> {
     let mut ports = Vec::new();
-    for (target, bindings) in given.into_iter().collect::<BTreeMap<_, _>>() {
+    for (target, bindings) in given.into_iter().collect_tree::<BTreeMap<_, _>>() {
         let port = exposed_port(&target)?;
         // As in Docker, a port without any binding is published on a free port.
         let bindings = bindings.filter(|all| !all.is_empty()).unwrap_or_else(|| vec![PortBinding::default()]);

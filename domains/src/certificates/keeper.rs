@@ -9,6 +9,7 @@ use futures::stream::FuturesUnordered;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::edge::certificate::{EdgeChange, ManagedCertificate};
+use rswarm_types::sort::CollectExt;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
@@ -34,7 +35,7 @@ pub async fn keep(cluster: &dyn Cluster, authority: &dyn Authority) {
     loop {
         let ((state, edge), now) = (cluster.view(), cluster.wall());
         let names: BTreeSet<&String> =
-            edge.routing.sources.keys().chain(state.certificates().map(|c| &c.name)).collect();
+            edge.routing.sources.keys().chain(state.certificates().map(|c| &c.name)).collect_tree();
         let facts = if names.is_empty() { Facts::default() } else { Facts::of(&state) };
         begun.retain(|at| now.since(*at) < MINUTE);
         schedules.retain(|name, _| names.contains(name));

@@ -9,6 +9,7 @@ use rswarm_types::edge::certificate::{Backoff, INTERNAL, Issued, ManagedCertific
 use rswarm_types::edge::settings::AcmeSpec;
 use rswarm_types::edge::table::{EdgeStatus, PortState};
 use rswarm_types::level::ACME_LIMITS_LEVEL;
+use rswarm_types::sort::SortExt;
 
 use super::{AcmeError, ErrorKind, Offer, Window};
 use crate::routes::Source;
@@ -84,7 +85,7 @@ impl Facts {
         let settings = state.cluster().map(|cluster| cluster.spec.edge.acme.clone()).unwrap_or_default();
         let records = state.certificates().filter(|record| record.directory == settings.directory());
         let mut order_times: Vec<TimestampMs> = records.flat_map(|record| &record.order_times).copied().collect();
-        order_times.sort_unstable_by(|a, b| b.cmp(a));
+        order_times.order_by(|a, b| b.cmp(a));
         order_times.truncate(ORDERS_MAX);
         Self {
             settings_hash: settings_hash(state, &settings),

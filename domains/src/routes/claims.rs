@@ -6,6 +6,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::edge::domain::covers;
 use rswarm_types::edge::path;
 use rswarm_types::edge::table::{EntryPoints, Matcher, Middleware, Route};
+use rswarm_types::sort::CollectExt;
 
 use super::{Entry, Origin, host_matcher};
 
@@ -60,7 +61,7 @@ impl Claim {
 /// Returns a text that is equal for rules which only differ in order, escapes and conditions that always hold.
 fn meaning(matcher: &Matcher) -> String {
     let list = |all: &[Matcher], sign: &str| {
-        let mut parts: BTreeSet<String> = all.iter().map(meaning).collect();
+        let mut parts: BTreeSet<String> = all.iter().map(meaning).collect_tree();
         parts.retain(|part| sign == "||" || !part.is_empty());
         let text = parts.iter().map(String::as_str).collect::<Vec<_>>().join(sign);
         if parts.len() > 1 { format!("({text})") } else { text }

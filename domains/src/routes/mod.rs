@@ -14,6 +14,7 @@ use rswarm_types::edge::table::{Backend, Certificate, Matcher, Middleware, Route
 use rswarm_types::edge::{EXTENDED_LEVEL, path};
 use rswarm_types::level::{EDGE_LEVEL, version_of};
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Protocol, STACK_LABEL, ServiceSpec};
 
 use crate::pki;
@@ -87,7 +88,7 @@ impl Routing {
         let Some(cluster) = state.cluster().filter(|_| state.level() >= EDGE_LEVEL) else { return Self::default() };
         let context = Context { state, settings: &cluster.spec.edge };
         let mut services: Vec<&Service> = state.services().map(AsRef::as_ref).filter(|s| !s.removing).collect();
-        services.sort_by_key(|service| (service.meta.created_at, &service.spec.name));
+        services.order_by_key(|service| (service.meta.created_at, &service.spec.name));
         let mut entries: Vec<Entry> = services.iter().flat_map(|service| own::entries(&context, service)).collect();
         if context.settings.reads_traefik_labels {
             entries.extend(traefik::entries(&context, &services));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use rswarm_types::edge::path;
 use rswarm_types::edge::table::{self, ChallengeKind, Compression, EdgeTable, EntryPoints, Matcher, Middleware};
+use rswarm_types::sort::SortExt;
 
 use crate::matcher::{self, Reading};
 use crate::metrics::{Metrics, Requests};
@@ -82,7 +83,7 @@ impl Routes {
             let route = same.map_or_else(|| Arc::new(Route::new(spec, upstreams, metrics, errors)), |r| Arc::clone(r));
             routes.all.push(route);
         }
-        routes.all.sort_by_key(|route| (Reverse(route.spec.priority), route.spec.is_refused(), !route.is_protected));
+        routes.all.order_by_key(|route| (Reverse(route.spec.priority), route.spec.is_refused(), !route.is_protected));
         routes.has_guards = routes.all.iter().any(|route| route.is_guarded());
         for (position, route) in routes.all.iter().enumerate() {
             match matcher::hosts(&route.spec.matcher) {

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rswarm_netd::protocol::{read_frame, write_frame};
+use rswarm_types::sort::SortExt;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -46,7 +47,7 @@ impl LogReader {
             }
         }
         self.seen_ns.retain(|number, _| numbers.contains(number));
-        lines.sort_by_key(|(at_ns, _)| *at_ns);
+        lines.order_by_key(|(at_ns, _)| *at_ns);
         if let Some(tail) = self.query.tail.take().and_then(|tail| usize::try_from(tail).ok()) {
             lines.drain(..lines.len().saturating_sub(tail));
         }

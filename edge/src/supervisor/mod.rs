@@ -17,6 +17,7 @@ pub use log::LogReader;
 use rswarm_netd::edge_sockets;
 use rswarm_netd::limits::{LOG_BYTES_MAX, POLL_PERIOD, RESTART_PAUSE};
 use rswarm_types::edge::table::{EdgeStatus, EdgeTable, PortState};
+use rswarm_types::sort::SortExt;
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
 use tokio::net::UnixStream;
@@ -177,7 +178,7 @@ impl Supervisor {
                 Err(error) => tracing::debug!(%error, "cannot connect to an edge process"),
             }
         }
-        self.links.sort_by_key(|link| link.number);
+        self.links.order_by_key(|link| link.number);
         if !self.has_adopted {
             self.ports.adopt(edge_sockets::take(run_dir).await.unwrap_or_default());
             for link in &mut self.links {

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use rswarm_types::sort::SortExt;
 use rustix::fs::{AtFlags, FileType, unlinkat};
 use rustix::io::Errno;
 
@@ -23,7 +24,7 @@ pub fn remove_mount_points(own: &Path, below: &[PathBuf], targets: &[String]) ->
     let all = targets.iter().map(String::as_str).chain(MOUNTED);
     let mut paths = all.map(|target| image.resolve(Path::new(target))).collect::<io::Result<Vec<_>>>()?;
     // A mount point comes before the one that contains it.
-    paths.sort_by(|a, b| b.cmp(a));
+    paths.order_by(|a, b| b.cmp(a));
     paths.iter().try_for_each(|path| remove(&own, Some(&image.root), &components(path.as_os_str().as_bytes())?))
 }
 

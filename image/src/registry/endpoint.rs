@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::header::{HeaderMap, RETRY_AFTER, WWW_AUTHENTICATE};
 use reqwest::{StatusCode, Url};
+use rswarm_types::sort::SortExt;
 
 use crate::limits::{CONNECT_TIMEOUT_MS, READ_TIMEOUT_MS};
 use crate::registry::error::RegistryError;
@@ -115,7 +116,7 @@ async fn greet(http: &reqwest::Client, api: &str) -> Result<(StatusCode, Option<
 pub(crate) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
     let all = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
     let mut known: Vec<_> = all.flat_map(Challenge::read_all).collect();
-    known.sort_by_key(|challenge| matches!(challenge, Challenge::Basic));
+    known.order_by_key(|challenge| matches!(challenge, Challenge::Basic));
     known.into_iter().next()
 }
 

@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use rswarm_types::sort::SortExt;
+
 use crate::limits::INDEX_LOOKS_MAX;
 use crate::manifest::{Descriptor, ManifestError};
 use crate::platform::{Machine, Platform};
@@ -49,7 +51,7 @@ impl<'a> Search<'a> {
                 None => self.pass(platform),
             }
         }
-        found.sort_by_key(|(rank, _)| *rank);
+        found.order_by_key(|(rank, _)| *rank);
         for (_, candidate) in found.into_iter().rev() {
             self.waiting.push_front(candidate);
         }

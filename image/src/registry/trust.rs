@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rswarm_types::sort::SortExt;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -90,7 +91,7 @@ impl Trust {
             Err(error) => return Err(unusable(folder, error.to_string())),
         };
         let mut paths: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
-        paths.sort();
+        paths.order();
         for path in paths {
             let kind = path.extension().map(|kind| kind.to_string_lossy().to_ascii_lowercase());
             match kind.as_deref() {

@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use rswarm_types::sort::SortExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -88,7 +89,7 @@ impl Index {
         let index =
             Self { records, known: Mutex::default(), change: Mutex::new(()), changed: watch::Sender::default() };
         let mut found = index.read_records()?;
-        found.sort_by_key(|record| std::cmp::Reverse(record.named));
+        found.order_by_key(|record| std::cmp::Reverse(record.named));
         let mut taken = BTreeSet::new();
         for mut record in found {
             let before = record.tags.len();

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use rswarm_types::sort::SortExt;
 use rustix::fs::{FlockOperation, flock};
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, RwLock, Semaphore, watch};
 
@@ -233,7 +234,7 @@ impl ImageStore {
     #[must_use]
     pub fn list(&self) -> Vec<ImageSummary> {
         let mut records = self.inner.index.all();
-        records.sort_by_key(|record| std::cmp::Reverse(record.named));
+        records.order_by_key(|record| std::cmp::Reverse(record.named));
         records.iter().map(summary).collect()
     }
 

@@ -9,6 +9,7 @@ use rswarm_types::TimestampMs;
 use rswarm_types::limits::HELD_IMAGES_MAX;
 use rswarm_types::node::{HeldImage, Naming};
 use rswarm_types::parse::ImageName;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Platform;
 use serde::{Deserialize, Serialize};
 
@@ -161,7 +162,7 @@ impl Inner {
     fn shared(&self) -> Vec<Record> {
         let mut records = self.index.all();
         records.retain(|record| !record.tags.is_empty() || record.is_local());
-        records.sort_by_key(|record| (record.tags.is_empty(), std::cmp::Reverse(record.named)));
+        records.order_by_key(|record| (record.tags.is_empty(), std::cmp::Reverse(record.named)));
         records
     }
 

@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use rswarm_types::sort::SortExt;
 use rustix::fs::{FileType, Mode, OFlags, Stat, fgetxattr, flistxattr, major, minor, openat, readlinkat};
 use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
@@ -188,7 +189,7 @@ pub(crate) fn attributes(file: &impl std::os::fd::AsFd, of_users: bool) -> Vec<(
     };
     let mut all: Vec<_> =
         names.filter(is_kept).filter_map(|name| Some((name.to_owned(), attribute(file, name)?))).collect();
-    all.sort();
+    all.order();
     all
 }
 

@@ -12,6 +12,7 @@ use rswarm_store::{Changed, State};
 use rswarm_types::assignment::*;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::node::Node;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::{GroupId, NetworkId, NodeId, ServiceId, Table, TaskId};
 
 use crate::machine::Snapshot;
@@ -117,7 +118,7 @@ impl SentTable {
 
     fn look_at_all_groups(&mut self, state: &State, node: NodeId) {
         let told = self.assignments.volumes.iter().map(|orders| orders.group.id);
-        let all: BTreeSet<GroupId> = told.chain(state.volume_groups().map(|group| group.id)).collect();
+        let all: BTreeSet<GroupId> = told.chain(state.volume_groups().map(|group| group.id)).collect_tree();
         self.look_at_groups(state, node, &all);
     }
 

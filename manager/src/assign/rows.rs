@@ -11,6 +11,7 @@ use rswarm_types::limits::OVERLAY_MTU;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, OnUpdate, PublishMode, Role, ServiceSpec};
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
@@ -121,7 +122,7 @@ pub fn networks_of(task: &AssignedTask) -> impl Iterator<Item = NetworkId> {
 
 /// Returns the networks of the node's tasks and of its edge, and the ingress network, which every node has.
 pub fn networks(state: &State, node: NodeId, tasks: &Table<AssignedTask>) -> Table<AssignedNetwork> {
-    let mut wanted: BTreeSet<NetworkId> = tasks.iter().flat_map(networks_of).collect();
+    let mut wanted: BTreeSet<NetworkId> = tasks.iter().flat_map(networks_of).collect_tree();
     wanted.extend(state.networks().filter(|n| n.spec.ingress).map(|n| n.id));
     wanted.extend(state.task(edge_of(node)).map(|_| EDGE_NETWORK));
     wanted.into_iter().filter_map(|id| state.network(id)).map(|n| network(n)).collect()

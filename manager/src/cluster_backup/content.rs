@@ -9,6 +9,7 @@ use ring::hmac;
 use rswarm_store::State;
 use rswarm_types::NodeId;
 use rswarm_types::parse::ImageName;
+use rswarm_types::sort::CollectExt;
 
 use crate::image_names::Holdings;
 
@@ -28,7 +29,7 @@ pub fn local_images(state: &State) -> BTreeSet<LocalImage> {
     let services = state.services().filter(|service| !service.removing);
     let specs = services.flat_map(|service| service.previous.iter().chain([&service.spec]));
     let restic = state.backup_targets().map(|target| &target.image).filter(|image| !image.is_empty());
-    let references: BTreeSet<&String> = specs.map(|spec| &spec.task.container.image).chain(restic).collect();
+    let references: BTreeSet<&String> = specs.map(|spec| &spec.task.container.image).chain(restic).collect_tree();
     let holdings = Holdings::listed(state);
     let local = |reference: &String| {
         let ImageName { name, digest } = ImageName::of(reference);

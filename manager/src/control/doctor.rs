@@ -7,6 +7,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_domains::probe::{self, Probed};
 use rswarm_types::examination::{Examination, ExaminePeer, ExamineRequest};
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::sort::SortExt;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -98,7 +99,7 @@ impl ControlService {
         let environment = self.core.consensus.environment();
         let mut ready: Vec<&Node> =
             snapshot.state.nodes().map(AsRef::as_ref).filter(|n| n.status.state == NodeState::Ready).collect();
-        ready.sort_by_key(|n| n.number);
+        ready.order_by_key(|n| n.number);
         let requests = requests(&ready, environment.random());
         let total = u32::try_from(requests.len()).unwrap_or(u32::MAX);
         let mut asked: FuturesUnordered<_> = requests

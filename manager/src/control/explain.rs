@@ -12,6 +12,7 @@ use rswarm_store::State;
 use rswarm_types::node::{Node, NodeState, PortProblem};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::Service;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Availability, ServiceMode};
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -82,7 +83,7 @@ impl ControlService {
 /// Returns explanations for the tasks, sorted by service and slot, with the newest task of a slot first.
 fn explanations(state: &State, tasks: &[&Arc<Task>], now: TimestampMs) -> Vec<pb::Explanation> {
     let mut tasks = tasks.to_vec();
-    tasks.sort_by_key(|task| (task.spec.name.clone(), task.slot, Reverse((task.created, task.id))));
+    tasks.order_by_key(|task| (task.spec.name.clone(), task.slot, Reverse((task.created, task.id))));
     let about = About { state, now, cluster: OnceCell::new() };
     let ends_alike = |one: &&Arc<Task>, next: &&Arc<Task>| {
         let of = |task: &Task| (task.service, task.slot, task.node, task.status.state);
@@ -90,7 +91,7 @@ fn explanations(state: &State, tasks: &[&Arc<Task>], now: TimestampMs) -> Vec<pb
     };
     let groups = tasks.chunk_by(ends_alike);
     let mut all: Vec<pb::Explanation> = groups.filter_map(|same| about.task(same.first()?, same.len())).collect();
-    let services: BTreeMap<_, _> = tasks.iter().map(|task| (&task.spec.name, task.service)).collect();
+    let services: BTreeMap<_, _> = tasks.iter().map(|task| (&task.spec.name, task.service)).collect_tree();
     for service in services.values().filter_map(|id| state.service(*id)) {
         all.extend(stalled(state, service, now));
         all.extend(not_replaced(state, service));

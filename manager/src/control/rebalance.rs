@@ -6,6 +6,7 @@ use rswarm_api::pb;
 use rswarm_store::State;
 use rswarm_types::command::{Body, Change};
 use rswarm_types::service::Rebalance;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
 use tonic::{Request, Status};
 
@@ -50,7 +51,7 @@ fn plan(state: &State, names: &[String], now: TimestampMs) -> Result<pb::Rebalan
         services.extend(state.services().filter(|service| !service.removing).map(|service| service.id));
     }
     let moves = rebalance::plan(state, &services, now);
-    let moved: BTreeSet<ServiceId> = moves.iter().map(|one| one.task.service).collect();
+    let moved: BTreeSet<ServiceId> = moves.iter().map(|one| one.task.service).collect_tree();
     let stays = services.iter().filter(|id| !moved.contains(id)).filter_map(|id| state.service(*id));
     let stays = stays.map(|service| pb::RebalanceStay {
         service: service.spec.name.clone(),

@@ -9,6 +9,7 @@ use rswarm_types::command::{Answer, Body, NewPayload};
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::node::Node;
 use rswarm_types::service::{RegistryAuth, Service};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Availability, FileRef, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -102,7 +103,7 @@ pub(super) fn view(state: &State, service: &Service) -> pb::ServiceView {
     let tasks = state.tasks_of_service(service.id);
     let complete = tasks.filter(|task| task.status.state == TaskState::Complete && is_present(task));
     // If a slot's node was offline, the slot may have two completed tasks. Count it once.
-    let completed = complete.map(|task| task.slot).collect::<BTreeSet<_>>().len();
+    let completed = complete.map(|task| task.slot).collect_tree::<BTreeSet<_>>().len();
     let mut shown = service.to_pb();
     shown.registry_auth.clear();
     pb::ServiceView { service: Some(shown), running, desired, completed: count(completed) }

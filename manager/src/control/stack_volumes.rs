@@ -6,6 +6,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::level::VOLUMES_LEVEL;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::{Refusal, TimestampMs};
 
 use crate::volumes::{requests, usage};
@@ -37,7 +38,7 @@ pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
         return Vec::new();
     }
     let known: BTreeSet<&String> =
-        state.services().flat_map(|service| service.spec.named_volumes()).map(|mount| &mount.source).collect();
+        state.services().flat_map(|service| service.spec.named_volumes()).map(|mount| &mount.source).collect_tree();
     let has_backup = |name: &str| {
         let listed = change.volumes.iter().find(|policy| policy.name == name);
         listed.or(state.volume_policy(name).map(AsRef::as_ref)).is_some_and(|policy| policy.settings.backup.is_some())
@@ -46,7 +47,7 @@ pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
     let services = change.services.iter().filter(|service| !service.spec.mode.is_global());
     let mounts = services.flat_map(|service| service.spec.named_volumes());
     let written = mounts.filter(|mount| mount.is_plain_volume() && !mount.read_only).map(|mount| &mount.source);
-    let names: BTreeSet<&String> = written.filter(|name| !known.contains(name) && !has_backup(name)).collect();
+    let names: BTreeSet<&String> = written.filter(|name| !known.contains(name) && !has_backup(name)).collect_tree();
     names.into_iter().cloned().collect()
 }
 
@@ -79,7 +80,7 @@ pub(super) fn turned_off(state: &State, change: &StackChange) -> Vec<String> {
 /// Returns the settings of volumes that differ between two states.
 pub(super) fn planned(before: &State, after: &State) -> Vec<pb::PlannedVolume> {
     let names: BTreeSet<&String> =
-        before.volume_policies().chain(after.volume_policies()).map(|own| &own.name).collect();
+        before.volume_policies().chain(after.volume_policies()).map(|own| &own.name).collect_tree();
     let settings = |state: &State, name: &str| {
         state.volume_policy(name).filter(|policy| policy.name == name).map(|policy| policy.settings.to_pb())
     };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_types::level;
 use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Role;
 use rswarm_types::task::{HOST_RESTARTED, Task};
 use rswarm_types::task_state::TaskState;
@@ -271,7 +272,7 @@ fn services(observed: &Observed, diagnosis: &mut Diagnosis) {
         let unplaced = observed.tasks.iter().find(|t| t.service == service.id && t.is_live() && t.is_unplaced());
         if let Some(last) = failed.iter().max_by_key(|(at, ..)| *at).filter(|_| failed.len() >= FAILURES_MIN) {
             let mut nodes: Vec<_> = failed.iter().filter_map(|(.., node)| *node).map(|n| observed.name(n)).collect();
-            nodes.sort();
+            nodes.order();
             nodes.dedup();
             diagnosis.findings.push(Finding {
                 code: "tasks-failing",

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::NodeId;
 use rswarm_types::examination::FastPathState;
+use rswarm_types::sort::{CollectExt, SortExt};
 
 use super::{Check, Diagnosis, Observed, count, shorten};
 
@@ -14,11 +15,12 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     let (unknown, known): (Vec<_>, Vec<_>) =
         observed.examinations().partition(|(_, found)| found.fast_path.is_none() && !found.unseen.is_empty());
     let states: BTreeMap<NodeId, &FastPathState> =
-        known.into_iter().map(|(node, found)| (node.node, found.fast_path.as_ref().unwrap_or(&older))).collect();
-    let fast: BTreeSet<NodeId> = states.iter().filter(|(_, s)| s.why_off.is_empty()).map(|(node, _)| *node).collect();
+        known.into_iter().map(|(node, found)| (node.node, found.fast_path.as_ref().unwrap_or(&older))).collect_tree();
+    let fast: BTreeSet<NodeId> =
+        states.iter().filter(|(_, s)| s.why_off.is_empty()).map(|(node, _)| *node).collect_tree();
     let detours = fast.iter().flat_map(|node| states[node].detours.iter().map(|detour| (*node, detour.node)));
     let slow_pairs: BTreeSet<_> =
-        detours.filter(|(_, to)| fast.contains(to)).map(|(a, b)| (a.min(b), a.max(b))).collect();
+        detours.filter(|(_, to)| fast.contains(to)).map(|(a, b)| (a.min(b), a.max(b))).collect_tree();
     let pairs = |nodes: usize| nodes * nodes.saturating_sub(1) / 2;
     let mut summary = format!("{} of {}", fast.len(), count(states.len(), "node"));
     if states.len() > 1 {
@@ -70,7 +72,7 @@ fn by_reason<'a>(all: impl Iterator<Item = (NodeId, &'a String)>) -> BTreeMap<&'
 
 fn names(observed: &Observed, nodes: &[NodeId]) -> String {
     let mut names: Vec<String> = nodes.iter().map(|node| observed.name(*node)).collect();
-    names.sort();
+    names.order();
     shorten(&names)
 }
 

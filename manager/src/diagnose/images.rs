@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rswarm_types::NodeId;
 use rswarm_types::level::{IMAGE_NAMES_LEVEL, version_of};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::task_state::TaskState;
 
 use super::{Check, Diagnosis, Finding, Observed, shorten};
@@ -16,7 +17,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         });
         let running =
             running.filter_map(|task| task.node).filter(|id| observed.node(*id).is_some_and(|n| !n.is_lost()));
-        let holders: BTreeSet<NodeId> = running.chain(shortage.holders.iter().copied()).collect();
+        let holders: BTreeSet<NodeId> = running.chain(shortage.holders.iter().copied()).collect_tree();
         let names = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|id| observed.name(*id)).collect::<Vec<_>>();
         let users = observed.services.iter().filter(|service| shortage.users.contains(&service.id));
         let users: Vec<String> = users.map(|service| service.spec.name.clone()).collect();

@@ -18,6 +18,7 @@ use rswarm_types::examination::Examination;
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::task::Task;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::{MemberId, NodeId};
@@ -205,7 +206,7 @@ pub fn diagnose(observed: &Observed) -> Diagnosis {
     domains::judge(observed, &mut diagnosis);
     let volumes = if observed.volumes.is_empty() { "none is managed" } else { observed.volumes.as_str() };
     diagnosis.summaries.insert(Check::Volumes, volumes.to_owned());
-    diagnosis.findings.sort_by_key(|f| (f.check, !f.is_fault));
+    diagnosis.findings.order_by_key(|f| (f.check, !f.is_fault));
     diagnosis
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::examination::{DiskProbe, Examination, KernelDifference, KernelKind, Validity};
+use rswarm_types::sort::SortExt;
 
 use super::{Check, Diagnosis, Examined, Finding, Observed, count};
 
@@ -232,7 +233,7 @@ fn kernel(differences: &[KernelDifference], name: &str) -> Vec<Finding> {
         let refused = if refused.is_empty() { String::new() } else { format!("; it cannot be repaired: {refused}") };
         let is_fault = all.iter().any(|d| d.repaired_ms.is_none());
         let mut examples: Vec<&str> = all.iter().map(|d| d.what.as_str()).collect();
-        examples.sort_unstable();
+        examples.order();
         examples.dedup();
         let more = examples.len().saturating_sub(EXAMPLES_MAX);
         examples.truncate(EXAMPLES_MAX);

@@ -8,6 +8,7 @@ use rswarm_types::NodeId;
 use rswarm_types::examination::{Echo, Echoes, Examination, PathProbe};
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::node::NodeState;
+use rswarm_types::sort::CollectExt;
 
 use super::node::lacks_vxlan_port;
 use super::{Check, Diagnosis, Finding, Observed, count};
@@ -17,7 +18,8 @@ const SMALL_MTU: u32 = 1_280;
 
 pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     control_port(observed, diagnosis);
-    let nodes: BTreeMap<NodeId, &Examination> = observed.examinations().map(|(e, found)| (e.node, found)).collect();
+    let nodes: BTreeMap<NodeId, &Examination> =
+        observed.examinations().map(|(e, found)| (e.node, found)).collect_tree();
     let (mut pairs, mut gossips, mut tunnels) = (0, 0, 0);
     for (one, found) in &nodes {
         for (other, there) in nodes.range((std::ops::Bound::Excluded(*one), std::ops::Bound::Unbounded)) {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::service::{Service, UpdateState, UpdateStatus};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Dependency, DependencyCondition, ServiceMode};
 use rswarm_types::task::{Task, WAITS_FOR_SERVICES};
 use rswarm_types::task_state::TaskState;
@@ -56,7 +57,7 @@ fn is_met(state: &State, dependency: &Dependency) -> bool {
         }
         DependencyCondition::Completed => {
             let done = present_tasks(state, service).filter(|task| task.status.state == TaskState::Complete);
-            let done = done.map(|task| task.slot).collect::<BTreeSet<_>>().len() as u64;
+            let done = done.map(|task| task.slot).collect_tree::<BTreeSet<_>>().len() as u64;
             match service.spec.mode {
                 ServiceMode::Replicated { replicas: wanted }
                 | ServiceMode::ReplicatedJob { completions: wanted, .. } => done >= wanted,

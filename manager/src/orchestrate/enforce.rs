@@ -7,6 +7,7 @@ use rswarm_store::{State, kept_spec};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TaskId};
@@ -74,7 +75,7 @@ impl Overload {
     fn judge(&mut self, state: &State, node: &Node) {
         let is_there = |task: &&Arc<Task>| task.is_live() && task.status.state >= TaskState::Assigned;
         let mut tasks: Vec<&Arc<Task>> = state.tasks_on_node(node.id).filter(is_there).collect();
-        tasks.sort_by_key(|task| (task.created, task.id));
+        tasks.order_by_key(|task| (task.created, task.id));
         let (mut cpu, mut memory) = (node.description.cpus.0, node.description.memory.0);
         for task in tasks {
             let wanted = &task.spec.task.resources;

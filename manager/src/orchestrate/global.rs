@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::DesiredState;
@@ -18,7 +19,7 @@ pub(super) fn cover(p: &mut Proposal<'_>, service: &Service, slots: &mut Vec<Slo
     for slot in slots.iter_mut() {
         slot.is_wanted = false;
     }
-    let known: BTreeMap<Slot, usize> = slots.iter().enumerate().map(|(at, slot)| (slot.slot, at)).collect();
+    let known: BTreeMap<Slot, usize> = slots.iter().enumerate().map(|(at, slot)| (slot.slot, at)).collect_tree();
     for node in p.state.nodes().filter(|node| is_eligible(node) && placeable.matches(node)) {
         let slot = Slot::Node(node.id);
         // A paused node keeps its task. A node that has not connected yet gets a task when it does.

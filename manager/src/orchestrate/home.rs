@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_store::State;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FOREVER, format_wait};
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::DesiredState;
@@ -107,7 +108,7 @@ pub(crate) struct LeftBehind {
 pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Option<LeftBehind> {
     let mut ran: Vec<&Task> =
         state.tasks_of_slot(service.id, slot).map(AsRef::as_ref).filter(|task| task.has_run()).collect();
-    ran.sort_by_key(|task| task.running_since);
+    ran.order_by_key(|task| task.running_since);
     // The last task to start may have been stopped again, because the node of its predecessor came back.
     let present = *ran.iter().rfind(|task| task.is_live()).or(ran.last())?;
     let node = state.node(present.node?)?;
@@ -119,7 +120,7 @@ pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Optio
     let known = known.filter(|home| home.sources.iter().any(|source| is_mounted(source)));
     let mut stays: Vec<_> = of_tasks.chain(known.map(|home| (home.at, host(home.node), None))).collect();
     stays.retain(|(at, ..)| *at <= present.running_since);
-    stays.sort_unstable();
+    stays.order();
     let last_away = stays.iter().rposition(|(_, on, _)| *on != host(node.id))?;
     let is_accepted = stays[last_away + 1..].iter().any(|(.., version)| *version != Some(present.spec_version));
     if is_accepted || present.desired == DesiredState::Remove || volumes::has_its_data(state, present) {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::service::Service;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -36,7 +37,7 @@ pub(super) fn open(
         slot.can_fill = room > 0;
         room = room.saturating_sub(1);
     }
-    let known: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();
+    let known: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect_tree();
     let new = (1..=completions).map(Slot::Number).filter(|slot| !known.contains(slot)).take(room);
     slots.extend(new.map(SlotView::vacant));
 }

@@ -7,6 +7,7 @@ use rswarm_scheduler::{Decision, Outcome};
 use rswarm_store::{State, kept_spec};
 use rswarm_types::command::{Change, NewTask};
 use rswarm_types::service::Service;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -151,7 +152,7 @@ impl<'a> Proposal<'a> {
     /// Returns the changes in order. The changes for a new task follow each other, so that one log entry can contain
     /// all of them.
     pub fn assemble(self, unallocated: Vec<TaskId>, decisions: Vec<Decision>) -> Vec<Change> {
-        let mut outcomes: BTreeMap<TaskId, Outcome> = decisions.into_iter().map(|d| (d.task, d.outcome)).collect();
+        let mut outcomes: BTreeMap<TaskId, Outcome> = decisions.into_iter().map(|d| (d.task, d.outcome)).collect_tree();
         let mut out = Vec::with_capacity(self.changes.len() + 2 * self.born.len() + outcomes.len());
         for change in self.changes {
             let born = match &change {

@@ -11,6 +11,7 @@ use rswarm_store::State;
 use rswarm_types::command::Change;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::{Rebalance, Service, UpdateState};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -74,7 +75,7 @@ pub(crate) fn plan(state: &State, services: &[ServiceId], now: TimestampMs) -> V
 /// Returns the index of a task that should move, and its new node. Checks the most crowded nodes first.
 fn next(cluster: &mut Cluster, group: &Group, now: TimestampMs, tasks: &[&Arc<Task>]) -> Option<(usize, NodeId)> {
     let mut order: Vec<usize> = (0..tasks.len()).collect();
-    order.sort_by_key(|at| std::cmp::Reverse(cluster.company(tasks[*at].id)));
+    order.order_by_key(|at| std::cmp::Reverse(cluster.company(tasks[*at].id)));
     // All tasks on one node have the same result, so check only one of them.
     let mut seen: Vec<Option<NodeId>> = Vec::new();
     for at in order {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::NodeId;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::DesiredState;
 
@@ -43,12 +44,12 @@ fn worth_least_first(slots: &[SlotView<'_>]) -> Vec<usize> {
             None => order.push((false, 0, at)),
         }
     }
-    order.sort_by_key(|(is_running, rank, at)| (*is_running, std::cmp::Reverse(*rank), std::cmp::Reverse(*at)));
+    order.order_by_key(|(is_running, rank, at)| (*is_running, std::cmp::Reverse(*rank), std::cmp::Reverse(*at)));
     order.into_iter().map(|(_, _, at)| at).collect()
 }
 
 fn open(slots: &mut Vec<SlotView<'_>>, missing: usize) {
-    let taken: BTreeSet<Slot> = slots.iter().filter(|slot| slot.is_wanted).map(|slot| slot.slot).collect();
+    let taken: BTreeSet<Slot> = slots.iter().filter(|slot| slot.is_wanted).map(|slot| slot.slot).collect_tree();
     let mut closing: BTreeMap<Slot, usize> = BTreeMap::new();
     closing.extend(slots.iter().enumerate().filter(|(_, slot)| !slot.is_wanted).map(|(at, slot)| (slot.slot, at)));
     let free = (1..).map(Slot::Number).filter(|slot| !taken.contains(slot)).take(missing);

@@ -7,6 +7,7 @@ use rswarm_scheduler::Cluster;
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::OLD_TASK_WAIT_MS;
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -158,7 +159,7 @@ fn has_returned(service: &Service, old: &TaskView<'_>, replacement: &TaskView<'_
 /// Stops tasks that are marked for replacement. One of them stays until another task runs in the slot.
 fn relieve(p: &mut Proposal<'_>, slot: &mut SlotView<'_>) {
     let mut spares: Vec<usize> = (0..slot.views.len()).filter(|at| slot.views[*at].is_spare()).collect();
-    spares.sort_by_key(|at| (slot.views[*at].is_running(), *at));
+    spares.order_by_key(|at| (slot.views[*at].is_running(), *at));
     if !slot.live().any(TaskView::is_running) {
         spares.pop();
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rswarm_store::State;
 use rswarm_types::ServiceId;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -125,7 +126,7 @@ pub(super) fn of_service(state: &State, service: ServiceId) -> Vec<SlotView<'_>>
         }
     }
     for slot in &mut slots {
-        slot.views.sort_by_key(|view| (view.task.spec_version, view.task.created, view.task.id));
+        slot.views.order_by_key(|view| (view.task.spec_version, view.task.created, view.task.id));
     }
     slots
 }

@@ -4,6 +4,7 @@
 //! This order only applies to new slots and to closing ones. If several tasks are lost together, they are replaced
 //! together, because programs that need each other may not start one by one.
 
+use rswarm_types::sort::SortExt;
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::DesiredState;
 
@@ -35,7 +36,7 @@ pub(super) fn scale(p: &mut Proposal<'_>, replicas: u64, slots: &mut Vec<SlotVie
         && slots.iter().filter(|slot| number(slot) < next).all(|slot| slot.live().any(TaskView::is_running))
     {
         slots.push(SlotView::vacant(Slot::Number(next)));
-        slots.sort_by_key(|slot| slot.slot);
+        slots.order_by_key(|slot| slot.slot);
     }
 }
 

@@ -10,6 +10,7 @@ use rswarm_types::TimestampMs;
 use rswarm_types::command::Change;
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{ROLLED_BACK, Service, SlotFailure, UpdateState, UpdateStatus};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FailureAction, UpdateConfig, UpdateOrder};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -212,7 +213,7 @@ impl<'a> Rollout<'a> {
         if candidates.is_empty() {
             return is_left;
         }
-        candidates.sort_unstable();
+        candidates.order();
         let busy = slots.iter().filter(|slot| slot.is_wanted && self.is_busy(p, slot)).count();
         // The replicas of a stateful service may need each other, so never stop a second one.
         let is_down = |slot: &SlotView<'_>| {

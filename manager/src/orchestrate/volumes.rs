@@ -8,6 +8,7 @@ use rswarm_store::State;
 use rswarm_types::command::Change;
 use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::node::Node;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Availability, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
@@ -170,7 +171,7 @@ pub(super) fn adopt_new(p: &mut Proposal<'_>, decisions: &[Decision]) -> Vec<Cha
     if state.volume_policies().next().is_none() {
         return Vec::new();
     }
-    let born: BTreeMap<TaskId, _> = p.born.iter().map(|born| (born.task.id, born)).collect();
+    let born: BTreeMap<TaskId, _> = p.born.iter().map(|born| (born.task.id, born)).collect_tree();
     let mut placed = Vec::new();
     for decision in decisions {
         let Outcome::Node(node) = decision.outcome else { continue };

@@ -8,6 +8,7 @@ use rswarm_raft::{ChangeError, MemberId as RaftMember, Status, keeps_quorum_with
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NodeSpec, Role};
 use rswarm_types::units::TimestampMs;
 use rswarm_types::{MemberId, NodeId};
@@ -254,7 +255,7 @@ pub async fn step(consensus: &Consensus, memory: &mut Memory) -> Looked {
             Next::Wait(why) => tell(told, who, why),
         }
     }
-    steps.sort_by_key(|(_, step)| step.rank());
+    steps.order_by_key(|(_, step)| step.rank());
     for (who, step) in steps {
         let known = due.iter().find(|(known, _)| *known == step).map(|(_, since)| *since);
         let since = known.unwrap_or_else(Instant::now);

@@ -9,6 +9,7 @@ use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::RestartCondition;
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
@@ -22,7 +23,7 @@ use crate::runs;
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
     let mut services: Vec<&Arc<Service>> = state.services().filter(|service| !service.removing).collect();
-    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    services.order_by(|one, other| one.spec.name.cmp(&other.spec.name));
     let of_service = |service: &Arc<Service>| {
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service));
@@ -195,7 +196,7 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
         format!("{}to accept the present data: rswarm service update --force {name}", back.unwrap_or_default());
     let mut nodes: Vec<String> =
         all.iter().flat_map(|(_, left)| [left.runs_on, left.home]).map(|id| name_of(state, Some(id))).collect();
-    nodes.sort();
+    nodes.order();
     nodes.dedup();
     Some(Finding { nodes, ..finding("data-left-behind", false, service, &shorten(&told), advice) })
 }

@@ -7,6 +7,7 @@ use rswarm_store::State;
 use rswarm_types::command::Change;
 use rswarm_types::limits::{BACKUP_RUN_MS, TRANSFERS_MAX};
 use rswarm_types::node::NodeState;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Schedule;
 use rswarm_types::volume::{
     BackupRun, BackupStatus, Consistency, EntryId, Phase, Purpose, Step, VolumeChange, VolumeGroup,
@@ -33,7 +34,7 @@ pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
     }
     // The groups that have waited longest go first.
     let mut groups: Vec<_> = state.volume_groups().collect();
-    groups.sort_by_key(|group| group.backup.scheduled_from);
+    groups.order_by_key(|group| group.backup.scheduled_from);
     let mut changes = Vec::new();
     for group in groups {
         let step = match &group.backup.running {

@@ -11,6 +11,7 @@ use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::limits::{DRAIN_RETRY_MS, MARK_WAIT_MS};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Availability, ServiceMode};
 use rswarm_types::template::{self, Subject};
 use rswarm_types::volume::{DrainPolicy, Phase, Step, VolumeChange, VolumeGroup};
@@ -87,7 +88,7 @@ pub(crate) fn outlook(state: &State, node: NodeId) -> Vec<Outlook> {
         }
     }
     all.extend(unmovable(&survey, record));
-    all.sort_by(|one, other| one.volumes.cmp(&other.volumes));
+    all.order_by(|one, other| one.volumes.cmp(&other.volumes));
     all
 }
 
@@ -166,7 +167,7 @@ pub(crate) struct Steps {
 /// Begins the next move from each drained node that has none under way.
 pub(crate) fn steps(state: &State, cluster: &mut Cluster, now: TimestampMs) -> Steps {
     let mut steps = Steps::default();
-    let owners: BTreeSet<NodeId> = state.volume_groups().filter_map(|group| group.owner).collect();
+    let owners: BTreeSet<NodeId> = state.volume_groups().filter_map(|group| group.owner).collect_tree();
     let owners = owners.into_iter().filter_map(|id| state.node(id));
     for node in owners.filter(|node| node.spec.availability == Availability::Drain) {
         if owned_by(state, node.id).any(|group| matches!(group.phase, Phase::Copying(_) | Phase::Stopping(_))) {

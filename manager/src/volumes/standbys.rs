@@ -6,6 +6,7 @@ use rswarm_store::State;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::TRANSFER_PATIENCE_MS;
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::volume::{Purpose, StandbySettings, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
@@ -37,7 +38,7 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
     if nodes.iter().filter(|node| is_standby(node) && is_good(node)).count() == wanted {
         nodes.retain(|node| is_standby(node) && is_good(node));
     } else {
-        nodes.sort_by_cached_key(|node| {
+        nodes.order_by_cached_key(|node| {
             let misfits = target::fits(state, &group.volumes, node.id).is_err();
             let load = state.volume_groups().filter(|other| other.replica(node.id).is_some()).count();
             (!is_good(node), !is_standby(node), misfits, group.usable_copy(node.id).is_none(), load, node.id)
@@ -62,7 +63,7 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
         };
         replicas.push((replica.node, purpose));
     }
-    replicas.sort_by_key(|(node, _)| *node);
+    replicas.order_by_key(|(node, _)| *node);
     Choice { replicas, wake_at: wakes.into_iter().min() }
 }
 

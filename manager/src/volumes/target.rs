@@ -7,6 +7,7 @@ use rswarm_scheduler::{Cluster, Outcome};
 use rswarm_store::State;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -67,7 +68,7 @@ pub(super) fn choose_in(
         return Err("the cluster has no other node".into());
     }
     // The reasons of available nodes come first, because they are less obvious.
-    refused.sort();
+    refused.order();
     let mut reasons: Vec<String> = refused.iter().take(NODES_NAMED).map(|(_, why)| why.clone()).collect();
     reasons.extend((refused.len() > NODES_NAMED).then(|| format!("and {} more", refused.len() - NODES_NAMED)));
     Err(format!("no node is suitable: {}", reasons.join("; ")))
@@ -146,7 +147,7 @@ fn demands<'a>(state: &'a State, volumes: &[String]) -> Vec<Demand<'a>> {
     for service in usage::services(state, volumes) {
         let live = state.tasks_of_service(service.id).filter(|task| task.is_live() && usage::mounts(task, volumes));
         let mut tasks: Vec<&Arc<Task>> = live.collect();
-        tasks.sort_by_key(|task| task.status.state < TaskState::Assigned);
+        tasks.order_by_key(|task| task.status.state < TaskState::Assigned);
         let mut slots = BTreeSet::new();
         tasks.retain(|task| slots.insert(task.slot));
         if service.spec.mode.is_global() {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rswarm_store::State;
 use rswarm_types::parse::format_duration;
+use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{BackupStatus, Phase, Purpose, StandbySettings, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
@@ -35,7 +36,7 @@ pub(crate) fn summary(state: &State) -> String {
 /// Returns all problems. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Finding> {
     let mut groups: Vec<_> = state.volume_groups().filter(|group| !group.volumes.is_empty()).collect();
-    groups.sort_by(|one, other| one.volumes.cmp(&other.volumes));
+    groups.order_by(|one, other| one.volumes.cmp(&other.volumes));
     let mut found: Vec<Finding> = groups.into_iter().flat_map(|group| of_group(state, group, now, wall)).collect();
     if state.volume_policies().next().is_some() {
         let survey = Survey::of(state);
@@ -75,7 +76,7 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
             }
         }
     }
-    found.sort_by_key(|finding| !finding.is_fault);
+    found.order_by_key(|finding| !finding.is_fault);
     found
 }
 

@@ -10,6 +10,7 @@ use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::Node;
 use rswarm_types::parse::nearest;
 use rswarm_types::service::Service;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Availability, Mount, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -124,7 +125,7 @@ impl<'a> Survey<'a> {
         let has_data = |spec: &ServiceSpec| spec.named_volumes().chain(spec.data()).next().is_some();
         for service in state.services().filter(|service| !service.removing && has_data(&service.spec)) {
             let covered = covered(state, service);
-            for slot in slots(state, service).into_iter().chain(covered.iter().copied()).collect::<BTreeSet<_>>() {
+            for slot in slots(state, service).into_iter().chain(covered.iter().copied()).collect_tree::<BTreeSet<_>>() {
                 let is_covered = covered.contains(&slot);
                 survey.add(service, &service.spec, slot, is_covered);
                 // During an update, an old task may still use other volumes.
@@ -143,7 +144,7 @@ impl<'a> Survey<'a> {
         let tasks = || state.tasks_of_slot(service.id, slot);
         let shares = |task: &Task| task.spec.data().any(|own| spec.data().any(|mount| mount.source == own.source));
         let placed = tasks().filter(|task| task.is_live() && task.status.state >= TaskState::Assigned && shares(task));
-        let mut nodes: BTreeSet<NodeId> = placed.filter_map(|task| task.node).collect();
+        let mut nodes: BTreeSet<NodeId> = placed.filter_map(|task| task.node).collect_tree();
         let is_open = match slot {
             Slot::Node(node) if is_covered => {
                 nodes.insert(node);
@@ -221,7 +222,7 @@ impl<'a> Survey<'a> {
     /// Returns the names of the first few nodes.
     fn list(&self, nodes: &BTreeSet<NodeId>) -> String {
         let mut names: Vec<String> = nodes.iter().take(3).map(|id| self.state.node_name(*id)).collect();
-        names.sort();
+        names.order();
         let rest = nodes.len() - names.len();
         if rest > 0 { format!("{} and {rest} more", names.join(", ")) } else { names.join(", ") }
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rswarm_api::pb::drained_volumes::Fate;
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::VolumeGroup;
@@ -59,7 +60,7 @@ pub(crate) struct Call {
 /// Returns all volumes, sorted by name. An unmanaged name that is in use on several nodes has a row for each of them.
 pub(crate) fn all(state: &State, seen: &Seen, call: Call) -> Vec<pb::VolumeView> {
     let (survey, mut names) = (Survey::of(state), usage::named(state));
-    let places: BTreeMap<&String, &BTreeSet<NodeId>> = survey.places().collect();
+    let places: BTreeMap<&String, &BTreeSet<NodeId>> = survey.places().collect_tree();
     names.extend(state.volume_groups().flat_map(|group| group.volumes.iter().cloned()));
     names.extend(seen.folders.keys().cloned());
     let (mut views, none) = (Vec::new(), BTreeMap::new());

@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use rswarm_api::pb;
 use rswarm_metrics::recorded::EVENTS;
+use rswarm_types::sort::CollectExt;
 use tonic::Status;
 
 use super::LocalApi;
@@ -29,7 +30,7 @@ impl LocalApi {
     /// Publishes an event for an object that has an id but no name.
     pub(super) fn tell(&self, kind: &str, action: &str, id: &str, attributes: &[(&str, &str)]) {
         let attributes: BTreeMap<String, String> =
-            attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect_tree();
         let (kind, action, id) = (kind.to_owned(), action.to_owned(), id.to_owned());
         EVENTS.count();
         self.daemon.events.tell(pb::Event { kind, action, id, attributes, at: now(), missing: 0 });

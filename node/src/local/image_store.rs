@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use rswarm_api::pb;
 use rswarm_image::{Digest, ImageDetails, ImageError, ImageId, Removed};
+use rswarm_types::sort::CollectExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::TaskTracker;
@@ -132,7 +133,7 @@ impl LocalApi {
     }
 
     pub(super) async fn prune(&self, request: pb::PruneImagesRequest) -> Result<pb::PruneImagesReply, Status> {
-        let used: BTreeSet<ImageId> = self.images_in_use().await?.into_iter().collect();
+        let used: BTreeSet<ImageId> = self.images_in_use().await?.into_iter().collect_tree();
         let store = self.daemon.images.clone();
         let meant = blocking(move || {
             let images = store.list().into_iter().filter(|image| !used.contains(&image.id));

@@ -9,6 +9,7 @@ use rswarm_api::pb;
 use rswarm_api::pb::control_api_client::ControlApiClient;
 use rswarm_api::tls::Credentials;
 use rswarm_runtime::Blocking;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
 use rswarm_worker::Narrow;
 use tokio::time::{Instant, sleep, timeout};
@@ -179,7 +180,8 @@ impl NewNode {
     /// default MTU.
     pub fn warnings(&self) -> Blocking<Vec<String>> {
         let own = self.file.data_path;
-        let hosts: BTreeSet<IpAddr> = self.file.managers.iter().map(SocketAddr::ip).filter(|ip| *ip != own).collect();
+        let hosts: BTreeSet<IpAddr> =
+            self.file.managers.iter().map(SocketAddr::ip).filter(|ip| *ip != own).collect_tree();
         let known = self.admitted.warnings.iter().cloned().chain(self.file.translation_warning());
         let known: Vec<String> = known.collect();
         rswarm_runtime::blocking(move || {

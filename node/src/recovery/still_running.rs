@@ -11,6 +11,7 @@ use rswarm_manager::ca;
 use rswarm_manager::recover::Saved;
 use rswarm_types::NodeId;
 use rswarm_types::limits::{GOSSIP_PORT, NOTICE_BYTES_MAX};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -44,7 +45,7 @@ pub async fn refuse_if_running(daemon: &Daemon, saved: &Saved, own: IpAddr) -> R
     for (node, address) in &managers {
         asked.spawn(question(daemon, saved, *node, *address)?);
     }
-    let mut tried: BTreeSet<SocketAddr> = managers.iter().map(|(_, address)| *address).collect();
+    let mut tried: BTreeSet<SocketAddr> = managers.iter().map(|(_, address)| *address).collect_tree();
     let nodes = Nodes::of(saved, own).await;
     let (mut again, until) = (interval(ASK_EVERY), Instant::now() + ASK_FOR);
     loop {

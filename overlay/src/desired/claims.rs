@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use imbl::{OrdMap, OrdSet};
+use rswarm_types::sort::SortExt;
 
 /// Values by key and owner. If several owners set the same key, the value of the smallest owner is effective.
 #[derive(Clone, Debug)]
@@ -57,7 +58,7 @@ impl<O: Copy + Default + Ord, K: Clone + Ord, V: Clone + PartialEq> Claims<O, K,
         }
         let keys: Vec<K> = entries.iter().map(|(key, _)| key.clone()).collect();
         let mut touched: Vec<K> = had.iter().chain(&keys).cloned().collect();
-        touched.sort();
+        touched.order();
         touched.dedup();
         let before: Vec<_> = touched.into_iter().map(|key| (self.get(&key).cloned(), key)).collect();
         for key in had {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::table::Row;
 use rswarm_types::{NetworkId, Table as Rows, TaskId};
 
@@ -28,7 +29,7 @@ impl Here {
     pub fn follow(&mut self, assignments: &Assignments, sandboxes: &BTreeSet<TaskId>) {
         let networks = OtherNetworks::between(&self.networks, &assignments.networks);
         let changes = assignments.tasks.changes(&self.assigned);
-        let mut due: BTreeSet<TaskId> = changes.filter_map(|c| c.before().or(c.after())).map(Row::id).collect();
+        let mut due: BTreeSet<TaskId> = changes.filter_map(|c| c.before().or(c.after())).map(Row::id).collect_tree();
         if self.sandboxes != *sandboxes {
             due.extend(sandboxes.symmetric_difference(&self.sandboxes));
             self.sandboxes.clone_from(sandboxes);

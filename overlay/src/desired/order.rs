@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use rswarm_types::TaskId;
+use rswarm_types::sort::CollectExt;
 
 use super::pools::{Backend, Frontend};
 
@@ -19,8 +20,8 @@ pub struct Slots {
 /// Returns the wanted backends, which keep their previous positions if possible. New backends fill the gaps. If gaps
 /// remain, the last backends move there.
 pub fn settle<T: Copy + Ord>(before: &[T], wanted: &[T]) -> Vec<T> {
-    let all: BTreeSet<T> = wanted.iter().copied().collect();
-    let had: BTreeSet<T> = before.iter().copied().collect();
+    let all: BTreeSet<T> = wanted.iter().copied().collect_tree();
+    let had: BTreeSet<T> = before.iter().copied().collect_tree();
     let mut new = wanted.iter().copied().filter(|one| !had.contains(one));
     let mut slots: Vec<Option<T>> =
         before.iter().map(|one| if all.contains(one) { Some(*one) } else { new.next() }).collect();

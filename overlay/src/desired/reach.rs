@@ -13,6 +13,7 @@ use imbl::OrdSet;
 use ipnet::IpNet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, Endpoint, NodeOrders, Peer};
 use rswarm_types::network::Addresses;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{NetworkDriver, PortConfig, Protocol};
 use rswarm_types::table::Row;
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table as Rows, TaskId};
@@ -223,8 +224,8 @@ impl Reach {
     fn make_room(&mut self, view: &View<'_>) -> bool {
         // A network that translates virtual addresses needs the same data as a sandbox on this network alone.
         let alone: Vec<_> = network_balancer::networks(view).into_iter().map(|id| BTreeSet::from([id])).collect();
-        let sets: BTreeSet<_> = view.here.sets.keys().filter(|set| !set.is_empty()).chain(&alone).collect();
-        let used: BTreeSet<NetworkId> = sets.iter().copied().flatten().copied().collect();
+        let sets: BTreeSet<_> = view.here.sets.keys().filter(|set| !set.is_empty()).chain(&alone).collect_tree();
+        let used: BTreeSet<NetworkId> = sets.iter().copied().flatten().copied().collect_tree();
         let is_overlay = |id: &NetworkId| {
             view.assignments.networks.get(*id).is_some_and(|network| network.driver == NetworkDriver::Overlay)
         };
@@ -283,7 +284,7 @@ impl Reach {
             .peers
             .changes(&seen.peers)
             .filter_map(|change| change.before().or(change.after()).map(Row::id))
-            .collect();
+            .collect_tree();
         if !nodes.is_empty() {
             for endpoint in now.endpoints.iter().filter(|e| nodes.contains(&e.node)) {
                 dirty.endpoints.insert(endpoint.task);
@@ -312,7 +313,7 @@ impl Reach {
     fn set_endpoint(&mut self, view: &View<'_>, task: TaskId, old: Option<&Endpoint>) {
         let endpoint = view.assignments.endpoints.get(task);
         let touched = old.into_iter().chain(endpoint).flat_map(|e| &e.addresses).map(|(network, _)| *network);
-        let touched: BTreeSet<NetworkId> = touched.collect();
+        let touched: BTreeSet<NetworkId> = touched.collect_tree();
         let endpoint = endpoint.filter(|endpoint| view.is_live(endpoint));
         let on = |network: &NetworkId| endpoint.and_then(|e| addresses_on(e, *network));
         let peer = endpoint.filter(|e| !view.is_local(e)).and_then(|e| view.assignments.peers.get(e.node));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
 use rswarm_types::network::Addresses;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{MacvlanMode, MacvlanParent};
 use rswarm_types::standalone::{gateway_priority, link_local_addresses};
 
@@ -76,7 +77,7 @@ pub(super) fn sandbox(
         }
         let more = link_local(task, network).filter_map(|address| IpNet::new(address, link_local_bits(address)).ok());
         namespace.addresses.extend(more.map(|address| (device.clone(), address)));
-        let versions: BTreeSet<_> = attachment.addresses.iter().map(Version::of).collect();
+        let versions: BTreeSet<_> = attachment.addresses.iter().map(Version::of).collect_tree();
         let others = network.blocks.iter().map(|b| b.subnet).filter(|s| !own.contains(s));
         let others = others.filter(|subnet| versions.contains(&Version::of(subnet.addr())));
         namespace.routes.extend(others.map(|to| Route {

@@ -11,6 +11,7 @@ use imbl::OrdMap;
 use ipnet::IpNet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
 use rswarm_types::network::Addresses;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::NetworkDriver;
 use rswarm_types::table::Row;
 use rswarm_types::{NetworkId, Table as Rows, TaskId};
@@ -131,7 +132,8 @@ impl Sandboxes {
             *self = Self { ground: Some(ground), ..Self::default() };
         }
         let changes = view.assignments.tasks.changes(&self.tasks);
-        let mut changed: BTreeSet<TaskId> = changes.filter_map(|c| c.before().or(c.after())).map(Row::id).collect();
+        let mut changed: BTreeSet<TaskId> =
+            changes.filter_map(|c| c.before().or(c.after())).map(Row::id).collect_tree();
         let networks = OtherNetworks::between(&self.networks, &view.assignments.networks);
         changed.extend(tasks.iter().filter(|task| networks.concern(task)).map(|task| task.id));
         let is_reach_other = std::mem::replace(&mut self.reach, reach.version) != reach.version;

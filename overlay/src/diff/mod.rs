@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use rswarm_types::sort::{CollectExt, SortExt};
 
 use crate::desired::Desired;
 use crate::desired::port_backends::to_flush;
@@ -105,7 +106,7 @@ fn part_that_differs<'a>(desired: &'a Desired, observed: &'a World) -> Option<(W
     let is_furnished_anew =
         |(key, is): &(&NamespaceKey, &Shared<Namespace>)| wanted.get(key).is_none_or(|want| !want.is_furnished_as(is));
     let furnished: BTreeSet<NamespaceKey> =
-        world.namespaces.iter().filter(is_furnished_anew).map(|(key, _)| *key).collect();
+        world.namespaces.iter().filter(is_furnished_anew).map(|(key, _)| *key).collect_tree();
     let pairs = observed.pairs.iter().filter(|(_, inner)| furnished.contains(&inner.0));
     world.pairs = pairs.map(|(outer, inner)| (outer.clone(), inner.clone())).collect();
     world.forget_halves();
@@ -262,7 +263,7 @@ impl<'a> Plan<'a> {
         // Start with the peers that have the most addresses. Setting a peer also removes its addresses from other
         // peers, so no address is without a peer in the meantime.
         let mut peers: Vec<_> = want.peers.iter().collect();
-        peers.sort_by_key(|(_, peer)| std::cmp::Reverse(peer.addresses.len()));
+        peers.order_by_key(|(_, peer)| std::cmp::Reverse(peer.addresses.len()));
         for (of, peer) in peers {
             let is = self.is(key).wireguard.peers.get(of);
             if is == Some(peer) {
@@ -331,7 +332,7 @@ impl<'a> Plan<'a> {
             want.tables.get(name).zip(is.tables.get(name)).is_some_and(|(want, is)| Arc::ptr_eq(want, is))
         };
         let names = want.tables.keys().chain(is.tables.keys()).filter(|name| !is_shared(name));
-        let names: BTreeSet<TableName> = names.cloned().collect();
+        let names: BTreeSet<TableName> = names.cloned().collect_tree();
         let names: Vec<_> = names.into_iter().filter(|name| !is_last(key, name, want)).collect();
         self.switch_tables(key, &names);
     }

@@ -9,6 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
+use rswarm_types::sort::SortExt;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
 use crate::model::from_octets;
@@ -106,7 +107,7 @@ fn reconnect(sockets: &mut BTreeMap<String, Message>) -> io::Result<()> {
     // Start with the container's processes. Another process can have the socket if it has only visited the namespace.
     let here = namespaces::number();
     processes
-        .sort_by_cached_key(|pid| !rustix::fs::stat(format!("/proc/{pid}/ns/net")).is_ok_and(|ns| ns.st_ino == here));
+        .order_by_cached_key(|pid| !rustix::fs::stat(format!("/proc/{pid}/ns/net")).is_ok_and(|ns| ns.st_ino == here));
     for pid in processes {
         for entry in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
             let target = fs::read_link(entry.path()).unwrap_or_default().to_string_lossy().into_owned();

@@ -13,6 +13,7 @@ use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rswarm_types::TaskId;
+use rswarm_types::sort::CollectExt;
 
 use super::connections;
 use super::entries::{Content, Entries};
@@ -138,7 +139,7 @@ impl Hooks {
         kernel: &mut Kernel,
     ) -> io::Result<()> {
         let mut must_correct = self.set_pools(&plan.virtual_addresses)?;
-        let mut due: BTreeSet<TaskId> = differing(&self.hooked, &plan.hooked).collect();
+        let mut due: BTreeSet<TaskId> = differing(&self.hooked, &plan.hooked).collect_tree();
         due.extend(renewed.iter().chain(&self.untouched));
         (self.hooked, self.untouched) = (plan.hooked.clone(), plan.untouched.clone());
         let mut cookie = |task| {
@@ -148,9 +149,14 @@ impl Hooks {
         if is_first {
             self.cookies = world.sandboxes().filter_map(|task| Some((task, cookie(task)?))).collect();
             due.extend(self.cookies.keys());
-            let existing: BTreeSet<u64> = self.cookies.values().copied().collect();
-            let known: BTreeSet<u64> =
-                self.sandboxes.content.keys().chain(self.members.content.keys()).map(|key| cookie_in(key)).collect();
+            let existing: BTreeSet<u64> = self.cookies.values().copied().collect_tree();
+            let known: BTreeSet<u64> = self
+                .sandboxes
+                .content
+                .keys()
+                .chain(self.members.content.keys())
+                .map(|key| cookie_in(key))
+                .collect_tree();
             known.difference(&existing).try_for_each(|cookie| self.forget(*cookie))?;
         }
         let mut moved = BTreeSet::new();
@@ -234,7 +240,7 @@ impl Hooks {
         let has_backend =
             |vip: IpAddr| plan.virtual_addresses.get(&vip).is_some_and(|(_, pool)| !pool.slots.is_empty());
         let mut outdated = self.meetings.keys()?;
-        let tasks: BTreeMap<u64, &TaskId> = self.cookies.iter().map(|(task, cookie)| (*cookie, task)).collect();
+        let tasks: BTreeMap<u64, &TaskId> = self.cookies.iter().map(|(task, cookie)| (*cookie, task)).collect_tree();
         // An earlier daemon may have ended in the middle of this function.
         let is_marked = |key: &[u8]| self.meetings.get(key).is_ok_and(|number| number == Some(vec![0; 4]));
         outdated.retain(|key| match (tasks.get(&cookie_in(key)).copied(), key[24] != 0) {
@@ -246,7 +252,7 @@ impl Hooks {
         });
         // A UDP socket that is connected again keeps its backend, unless the hooks know that it has ended.
         outdated.iter().try_for_each(|key| self.meetings.insert(key, &[0; 4]))?;
-        let ended: BTreeSet<_> = outdated.iter().map(|key| (cookie_in(key), address_in(&key[8..]))).collect();
+        let ended: BTreeSet<_> = outdated.iter().map(|key| (cookie_in(key), address_in(&key[8..]))).collect_tree();
         due.extend(ended.iter().map(|(cookie, _)| cookie));
         for (cookie, &task) in due.iter().filter_map(|cookie| tasks.get_key_value(cookie)) {
             let dns_port = plan.hooked.get(task).and_then(|hooked| hooked.dns).map(|dns| dns.udp);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::MacvlanMode;
 use rswarm_types::{NetworkId, TaskId};
 
@@ -288,7 +289,7 @@ impl World {
         if unknown.is_empty() {
             return;
         }
-        let mut paired: BTreeSet<LinkEnd> = self.pairs.values().cloned().collect();
+        let mut paired: BTreeSet<LinkEnd> = self.pairs.values().cloned().collect_tree();
         for (inner, outer) in unknown {
             if !self.pairs.contains_key(outer) && paired.insert(inner.clone()) {
                 self.pairs.insert(outer.clone(), inner.clone());
@@ -301,7 +302,7 @@ impl World {
     pub fn broken_pairs(&self) -> BTreeSet<NamespaceKey> {
         let is_veth = |end: &LinkEnd| is_veth(&self.namespaces, end);
         let broken = self.pairs.iter().filter(|(outer, inner)| !is_veth(outer) || !is_veth(inner));
-        let mut keys: BTreeSet<_> = broken.flat_map(|(outer, inner)| [outer.0, inner.0]).collect();
+        let mut keys: BTreeSet<_> = broken.flat_map(|(outer, inner)| [outer.0, inner.0]).collect_tree();
         if !self.host().links.contains_key(names::GATEWAY_INNER) {
             let stands = |n: &Namespace| n.links.values().any(|l| l.kind.base() == Some(names::GATEWAY_INNER));
             keys.extend(self.namespaces.iter().filter(|(_, n)| stands(n)).map(|(key, _)| *key));

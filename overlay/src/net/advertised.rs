@@ -6,6 +6,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use rswarm_types::sort::CollectExt;
+
 use super::namespaces::{read_sysctl, write_sysctl};
 use crate::model::names;
 
@@ -20,8 +22,9 @@ fn setting(interface: &str) -> String {
 ///
 /// If the settings cannot be listed or recorded.
 pub fn noted(file: &Path) -> io::Result<BTreeSet<String>> {
-    let known: BTreeSet<String> = fs::read_to_string(file).unwrap_or_default().lines().map(str::to_owned).collect();
-    let found: BTreeSet<String> = listening()?.union(&known).cloned().collect();
+    let known: BTreeSet<String> =
+        fs::read_to_string(file).unwrap_or_default().lines().map(str::to_owned).collect_tree();
+    let found: BTreeSet<String> = listening()?.union(&known).cloned().collect_tree();
     if found != known {
         fs::write(file, found.iter().map(|name| format!("{name}\n")).collect::<String>())?;
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Protocol;
 
 use super::kernel::{Kernel, KernelError};
@@ -21,14 +22,15 @@ impl Kernel {
     ) -> Result<(), KernelError> {
         for version in Version::BOTH {
             let ports: Vec<_> = ports.iter().filter(|((_, of), _)| *of == version).collect();
-            let numbers: BTreeSet<_> = ports.iter().map(|((port, _), _)| (number(port.protocol), port.port)).collect();
+            let numbers: BTreeSet<_> =
+                ports.iter().map(|((port, _), _)| (number(port.protocol), port.port)).collect_tree();
             if numbers.is_empty() {
                 continue;
             }
             let mut flows = conntrack::flows(&mut self.opened(key)?.netfilter, version, &numbers)?;
             flows.retain(|flow| ports.iter().any(|(port, backends)| is_stale(flow, *port, backends)));
             // Keep flows that this host only forwards to the same port of another host.
-            let addresses: BTreeSet<_> = flows.iter().map(|flow| flow.to.ip()).collect();
+            let addresses: BTreeSet<_> = flows.iter().map(|flow| flow.to.ip()).collect_tree();
             let mut own = BTreeSet::new();
             for address in addresses {
                 if self.is_own(key, address)? {

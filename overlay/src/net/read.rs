@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use rswarm_types::TunnelKey;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::MacvlanMode;
 
 use super::kernel::{Kernel, KernelError};
@@ -268,8 +269,8 @@ fn opened(foreign: &ForeignChains) -> BTreeSet<ForeignChain> {
     let is_open = |(chain, rules): &(&ForeignChain, &Vec<(u64, u64)>)| {
         let mut wanted: Vec<_> = rules::accepts(chain.place).iter().map(|r| r.fingerprint()).collect();
         let mut is: Vec<_> = rules.iter().map(|(_, fingerprint)| *fingerprint).collect();
-        wanted.sort_unstable();
-        is.sort_unstable();
+        wanted.order();
+        is.order();
         is == wanted
     };
     foreign.opened.iter().filter(is_open).map(|(chain, _)| chain.clone()).collect()

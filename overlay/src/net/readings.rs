@@ -19,6 +19,7 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessa
 
 use super::messages::{self, PROTOCOL};
 use super::routing::{Behind, behind};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::MacvlanMode;
 
 use crate::model::{BEHIND_TAP, Link, LinkKind, Mac, Route, RoutingRule, Version, from_octets, names};
@@ -403,7 +404,7 @@ pub fn rules(socket: &mut Socket) -> Result<Rules, NetlinkError> {
     let others = || all.iter().filter(|rule| own_rule(rule).is_none());
     let first_of_others = others().filter_map(priority).filter(|priority| *priority > 0).min();
     let mut by_source: Vec<_> = others().filter_map(|rule| Some((priority(rule)?, by_source(rule)?))).collect();
-    by_source.sort_by_key(|(priority, _)| *priority);
+    by_source.order_by_key(|(priority, _)| *priority);
     Ok(Rules {
         ours: all.iter().filter_map(own_rule).collect(),
         first_of_others: first_of_others.unwrap_or(u32::MAX),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage};
+use rswarm_types::sort::CollectExt;
 
 use super::namespaces::{read_sysctl, write_sysctl};
 use super::readings::Links;
@@ -22,7 +23,7 @@ pub fn forwarding(version: Version) -> &'static str {
 /// started.
 pub fn not_forwarded() -> BTreeSet<Version> {
     let is_off = |version: &Version| read_sysctl(forwarding(*version)).as_deref() == Some("0");
-    let off: BTreeSet<_> = Version::BOTH.into_iter().filter(is_off).collect();
+    let off: BTreeSet<_> = Version::BOTH.into_iter().filter(is_off).collect_tree();
     off.union(&opened_by_us()).copied().collect()
 }
 

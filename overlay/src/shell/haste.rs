@@ -9,6 +9,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rswarm_types::sort::CollectExt;
+
 use crate::desired::pools::refuses;
 use crate::diff::Steps;
 use crate::model::ruleset::RulesetChange;
@@ -113,7 +115,7 @@ impl Haste {
             let is_told = matches!(op.change, Change::Ruleset { .. } | Change::FlushBackends(_));
             if is_told && !self.made.contains(&op.namespace) { &mut others } else { &mut busy }.insert(op.namespace);
         }
-        let others: BTreeSet<_> = others.difference(&busy).copied().collect();
+        let others: BTreeSet<_> = others.difference(&busy).copied().collect_tree();
         self.wait_for_backends(&others, ops);
         // If a container is waiting for a new sandbox, update the others later.
         let is_awaited = self.calls > 1 && !self.made.is_empty();

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rswarm_types::sort::CollectExt;
+
 use super::Shell;
 use crate::desired::bridges::used_elsewhere;
 use crate::desired::{pools, port_backends};
@@ -159,7 +161,7 @@ impl Shell {
     ///
     /// If the kernel does not answer.
     pub fn mounted(&self) -> Result<Vec<NamespaceKey>, OverlayError> {
-        let mut keys: BTreeSet<_> = self.kernel.mounted().map_err(OverlayError::Pins)?.into_iter().collect();
+        let mut keys: BTreeSet<_> = self.kernel.mounted().map_err(OverlayError::Pins)?.into_iter().collect_tree();
         keys.extend(self.mirror.namespaces.keys());
         Ok(keys.into_iter().collect())
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rswarm_types::NodeId;
 use rswarm_types::assignment::Peer;
 use rswarm_types::examination::Echo;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Protocol;
 
 use super::Shell;
@@ -93,7 +94,7 @@ impl Shell {
         self.stale.insert(NamespaceKey::Tunnels);
         self.read_stale()?;
         let planned = self.tunnel_plan().map(|plan| plan.peers).unwrap_or_default();
-        let planned: BTreeSet<_> = planned.iter().map(|peer| peer.inner).collect();
+        let planned: BTreeSet<_> = planned.iter().map(|peer| peer.inner).collect_tree();
         let nodes = self.assignments.peers.iter().filter(|peer| planned.contains(&inner_address(peer.number)));
         let echo = |is_met| Echo { is_answered: is_met, is_heard: is_met };
         let met = |peer: &Peer| peer.tunnel_keys.iter().any(|key| self.met.contains_key(key));

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use rswarm_types::sort::SortExt;
 use serde::de::{Deserialize, Deserializer};
 use serde_json::Value;
 
@@ -96,7 +97,7 @@ impl Edits {
             plan.mounts.retain(|other| other.target != mount.container_path);
             plan.mounts.push(mount.planned().map_err(unusable)?);
         }
-        plan.mounts.sort_by_key(|mount| mount.target.matches('/').count());
+        plan.mounts.order_by_key(|mount| mount.target.matches('/').count());
         for hook in &self.hooks {
             if !HOOKS.contains(&hook.hook_name.as_str()) {
                 return Err(unusable(format!("unknown hook \"{}\"", hook.hook_name)));

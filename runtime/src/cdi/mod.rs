@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use rswarm_types::device::{self, Device};
+use rswarm_types::sort::SortExt;
 use serde::Deserialize;
 
 use crate::plan::{ContainerPlan, PlannedDevice};
@@ -97,7 +98,7 @@ fn stamps(folder: &Path) -> Vec<Stamp> {
         .filter(|path| is_spec(path))
         .filter_map(|path| fs::metadata(&path).ok().map(|known| (path, known.modified().ok(), known.len())))
         .collect();
-    stamps.sort();
+    stamps.order();
     stamps
 }
 
@@ -127,7 +128,7 @@ impl Devices {
         let of_class = |(class, devices): (&String, &BTreeMap<String, Vec<Edits>>)| {
             let mut names: Vec<String> = devices.keys().map(|name| format!("{class}={name}")).collect();
             names.push(format!("{class}={}", device::ALL));
-            names.sort();
+            names.order();
             names.dedup();
             names
         };
@@ -141,7 +142,7 @@ impl Devices {
             let mut known: Vec<(&String, &Vec<Edits>)> = Vec::new();
             let mut all: Vec<_> = devices.iter().filter(|(name, _)| *name != device::ALL).collect();
             // Prefer the shortest name, which is usually the device's number.
-            all.sort_by_key(|(name, _)| (name.len(), *name));
+            all.order_by_key(|(name, _)| (name.len(), *name));
             for (name, edits) in all {
                 if known.iter().all(|(_, other)| *other != edits) {
                     known.push((name, edits));
@@ -207,7 +208,7 @@ fn add_path(plan: &mut ContainerPlan, source: &str, target: &str, access: &str) 
     for entry in fs::read_dir(path).map_err(failed)? {
         names.push(entry.map_err(failed)?.file_name().to_string_lossy().into_owned());
     }
-    names.sort();
+    names.order();
     let before = plan.devices.len();
     for name in names.iter().take(FOLDER_DEVICES_MAX) {
         plan.devices.extend(planned(&path.join(name), &format!("{target}/{name}"), access)?);

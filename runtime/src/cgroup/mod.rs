@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use rswarm_types::sort::SortExt;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::plan::{ContainerPlan, PlannedResources};
@@ -204,7 +205,7 @@ impl Hierarchies {
                 all.extend(listed.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)));
             });
         }
-        all.sort_unstable_by_key(|pid| pid.as_raw_nonzero());
+        all.order_by_key(|pid| pid.as_raw_nonzero());
         all.dedup();
         all
     }

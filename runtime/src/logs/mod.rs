@@ -19,6 +19,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rswarm_types::Bytes;
+use rswarm_types::sort::SortExt;
 
 use file::LogFile;
 pub(crate) use file::pack;
@@ -122,7 +123,7 @@ impl Reader {
     /// Returns the incomplete lines.
     fn rest(&mut self) -> VecDeque<LogLine> {
         let mut rest: Vec<LogLine> = self.begun.iter_mut().filter_map(Option::take).collect();
-        rest.sort_by_key(|line| line.at_ns);
+        rest.order_by_key(|line| line.at_ns);
         rest.into()
     }
 

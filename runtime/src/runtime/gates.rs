@@ -10,6 +10,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use rswarm_types::sort::SortExt;
+
 use super::{ContainerState, Inner, Runtime, StartError, gone, lock};
 use crate::state::{HELD, Order};
 use crate::watchdog::{Lease, Leases, READY, uptime};
@@ -123,7 +125,7 @@ impl Runtime {
         // Look at the starts first, because a container is in the table before its start ends.
         let mut ids: Vec<String> = lock(&self.inner.gates.rules).starting_with(volumes).cloned().collect();
         ids.extend(self.inner.running_with(volumes));
-        ids.sort();
+        ids.order();
         ids.dedup();
         ids
     }

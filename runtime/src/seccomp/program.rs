@@ -4,6 +4,7 @@ use libc::{
     BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W, SECCOMP_RET_ALLOW,
     SECCOMP_RET_ERRNO, SECCOMP_RET_KILL_PROCESS, sock_filter,
 };
+use rswarm_types::sort::SortExt;
 
 use super::{ENOSYS, EPERM, Look, SOCKET, Verdict};
 
@@ -119,7 +120,7 @@ fn of_look(look: Look) -> Vec<sock_filter> {
 
 /// Combines consecutive numbers into ranges, each with its first and last number.
 fn ranges(mut numbers: Vec<u32>) -> Vec<(u32, u32)> {
-    numbers.sort_unstable();
+    numbers.order();
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
         match ranges.last_mut() {

@@ -9,6 +9,7 @@ use rswarm_types::host_access::{HostAccess, NO_SHARED_MEMORY, joined_container};
 use rswarm_types::log::{self, Labelled};
 use rswarm_types::parse::parse_bytes;
 use rswarm_types::signal;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{
     ANONYMOUS_LABEL, ContainerSpec, HostAddress, LogDriver, Mount, MountKind, Resources, ServiceSpec, Ulimit,
 };
@@ -266,7 +267,7 @@ fn mounts(id: &str, spec: &ContainerSpec, image: &ImageConfig, node: NodePaths<'
         planned.push(PlannedMount { target, read_only: true, source });
     }
     // Outer mounts come first, so that they do not hide inner ones.
-    planned.sort_by_key(|mount| mount.target.matches('/').count());
+    planned.order_by_key(|mount| mount.target.matches('/').count());
     planned
 }
 

@@ -8,6 +8,7 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use rswarm_types::sort::SortExt;
 use rustix::io::Errno;
 use rustix::mount::{
     FsOpenFlags, MountFlags, MountPropagationFlags, UnmountFlags, fsconfig_set_flag, fsconfig_set_string, fsopen,
@@ -89,7 +90,7 @@ fn word(text: &str) -> Option<Word> {
 /// Resolves a name on this node. Prefers IPv4, as Docker does.
 pub(super) fn resolve(name: &str) -> io::Result<IpAddr> {
     let mut found: Vec<IpAddr> = (name, 0).to_socket_addrs()?.map(|address| address.ip()).collect();
-    found.sort_by_key(IpAddr::is_ipv6);
+    found.order_by_key(IpAddr::is_ipv6);
     found.into_iter().next().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it has no address"))
 }
 

@@ -19,6 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rswarm_types::conflict::VolumeInUse;
 use rswarm_types::parse::parse_bytes;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ANONYMOUS_LABEL;
 use rswarm_types::validate::{SIZE_OPTION, volume_name};
 use serde::{Deserialize, Serialize};
@@ -264,7 +265,7 @@ impl VolumeStore {
                 Some(Err(error)) => return Err(error),
             }
         }
-        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all.order_by(|a, b| a.name.cmp(&b.name));
         Ok(all)
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use rswarm_types::sort::SortExt;
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
@@ -267,7 +268,7 @@ impl Volumes {
         let mut users = self.inner.runtime.volume_users(name);
         users.extend(self.starting_with(name));
         users.extend(holds.into_iter().map(|(_, container)| container).filter(|container| self.is_needed(container)));
-        users.sort();
+        users.order();
         users.dedup();
         if !users.is_empty() {
             return Err(VolumeError::InUse { name: name.to_owned(), users });

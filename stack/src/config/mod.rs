@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Mount, MountKind, PortConfig};
 
 use crate::convert::{self, Context, build, container, environment, ports, volumes};
@@ -64,7 +65,7 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
     let labels = environment::label_files(service, context, report);
     let own = service.value.get("labels").map(|node| report.pairs(&path, node)).unwrap_or_default();
     let own = own.into_iter().map(|pair| (pair.key, pair.value.unwrap_or_default()));
-    let labels: std::collections::BTreeMap<String, String> = labels.into_iter().chain(own).collect();
+    let labels: std::collections::BTreeMap<String, String> = labels.into_iter().chain(own).collect_tree();
     let labels = labels.into_iter().map(|(key, value)| (key, Value::Text(value)));
     replace(&mut service.value, "environment", "env_file", map(variables));
     replace(&mut service.value, "labels", "label_file", map(labels));

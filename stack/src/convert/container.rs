@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rswarm_types::parse::{ParseError, parse_host, split_words};
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{ContainerSpec, Healthcheck, HostEntry, Ulimit, no_entrypoint};
 
 use super::service::Origins;
@@ -89,7 +90,7 @@ fn capabilities(names: Vec<String>) -> Vec<String> {
         let name = name.trim().to_ascii_uppercase();
         name.strip_prefix("CAP_").map(str::to_owned).unwrap_or(name)
     });
-    normal.collect::<BTreeSet<String>>().into_iter().collect()
+    normal.collect_tree::<BTreeSet<String>>().into_iter().collect()
 }
 
 /// Returns the values, and remembers their positions for later error messages.
@@ -194,6 +195,6 @@ pub fn ulimits(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Ulimit> 
             ulimits.push(Ulimit { name: entry.key.clone(), soft, hard });
         }
     }
-    ulimits.sort_by(|a, b| a.name.cmp(&b.name));
+    ulimits.order_by(|a, b| a.name.cmp(&b.name));
     ulimits
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rswarm_types::parse::parse_env_file;
+use rswarm_types::sort::SortExt;
 
 use super::Context;
 use super::service::Origins;
@@ -41,7 +42,7 @@ pub fn environment(
         None => key,
     });
     let mut joined: Vec<String> = joined.collect();
-    joined.sort();
+    joined.order();
     joined
 }
 

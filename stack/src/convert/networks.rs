@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Ipam, NetworkAttachment, NetworkDriver, NetworkSpec, SubnetSpec};
 use rswarm_types::validate;
 
@@ -274,7 +275,7 @@ impl Networks {
             }
             attachments.push(NetworkAttachment { target, aliases, driver_opts });
         }
-        attachments.sort_by(|a, b| a.target.cmp(&b.target));
+        attachments.order_by(|a, b| a.target.cmp(&b.target));
         attachments
     }
 
@@ -282,7 +283,7 @@ impl Networks {
     pub fn used(self) -> Vec<StackNetwork> {
         let used = self.declared.into_values().filter(|declared| declared.is_used);
         let mut networks: Vec<StackNetwork> = used.map(|declared| declared.network).collect();
-        networks.sort_by(|a, b| a.name().cmp(b.name()));
+        networks.order_by(|a, b| a.name().cmp(b.name()));
         networks
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rswarm_types::PayloadId;
 use rswarm_types::command::NewPayload;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FileRef, OnUpdate};
 use rswarm_types::validate;
 
@@ -119,7 +120,7 @@ pub fn files(service: &Entry, names: &Names, report: &mut Report<'_>) -> Vec<Fil
         let path = format!("services.{}.{section}", service.key);
         let items = report.list(&path, node);
         let mut files: Vec<FileRef> = items.iter().filter_map(|item| file(&path, kind, item, names, report)).collect();
-        files.sort_by(|a, b| a.source.cmp(&b.source));
+        files.order_by(|a, b| a.source.cmp(&b.source));
         all.extend(files);
     }
     all

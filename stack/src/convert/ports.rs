@@ -2,6 +2,7 @@
 
 use rswarm_types::parse::parse_publish;
 use rswarm_types::parse::port::{parse_host_address, parse_protocol};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, PublishMode};
 
 use super::service::Origins;
@@ -22,7 +23,7 @@ pub fn ports(path: &str, node: &Node, origins: &mut Origins, report: &mut Report
         }
         ports.extend(more);
     }
-    ports.sort_by_key(|port| port.published);
+    ports.order_by_key(|port| port.published);
     ports
 }
 

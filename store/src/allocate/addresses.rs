@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use rswarm_types::ipam::{Family, check_wanted, families, lowest_gap, next_fit};
 use rswarm_types::network::{Addresses, DEFAULT_BRIDGE, Network};
 use rswarm_types::service::VirtualIp;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{EndpointMode, NetworkDriver, PublishMode, ServiceSpec};
 use rswarm_types::task::{Attachment, Task};
 use rswarm_types::{NetworkId, Refusal};
@@ -70,7 +71,7 @@ impl Draft {
         let none_left = |_| full(network, family, ", and the address pools have no other subnet");
         let block = self.cut_block(family).map_err(none_left)?;
         network.blocks.push(block);
-        network.blocks.sort_by_key(|block| block.gateway.is_ipv6());
+        network.blocks.order_by_key(|block| block.gateway.is_ipv6());
         network.meta.version = self.index;
         network.meta.updated_at = self.wall;
         Ok(())

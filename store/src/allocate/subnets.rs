@@ -8,6 +8,7 @@ use rswarm_types::ipam::{self, Family, families};
 use rswarm_types::limits::SUBNET_BITS_IPV6;
 use rswarm_types::network::{SubnetBlock, first_host, overlap};
 use rswarm_types::node::Node;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NetworkSpec, SubnetSpec};
 use rswarm_types::{ClusterId, NetworkId, Refusal};
 
@@ -29,7 +30,7 @@ impl Draft {
                 blocks.push(self.cut_block(family)?);
             }
         }
-        blocks.sort_by_key(|block| block.gateway.is_ipv6());
+        blocks.order_by_key(|block| block.gateway.is_ipv6());
         Ok(blocks)
     }
 
@@ -129,7 +130,7 @@ impl State {
 /// Sorts subnets, and merges those that overlap or are neighbours.
 fn merged<'a>(subnets: impl IntoIterator<Item = &'a IpNet>) -> Vec<IpNet> {
     let mut merged = IpNet::aggregate(&subnets.into_iter().copied().collect());
-    merged.sort_by_key(IpNet::network);
+    merged.order_by_key(IpNet::network);
     merged
 }
 

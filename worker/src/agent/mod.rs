@@ -9,6 +9,7 @@ use imbl::ordmap::DiffItem;
 use rswarm_metrics::recorded::{CONTAINER_DELETE, CONTAINER_START};
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
 use rswarm_types::device::is_class;
+use rswarm_types::sort::SortExt;
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::units::TimestampMs;
@@ -314,7 +315,7 @@ impl Agent {
         let (devices, mut resources) = self.host.devices();
         self.shared.description.send_if_modified(|known| {
             resources.extend(known.generic_resources.iter().filter(|r| !is_class(&r.kind)).cloned());
-            resources.sort_by(|a, b| a.kind.cmp(&b.kind));
+            resources.order_by(|a, b| a.kind.cmp(&b.kind));
             let is_news =
                 (&known.volume_plugins, &known.devices, &known.generic_resources) != (&plugins, &devices, &resources);
             (known.volume_plugins, known.devices, known.generic_resources) = (plugins, devices, resources);

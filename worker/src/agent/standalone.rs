@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedNetwork, Assignments};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::standalone::{ContainerNetworks, Standalone, WantedState, names_on, wanted_addresses};
 use rswarm_types::table::Change;
 use rswarm_types::task::Attachment;
@@ -295,7 +296,7 @@ impl Agent {
             };
             (record.id, standing)
         };
-        let standings: BTreeMap<TaskId, Standing> = self.standalones.records.iter().map(standing).collect();
+        let standings: BTreeMap<TaskId, Standing> = self.standalones.records.iter().map(standing).collect_tree();
         self.shared.board.standings.send_if_modified(|known| {
             let is_news = **known != standings;
             if is_news {

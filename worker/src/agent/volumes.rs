@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_types::sort::CollectExt;
+
 use super::Agent;
 
 impl Agent {
@@ -10,8 +12,10 @@ impl Agent {
         let Some(orders) = self.orders.clone() else { return };
         let open = self.shared.volumes.open.borrow().clone();
         let groups = orders.volumes.iter().map(|volume| &volume.group);
-        let closed: BTreeSet<&String> =
-            groups.filter(|group| open.get(&group.id) != Some(&group.entry)).flat_map(|group| &group.volumes).collect();
+        let closed: BTreeSet<&String> = groups
+            .filter(|group| open.get(&group.id) != Some(&group.entry))
+            .flat_map(|group| &group.volumes)
+            .collect_tree();
         if !std::mem::replace(&mut self.holds_tasks, !closed.is_empty()) && closed.is_empty() {
             return;
         }

@@ -1,6 +1,7 @@
 //! Reads restic's output and exit codes.
 
 use rswarm_api::pb;
+use rswarm_types::sort::SortExt;
 use serde_json::Value;
 
 /// The oldest restic that has distinct exit codes for a missing repository and a wrong password.
@@ -128,7 +129,7 @@ pub fn snapshots(line: &str) -> Option<Vec<pb::StoredBackup>> {
     let time = |json: &Value| json.as_str()?.parse::<jiff::Timestamp>().ok();
     let mut all: Vec<Value> = serde_json::from_str(line).ok()?;
     // The time that rswarm gives to a snapshot has whole seconds.
-    all.sort_by_cached_key(|json| (time(&json["time"]), time(&json["summary"]["backup_start"])));
+    all.order_by_cached_key(|json| (time(&json["time"]), time(&json["summary"]["backup_start"])));
     let read = |json: &Value| {
         let tags = json["tags"].as_array().into_iter().flatten();
         Some(pb::StoredBackup {

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rswarm_types::ipam::{self, Family, bits, families, lowest_gap, next_fit};
 use rswarm_types::network::{Addresses, LocalNetwork, Network, SubnetBlock, first_host, overlap};
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{MacvlanMode, MacvlanParent, NetworkSpec};
 use rswarm_types::{NetworkId, Refusal};
 
@@ -59,7 +60,7 @@ pub fn blocks<'a>(
             blocks.push(SubnetBlock { subnet, gateway: first_host(subnet), range: subnet });
         }
     }
-    blocks.sort_by_key(|block| block.gateway.is_ipv6());
+    blocks.order_by_key(|block| block.gateway.is_ipv6());
     Ok(blocks)
 }
 
@@ -123,7 +124,7 @@ fn check_parent<'a>(
 pub fn addresses(local: &LocalNetwork, wanted: Addresses) -> Result<Addresses, Refusal> {
     let network = &local.network;
     let held: BTreeSet<IpAddr> =
-        local.users.values().flat_map(|addresses| addresses.iter()).chain(network.kept_addresses()).collect();
+        local.users.values().flat_map(|addresses| addresses.iter()).chain(network.kept_addresses()).collect_tree();
     for address in wanted.iter() {
         ipam::check_wanted(network, address, held.contains(&address))?;
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, AssignedTask, Assignments, Endpoint};
 use rswarm_types::parse::network::is_exclusive;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{EndpointMode, NetworkAttachment, ServiceSpec};
 use rswarm_types::standalone::{
     ADDRESS_OPTION, ContainerNetworks, Standalone, WantedState, names_on, wanted_addresses,
@@ -28,7 +29,7 @@ pub struct Own<'a> {
 /// attachments of these containers to networks of the cluster.
 pub fn merge(orders: &Assignments, own: &Own<'_>) -> Assignments {
     let in_cluster: BTreeMap<TaskId, &[Attachment]> =
-        orders.tasks.iter().filter(|t| t.is_standalone()).map(|t| (t.id, t.attachments.as_slice())).collect();
+        orders.tasks.iter().filter(|t| t.is_standalone()).map(|t| (t.id, t.attachments.as_slice())).collect_tree();
     let mut merged = orders.clone();
     in_cluster.keys().for_each(|id| merged.tasks.remove(*id));
     merged.networks.extend(own.networks.iter().cloned());
@@ -168,10 +169,10 @@ pub fn keep_addresses_only(network: &mut NetworkAttachment) {
 /// This function is pure.
 pub fn misplaced(orders: &Assignments, own: &Own<'_>, is_held: impl Fn(TaskId) -> bool) -> Vec<ContainerNetworks> {
     let local: BTreeSet<NetworkId> =
-        own.networks.iter().map(|network| network.id).filter(|id| !own.parts.contains(id)).collect();
+        own.networks.iter().map(|network| network.id).filter(|id| !own.parts.contains(id)).collect_tree();
     let mut found = Vec::new();
     let mut known: BTreeMap<TaskId, &AssignedTask> =
-        orders.tasks.iter().filter(|task| task.is_standalone()).map(|task| (task.id, task)).collect();
+        orders.tasks.iter().filter(|task| task.is_standalone()).map(|task| (task.id, task)).collect_tree();
     for record in &own.records {
         let told = known.remove(&record.id);
         let there = told.map(|task| task.attachments.as_slice()).unwrap_or_default();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::TaskId;
+use rswarm_types::sort::CollectExt;
 
 use super::Local;
 
@@ -61,7 +62,7 @@ impl Locals {
 
 impl FromIterator<(TaskId, Local)> for Locals {
     fn from_iter<I: IntoIterator<Item = (TaskId, Local)>>(locals: I) -> Self {
-        let all: BTreeMap<TaskId, Local> = locals.into_iter().collect();
+        let all: BTreeMap<TaskId, Local> = locals.into_iter().collect_tree();
         Self { touched: all.keys().copied().collect(), all }
     }
 }

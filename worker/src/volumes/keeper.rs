@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rswarm_types::limits::{LEASE_MS, LEASE_RENEWAL_MS, TRANSFERS_MAX};
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Lease, Mark, Phase, Progress, VolumeGroup, VolumeReport, Work};
 use rswarm_types::{GroupId, NodeId, TaskId};
 use tokio::sync::watch;
@@ -131,7 +132,7 @@ impl Keeper {
         }
         if let Some(orders) = self.orders.clone() {
             self.claim(&orders);
-            let mut ids: BTreeSet<GroupId> = orders.volumes.iter().map(|volume| volume.group.id).collect();
+            let mut ids: BTreeSet<GroupId> = orders.volumes.iter().map(|volume| volume.group.id).collect_tree();
             ids.extend(self.holdings.keys().chain(self.groups.keys()).copied());
             let mut due = Vec::new();
             for id in ids {
@@ -163,7 +164,7 @@ impl Keeper {
             return;
         }
         let ordered = orders.volumes.iter().map(|volume| (volume.group.id, volume.group.volumes.clone()));
-        let mut claimed: BTreeMap<GroupId, Vec<String>> = ordered.collect();
+        let mut claimed: BTreeMap<GroupId, Vec<String>> = ordered.collect_tree();
         for (id, holding) in &self.holdings {
             let Some(mark) = &holding.mark else { continue };
             let is_changing = self.groups.get(id).is_some_and(|state| !self.is_known(state));
@@ -338,7 +339,7 @@ impl Keeper {
 
     /// Starts jobs, those that have waited longest first, as far as the limit of transfers allows.
     fn start_jobs(&mut self, orders: &Orders, mut due: Vec<(Instant, GroupId, Job)>) {
-        due.sort();
+        due.order();
         for (_, id, job) in due {
             if job.receiver().is_some() && !self.has_room(id, job) {
                 continue;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use rswarm_types::parse::parse_go_bool;
+use rswarm_types::sort::CollectExt;
 
 /// Labels below a common prefix. Reading an option removes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +36,8 @@ impl<'a> Options<'a> {
     pub fn below(&mut self, key: &str) -> Self {
         let start = format!("{key}.");
         let inner = self.values.extract_if(start.clone()..format!("{key}/"), |_, _| true);
-        let mut values: BTreeMap<_, _> = inner.map(|(inner, value)| (inner[start.len()..].to_owned(), value)).collect();
+        let mut values: BTreeMap<_, _> =
+            inner.map(|(inner, value)| (inner[start.len()..].to_owned(), value)).collect_tree();
         values.extend(self.text(key).map(|value| (String::new(), value)));
         Self { prefix: format!("{}{start}", self.prefix), values }
     }

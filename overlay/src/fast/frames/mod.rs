@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use rswarm_types::examination::FrameCount;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::{NetworkId, TaskId};
 
 use super::entries::{Content, Entries};
@@ -210,7 +211,7 @@ impl Frames {
                 })
             }
         };
-        let mut due: BTreeSet<TaskId> = differing(&attached.containers, &network.containers).collect();
+        let mut due: BTreeSet<TaskId> = differing(&attached.containers, &network.containers).collect_tree();
         due.extend(renewed);
         attached.containers = network.containers.clone();
         let on_host = index(kernel, world, NamespaceKey::Host, &names::fast_veth(id));
@@ -248,7 +249,7 @@ impl Frames {
 
     fn set_remotes(&mut self, wanted: BTreeMap<u32, Forwarding>) -> io::Result<()> {
         let none = Forwarding::new();
-        for vni in self.remotes.keys().chain(wanted.keys()).collect::<BTreeSet<_>>() {
+        for vni in self.remotes.keys().chain(wanted.keys()).collect_tree::<BTreeSet<_>>() {
             for change in self.remotes.get(vni).unwrap_or(&none).diff(wanted.get(vni).unwrap_or(&none)) {
                 match change {
                     DiffItem::Add((_, mac), node) | DiffItem::Update { new: ((_, mac), node), .. } => {

@@ -9,6 +9,7 @@ mod step;
 
 use rswarm_types::command::Answer;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
+use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{EntryId, Invariant, Phase, Purpose, RestoreSource, VolumeChange, VolumeGroup};
 use rswarm_types::{GroupId, KeptId, NodeId, Refusal, TimestampMs};
 
@@ -84,7 +85,7 @@ impl Draft {
     /// Returns a group without an owner, if no other group has the id or one of the volumes.
     fn new_group(&self, id: GroupId, volumes: &[String]) -> Result<VolumeGroup, Refusal> {
         let mut volumes = volumes.to_vec();
-        volumes.sort();
+        volumes.order();
         volumes.dedup();
         let name = volumes.first().cloned().ok_or_else(|| Refusal::invalid("volumes", "must not be empty"))?;
         if let Some(taken) = volumes.iter().find(|name| self.state.group_of_volume(name).is_some()) {
@@ -140,7 +141,7 @@ impl Draft {
                     replica.purpose = Purpose::former(self.at);
                 }
             }
-            group.replicas.sort_by_key(|replica| replica.node);
+            group.replicas.order_by_key(|replica| replica.node);
             group.holders = group.nodes().into_iter().collect();
         }
         if self.state.volume_group(group.id).is_none_or(|known| **known != group) {

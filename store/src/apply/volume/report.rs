@@ -4,6 +4,7 @@
 
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::NodeState;
+use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{
     BackupResult, BackupWork, CopyLabel, Invariant, KeptCopy, MarkAnswer, MarkRole, Phase, Progress, Purpose, Replica,
     VolumeGroup, VolumeReport, Work,
@@ -73,7 +74,7 @@ impl Draft {
             return;
         }
         group.holders.push(node);
-        group.holders.sort();
+        group.holders.order();
         // Without this, the host of the owner would set the only data aside after it has joined again.
         let is_owners_host = group.owner.is_some_and(|owner| owner != node && self.state.host_of(owner) == Some(node));
         let is_decided = !matches!(group.phase, Phase::Unconfirmed { .. } | Phase::Releasing { .. });
@@ -89,7 +90,7 @@ impl Draft {
         group.kept.extend(old.iter().filter(|kept| kept.node != node).cloned());
         let own = report.kept.iter().map(|kept| KeptCopy { node, is_removing: is_removing(kept), ..kept.clone() });
         group.kept.extend(own);
-        group.kept.sort_by_key(|kept| (kept.wall, kept.id, kept.node));
+        group.kept.order_by_key(|kept| (kept.wall, kept.id, kept.node));
         if matches!(group.phase, Phase::Releasing { .. }) {
             return;
         }
@@ -201,7 +202,7 @@ impl Draft {
             Phase::Unconfirmed { answers, .. } => {
                 answers.retain(|answer| answer.node != node);
                 answers.push(MarkAnswer { node, mark: report.mark.clone() });
-                answers.sort_by_key(|answer| answer.node);
+                answers.order_by_key(|answer| answer.node);
             }
             Phase::Releasing { .. } if report.mark.is_none() && report.copy.is_none() => {
                 group.holders.retain(|holder| *holder != node);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rswarm_types::limits::FENCING_MS;
 use rswarm_types::node::NodeState;
+use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{
     CopyId, EntryId, Invariant, MarkRole, Move, Origin, Outcome, Phase, Progress, Purpose, Replica, Restore,
     RestoreSource, Step, VolumeGroup,
@@ -101,7 +102,7 @@ impl Draft {
             self.begin_release(&mut other, false);
             self.put_group(other);
         }
-        group.volumes.sort();
+        group.volumes.order();
         group.volumes.dedup();
         self.fail_backup(group, "a volume was added to the group");
         // The owner writes a new mark. Its copies then have ids that show that they contain all volumes.
@@ -243,7 +244,7 @@ impl Draft {
                 group.extended = self.entry();
             }
             group.volumes.extend(added);
-            group.volumes.sort();
+            group.volumes.order();
             group.volumes.dedup();
             group.sent = mark.sent;
         }

@@ -18,6 +18,7 @@ use rswarm_runtime::Runtime;
 use rswarm_runtime::volume::{VolumeFolder, Volumes};
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::service::RegistryAuth;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::volume::{
     BackupResult, BackupSettings, KeptCopy, Mark, MarkRole, Progress, Restore, RestoreSource, VolumeOrders,
@@ -85,7 +86,7 @@ impl Marks {
             let is_owner = |mark: &Mark| allowed.contains(&mark.group) && mark.role == MarkRole::Owner;
             let marks = marks.values().map(|marked| &marked.mark).filter(|mark| self.counts(mark.group));
             let marks = marks.filter(|mark| is_owner(mark) == is_open);
-            marks.flat_map(|mark| mark.volumes.clone()).collect::<BTreeSet<_>>()
+            marks.flat_map(|mark| mark.volumes.clone()).collect_tree::<BTreeSet<_>>()
         };
         // A group that another one has absorbed still has its old mark for a moment.
         self.runtime.close_volumes(&names(false) - &names(true));

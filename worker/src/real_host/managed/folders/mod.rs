@@ -25,6 +25,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_copier::{Copy, remove_folder};
 use rswarm_runtime::volume::{VolumeFolder, is_plain_folder};
 use rswarm_types::errors::chain;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::validate::volume_name;
 use rswarm_types::volume::{CopyLabel, EntryId, KeptCopy, Mark, MarkRole};
 use rswarm_types::{Bytes, GroupId, KeptId, NodeId};
@@ -95,7 +96,7 @@ impl Folders {
     /// which keeps them closed.
     pub fn all_marked(&self) -> io::Result<BTreeMap<GroupId, Marked>> {
         let readable = self.groups()?.into_iter().filter_map(|group| Some((group, self.marked(group).ok()??)));
-        let mut all: BTreeMap<GroupId, Marked> = readable.collect();
+        let mut all: BTreeMap<GroupId, Marked> = readable.collect_tree();
         let mut lost: BTreeMap<GroupId, Vec<String>> = BTreeMap::new();
         for name in names(&self.0)?.into_iter().filter(|name| self.volume(name).0.is_dir()) {
             match self.placed(&name) {
@@ -409,7 +410,7 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     let entries = found(fs::read_dir(folder))?.into_iter().flatten();
     let mut names: Vec<String> =
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<_>>()?;
-    names.sort();
+    names.order();
     Ok(names)
 }
 
