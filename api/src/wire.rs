@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use rswarm_types::access::audit::AuthorKind;
+use rswarm_types::access::{Grant, SubjectKind};
 use rswarm_types::spec::{HostAddress, OnUpdate};
 use rswarm_types::table::Row;
 use rswarm_types::{Bytes as Size, MemberId, NanoCpus, Ratio, Table, TimestampMs, TunnelKey};
@@ -111,7 +113,7 @@ macro_rules! id {
         }
     )*};
 }
-id!(ClusterId, NodeId, ServiceId, TaskId, NetworkId, PayloadId, RequestId, GroupId, KeptId);
+id!(ClusterId, NodeId, ServiceId, TaskId, NetworkId, PayloadId, RequestId, GroupId, KeptId, TokenId);
 
 impl Wire for u128 {
     type Pb = bytes::Bytes;
@@ -180,7 +182,10 @@ text!(
     SocketAddr = "socket address",
     IpNet = "subnet",
     HostAddress = "host address",
-    OnUpdate = "update action"
+    OnUpdate = "update action",
+    Grant = "role",
+    SubjectKind = "kind of user",
+    AuthorKind = "kind of caller"
 );
 
 impl<T: Wire> Wire for Option<T> {

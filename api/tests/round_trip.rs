@@ -185,6 +185,7 @@ fn command(body: Body) -> Command {
         caller: Caller { node: NodeId(8), role: Role::Manager },
         needs_level: 1,
         asked: None,
+        author: None,
         body,
     }
 }

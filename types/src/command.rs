@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::access::allowance::Allowance;
+use crate::access::audit::{AuditEntry, Author, Note};
+use crate::access::{AccessChange, Subject, Token};
 use crate::cluster::{Cluster, GossipKey, JoinTokens, RootCa, UnlockKey};
 use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
 use crate::id::{MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
@@ -40,6 +43,9 @@ pub struct Command {
     /// Hash of the client's request. It distinguishes a retry from a different request with the same id. `None` = the
     /// hash of `body` is used.
     pub asked: Option<[u8; 32]>,
+    /// On whose behalf the command runs. `None` for the managers' own commands and below
+    /// [`crate::level::ACCESS_LEVEL`]. Only commands with an author appear in the audit log.
+    pub author: Option<Arc<Author>>,
     pub body: Body,
 }
 
@@ -201,6 +207,10 @@ pub enum Body {
     Edge(EdgeChange),
     /// A change to the records of managed volumes.
     Volume(Box<VolumeChange>),
+    /// A change to users, tokens, grants or allowances.
+    Access(Box<AccessChange>),
+    /// Only adds an entry to the audit log.
+    Note(Box<Note>),
 
     /// Status report of an agent. Ignored if the session with this epoch is no longer the current one.
     Report {
@@ -401,6 +411,10 @@ pub enum Record {
     VolumeGroup(Box<VolumeGroup>),
     VolumePolicy(Box<VolumePolicy>),
     BackupTarget(Box<BackupTarget>),
+    Subject(Box<Subject>),
+    Token(Box<Token>),
+    Allowance(Box<Allowance>),
+    Audit(Box<AuditEntry>),
     Cursor(Cursor),
 }
 

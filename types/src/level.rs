@@ -178,6 +178,7 @@ impl Body {
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::Volume(_) => VOLUMES_LEVEL,
+            Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(_))) => VOLUMES_LEVEL,
             Self::Reconcile(changes)
                 if changes.iter().any(|c| matches!(c, Change::CreateTask(task) if task.spec_of.is_some())) =>

@@ -94,6 +94,37 @@ pub const REQUESTS_KEPT_MS: u64 = 30_000;
 pub const CLIENT_RETRY_MS: u64 = 20_000;
 const _: () = assert!(CLIENT_RETRY_MS < REQUESTS_KEPT_MS);
 
+/// Maximum number of users and groups, including those of an OIDC provider. One reply lists them all.
+pub const SUBJECTS_MAX: usize = 1_000;
+/// Maximum number of tokens, without sessions.
+pub const TOKENS_MAX: usize = 1_000;
+/// Maximum number of sessions of all users.
+pub const SIGN_INS_MAX: usize = 5_000;
+/// Maximum number of sessions of one user. Another sign-in ends the oldest one.
+pub const SIGN_INS_PER_USER_MAX: usize = 32;
+/// Maximum number of groups in a session. Of a longer list, the session keeps only the groups that have grants.
+pub const SIGN_IN_GROUPS_MAX: usize = 200;
+/// Maximum number of grants of one user, group or token. Each call looks through them.
+pub const GRANTS_MAX: usize = 100;
+/// Maximum number of allowances of one stack. Each deploy looks through them.
+pub const ALLOWED_MAX: usize = 200;
+/// Maximum size of the name of an OIDC user or group, in bytes (OpenID Connect Core 1.0, section 2).
+pub const OIDC_NAME_BYTES_MAX: usize = 255;
+
+/// Maximum number of entries in the audit log. Every manager keeps them in memory.
+pub const AUDIT_ENTRIES_MAX: usize = 20_000;
+/// Maximum size of the audit log, in bytes. Every snapshot and backup contains it.
+pub const AUDIT_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of one entry of the audit log, in bytes. Further changed fields are only counted.
+pub const AUDIT_ENTRY_BYTES_MAX: usize = 16 << 10;
+/// Maximum size of a name or value in the audit log, in bytes. It fits an image's name with its digest.
+pub const AUDIT_TEXT_BYTES_MAX: usize = 400;
+/// Maximum size of a refusal in the audit log, in bytes.
+pub const AUDIT_REFUSAL_BYTES_MAX: usize = 2_000;
+const _: () = assert!(8 * AUDIT_TEXT_BYTES_MAX + AUDIT_REFUSAL_BYTES_MAX < AUDIT_ENTRY_BYTES_MAX / 2);
+/// Time in which repeats of an action that changes nothing count towards one entry of the audit log, in milliseconds.
+pub const AUDIT_REPEAT_MS: u64 = 60_000;
+
 /// Maximum number of earlier specs kept per service for `rollback`.
 pub const REVISIONS_KEPT: usize = 10;
 /// Number of finished tasks kept per slot (Swarm's default).

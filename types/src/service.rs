@@ -72,6 +72,8 @@ pub struct Revision {
     pub replaced_at: TimestampMs,
     /// All slots had reached this spec. An automatic rollback returns to such a spec.
     pub was_up: bool,
+    /// See [`Service::author`].
+    pub author: String,
 }
 
 /// Current or last rebalancing of a service, which moves tasks from busy nodes to others.
@@ -108,6 +110,8 @@ pub struct Service {
     /// Sequence number of the current spec. It increases with `spec_version`. Services from feature level 1 have 0,
     /// which means 1.
     pub revision: u64,
+    /// Name of the caller who made the current revision; empty = the cluster itself, or unknown.
+    pub author: String,
     /// Earlier specs that had different tasks, oldest first.
     pub revisions: Vec<Revision>,
     /// Wall time at which the last run of a scheduled job started; 0 = no run since the last change of the spec.

@@ -13,7 +13,7 @@ use crate::pb;
 use crate::wire::{Wire, WireError, required, wire_struct};
 
 wire_struct!(Caller => pb::Caller { node, role });
-wire_struct!(Command => pb::Command { at, wall, request, needs_level, asked; caller, body });
+wire_struct!(Command => pb::Command { at, wall, request, needs_level, asked, author; caller, body });
 wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
 wire_struct!(StackChange => pb::StackChange { name, networks, payloads, services, prune, volumes });
@@ -148,6 +148,8 @@ impl Wire for Body {
             Self::RemoveStack { name } => Pb::RemoveStack(m::RemoveStack { name: name.clone() }),
             Self::Edge(change) => Pb::Edge(change.to_pb()),
             Self::Volume(change) => Pb::Volume(change.to_pb()),
+            Self::Access(change) => Pb::Access(change.to_pb()),
+            Self::Note(note) => Pb::Note(note.to_pb()),
             Self::SetPlace(place) => Pb::SetPlace(place.to_pb()),
             Self::Reconcile(changes) => Pb::Reconcile(m::Reconcile { changes: changes.to_pb() }),
             Self::Report { node, epoch, statuses } => {
@@ -251,6 +253,8 @@ impl Wire for Body {
             Pb::RemoveStack(m) => Self::RemoveStack { name: m.name },
             Pb::Edge(change) => Self::Edge(Wire::from_pb(change)?),
             Pb::Volume(change) => Self::Volume(Wire::from_pb(change)?),
+            Pb::Access(change) => Self::Access(Wire::from_pb(change)?),
+            Pb::Note(note) => Self::Note(Wire::from_pb(note)?),
             Pb::SetPlace(place) => Self::SetPlace(Wire::from_pb(place)?),
             Pb::Reconcile(m) => Self::Reconcile(Wire::from_pb(m.changes)?),
             Pb::Report(m) => {
@@ -498,6 +502,10 @@ impl Wire for Record {
             Self::VolumeGroup(r) => Pb::VolumeGroup(r.to_pb()),
             Self::VolumePolicy(r) => Pb::VolumePolicy(r.to_pb()),
             Self::BackupTarget(r) => Pb::BackupTarget(r.to_pb()),
+            Self::Subject(r) => Pb::Subject(r.to_pb()),
+            Self::Token(r) => Pb::Token(r.to_pb()),
+            Self::Allowance(r) => Pb::Allowance(r.to_pb()),
+            Self::Audit(r) => Pb::Audit(r.to_pb()),
             Self::Cursor(r) => Pb::Cursor(r.to_pb()),
         };
         pb::Record { record: Some(record), shared_spec: None }
@@ -520,6 +528,10 @@ impl Wire for Record {
             Pb::VolumeGroup(r) => Self::VolumeGroup(Wire::from_pb(r)?),
             Pb::VolumePolicy(r) => Self::VolumePolicy(Wire::from_pb(r)?),
             Pb::BackupTarget(r) => Self::BackupTarget(Wire::from_pb(r)?),
+            Pb::Subject(r) => Self::Subject(Wire::from_pb(r)?),
+            Pb::Token(r) => Self::Token(Wire::from_pb(r)?),
+            Pb::Allowance(r) => Self::Allowance(Wire::from_pb(r)?),
+            Pb::Audit(r) => Self::Audit(Wire::from_pb(r)?),
             Pb::Cursor(r) => Self::Cursor(Wire::from_pb(r)?),
             // This record contains the feature level of a snapshot. Readers check and skip it, so it is never
             // converted.

@@ -1,5 +1,6 @@
 //! Conversions between the types of the crate `types` and protobuf messages.
 
+mod access;
 mod assignment;
 mod command;
 mod edge;

@@ -79,11 +79,11 @@ wire_struct!(UpdateStatus => pb::UpdateStatus {
     state, message, started, last_slot, started_at, completed_at, failures
 });
 wire_struct!(Rebalance => pb::Rebalance { started, limit, moved, is_over, message });
-wire_struct!(Revision => pb::Revision { number, replaced_at, was_up; spec });
+wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spec });
 wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
 wire_struct!(Service => pb::Service {
     id, previous, spec_version, revision, revisions, last_run, ports, vips, update, rebalance, removing,
-    registry_auth; meta, spec
+    registry_auth, author; meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port

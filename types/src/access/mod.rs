@@ -3,6 +3,7 @@
 pub mod allowance;
 pub mod audit;
 pub mod confine;
+pub mod fields;
 pub mod hide;
 mod records;
 mod rights;

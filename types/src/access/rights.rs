@@ -94,3 +94,33 @@ impl FromStr for Grant {
         Ok(Self { role, stack: stack.map(str::to_owned) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rights(grants: &[&str]) -> Rights {
+        Rights::new(grants.iter().map(|text| text.parse().unwrap()).collect())
+    }
+
+    #[test]
+    fn a_grant_is_printed_as_it_was_written() {
+        for text in ["viewer", "deployer", "admin", "viewer:shop", "deployer:shop_eu"] {
+            assert_eq!(text.parse::<Grant>().unwrap().to_string(), text);
+        }
+        for text in ["", "root", "Admin", "admin:shop", "viewer:", "deployer:", ":shop"] {
+            assert!(text.parse::<Grant>().unwrap_err().starts_with("invalid role"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_grant_for_a_stack_counts_only_there() {
+        let shop = rights(&["deployer:shop"]);
+        assert!(shop.has(AccessRole::Viewer, Some("shop")) && shop.has(AccessRole::Deployer, Some("shop")));
+        assert_eq!((shop.role(Some("shop_eu")), shop.role(None), shop.is_admin()), (None, None, false));
+        let both = rights(&["viewer", "deployer:shop"]);
+        assert_eq!(both.role(Some("shop")), Some(AccessRole::Deployer));
+        assert_eq!((both.role(Some("mail")), both.role(None)), (Some(AccessRole::Viewer), Some(AccessRole::Viewer)));
+        assert!(!Rights::default().has(AccessRole::Viewer, None));
+    }
+}

@@ -1,0 +1,347 @@
+//! The settings of objects in words, from which the audit log takes the changed fields.
+//!
+//! The texts become part of the replicated state, so a change in them needs a new feature level.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{Debug, Display};
+
+use super::audit::FieldChange;
+use super::hide;
+use crate::cluster::Cluster;
+use crate::payload::Payload;
+use crate::sort::CollectExt;
+use crate::spec::{Mount, MountKind, NodeSpec, ServiceMode, ServiceSpec, UpdateConfig};
+use crate::volume::{BackupTarget, VolumeSettings};
+
+/// The settings of one object by name. The default stands for an object that does not exist.
+#[derive(Debug, Default)]
+pub struct Fields(BTreeMap<String, Value>);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Value {
+    Shown(String),
+    /// The text is only compared.
+    Hidden(String),
+}
+
+impl Fields {
+    /// Returns the fields whose values differ in `after`, ordered by name.
+    pub fn changes(&self, after: &Self, object: &str) -> Vec<FieldChange> {
+        let names: BTreeSet<&String> = self.0.keys().chain(after.0.keys()).collect_tree();
+        let text = |value: Option<&Value>| match value {
+            Some(Value::Shown(text)) => Some(text.clone()),
+            Some(Value::Hidden(_)) => None,
+            None => Some(String::new()),
+        };
+        let change = |name: &String| {
+            let (old, new) = (self.0.get(name), after.0.get(name));
+            let (before, after) = (old != new).then(|| text(old).zip(text(new)).unwrap_or_default())?;
+            Some(FieldChange { object: object.into(), field: name.clone(), before, after })
+        };
+        names.into_iter().filter_map(change).collect()
+    }
+
+    /// Returns the settings of a service. `network_name` returns the name for the id of a network.
+    pub fn of_service(spec: &ServiceSpec, network_name: &dyn Fn(&str) -> String) -> Self {
+        let (mut fields, shown, task) = (Self::default(), hide::spec(spec), &spec.task);
+        fields.labels("Label", &spec.labels, &shown.labels);
+        fields.labels("Container label", &task.container.labels, &shown.task.container.labels);
+        fields.show("Mode", &spec.mode);
+        match spec.mode {
+            ServiceMode::Replicated { replicas } => fields.show("Replicas", &replicas),
+            ServiceMode::ReplicatedJob { completions, max_concurrent } => {
+                fields.show("Replicas", &completions);
+                fields.show("Concurrent tasks", &max_concurrent);
+            }
+            ServiceMode::Global | ServiceMode::GlobalJob => {}
+        }
+        fields.rollout("Update", spec.update);
+        fields.rollout("Rollback", spec.rollback);
+        fields.show("Endpoint mode", &spec.endpoint.mode);
+        fields.show("Affinity", &spec.endpoint.balance.affinity());
+        fields.show("Preferred tasks", &spec.endpoint.balance.prefer());
+        fields.show("Ports", &joined(&spec.endpoint.ports));
+        let dependencies = spec.depends_on.iter().map(|other| format!("{} ({})", other.service, other.condition));
+        fields.show("Depends on", &joined(dependencies));
+        if let Some(schedule) = &spec.schedule {
+            fields.show("Schedule", &schedule.cron);
+            fields.show("Time zone", &schedule.time_zone);
+            fields.show("Overlap", &schedule.overlap);
+        }
+        fields.switch("Stateful", spec.is_stateful);
+        for network in &task.networks {
+            let name = network_name(&network.target);
+            fields.show(&format!("Aliases in {name}"), &joined(&network.aliases));
+            fields.options(&format!("Network {name} option"), &network.driver_opts);
+        }
+        fields.show("Networks", &joined(task.networks.iter().map(|network| network_name(&network.target))));
+        fields.task(spec);
+        fields.container(spec);
+        fields
+    }
+
+    pub fn of_node(spec: &NodeSpec) -> Self {
+        let NodeSpec { name, labels, role, availability, control } = spec;
+        let mut fields = Self::default();
+        fields.show("Name", name);
+        fields.labels("Label", labels, labels);
+        fields.show("Role", role);
+        fields.show("Availability", availability);
+        fields.show("Control", control);
+        fields
+    }
+
+    pub fn of_payload(payload: &Payload) -> Self {
+        let mut fields = Self::default();
+        fields.show("Version", &payload.latest());
+        fields.labels("Label", &payload.spec.labels, &payload.spec.labels);
+        fields
+    }
+
+    pub fn of_volume(settings: &VolumeSettings) -> Self {
+        let VolumeSettings { drain, max_pause, backup, standby, failover } = settings;
+        let mut fields = Self::default();
+        fields.show("On drain", &joined(drain));
+        fields.show("Maximum pause", &joined(max_pause.map(|time| format!("{time:?}"))));
+        fields.switch("Backups", backup.is_some());
+        fields.show("Standby copies", &joined(standby.as_ref().map(|standby| standby.copies)));
+        fields.switch("Automatic failover", failover.is_some());
+        // The hooks of backups are commands, which may contain passwords.
+        backup.iter().for_each(|backup| fields.hide("Backup settings", backup));
+        standby.iter().for_each(|standby| fields.hide("Standby settings", standby));
+        failover.iter().for_each(|failover| fields.hide("Failover settings", failover));
+        fields
+    }
+
+    pub fn of_backup_target(target: &BackupTarget) -> Self {
+        let mut fields = Self::default();
+        fields.show("URL", &target.url);
+        fields.show("Node", &joined(target.node));
+        fields.show("Secret with credentials", &target.credentials);
+        fields.show("Image", &target.image);
+        fields.switch("Paused", target.is_paused);
+        fields.hide("Recovery key", &target.recovery_key.bytes);
+        fields
+    }
+
+    pub fn of_cluster(cluster: &Cluster) -> Self {
+        let (mut fields, spec) = (Self::default(), &cluster.spec);
+        fields.labels("Label", &spec.labels, &spec.labels);
+        fields.show("Certificate expiry", &format_args!("{}h", spec.cert_expiry.as_secs() / 3_600));
+        fields.show("Task history limit", &spec.task_history_limit);
+        fields.show("Snapshot interval", &spec.snapshot_interval);
+        fields.show("Log entries kept", &spec.entries_kept());
+        fields.show("Heartbeat period", &format_args!("{:?}", spec.heartbeat_period()));
+        fields.show("Moves per hour", &spec.moves_per_hour);
+        fields.switch("Autolock", spec.autolock);
+        fields.hide("Unlock key", &cluster.unlock_key.map(|key| key.0));
+        fields.switch("Edge", !spec.edge.is_off);
+        fields.show("Edge constraints", &joined(&spec.edge.constraints));
+        fields.switch("Traefik's labels", spec.edge.reads_traefik_labels);
+        fields.show("Trusted proxies", &joined(&spec.edge.trusted));
+        fields.options("Edge rule", &spec.edge.rules);
+        fields.hide("ACME settings", &spec.edge.acme);
+        fields.show("Dashboard domain", &spec.ui.domain);
+        fields.show("Dashboard certificate", &spec.ui.tls);
+        fields.show("OIDC issuer", &spec.ui.oidc_issuer);
+        fields.show("OIDC client id", &spec.ui.oidc_client_id);
+        fields.hide("OIDC client secret", &spec.ui.oidc_secret);
+        fields.show("OIDC groups claim", &spec.ui.oidc_groups_claim);
+        fields.show("OIDC scopes", &joined(&spec.ui.oidc_scopes));
+        fields
+    }
+
+    fn task(&mut self, spec: &ServiceSpec) {
+        let task = &spec.task;
+        let (resources, restart, placement) = (&task.resources, &task.restart, &task.placement);
+        self.amount("CPU limit", resources.limit_cpu.0, &resources.limit_cpu);
+        self.amount("Memory limit", resources.limit_memory.0, &resources.limit_memory);
+        self.amount("Reserved CPUs", resources.reserve_cpu.0, &resources.reserve_cpu);
+        self.amount("Reserved memory", resources.reserve_memory.0, &resources.reserve_memory);
+        self.amount("Process limit", resources.limit_pids, &resources.limit_pids);
+        self.show("Swap limit", &joined(resources.limit_swap));
+        self.show("Swappiness", &joined(resources.swappiness));
+        task.generic_resources.iter().for_each(|(kind, count)| self.show(&format!("Reserved {kind}"), count));
+        self.show("Restart condition", &restart.condition);
+        self.show("Restart delay", &format_args!("{:?}", restart.delay));
+        self.amount("Restart attempts", restart.max_attempts, &restart.max_attempts);
+        self.show("Restart window", &format_args!("{:?}", restart.window));
+        self.show("Constraints", &joined(&placement.constraints));
+        self.show("Preferences", &joined(placement.preferences.iter().map(|preference| &preference.descriptor)));
+        self.amount("Replicas per node", placement.max_replicas_per_node, &placement.max_replicas_per_node);
+        self.show("Wait for volumes", &joined(placement.volume_wait.map(|time| format!("{time:?}"))));
+        if let Some(driver) = &task.log_driver {
+            self.show("Log driver", &driver.name);
+            self.options("Log option", &driver.options);
+        }
+        self.show("Forced restarts", &task.force_update);
+    }
+
+    fn container(&mut self, spec: &ServiceSpec) {
+        let container = &spec.task.container;
+        self.show("Image", &container.image);
+        self.hide("Entrypoint", &container.command);
+        self.hide("Arguments", &container.args);
+        self.hide("Health check", &container.healthcheck);
+        for variable in &container.env {
+            let name = variable.split_once('=').map_or(variable.as_str(), |(name, _)| name);
+            self.hide(&format!("Variable {name}"), variable);
+        }
+        self.show("Host name", &container.hostname);
+        self.show("Working directory", &container.dir);
+        self.show("User", &container.user);
+        self.show("Groups", &joined(&container.groups));
+        self.switch("No new privileges", container.privileges.no_new_privileges);
+        self.switch("Seccomp", !container.privileges.seccomp_unconfined);
+        self.switch("SELinux labels", !container.privileges.selinux_disabled);
+        self.show("AppArmor profile", &container.privileges.apparmor);
+        self.switch("Users of the host", container.privileges.shares_users);
+        self.switch("Read-only root", container.read_only);
+        self.show("Stop signal", &container.stop_signal);
+        self.show("Stop grace period", &joined(container.stop_grace.map(|time| format!("{time:?}"))));
+        container.mounts.iter().for_each(|mount| self.mount(mount));
+        self.show("Hosts", &joined(container.hosts.iter().map(|host| format!("{}={}", host.name, host.address))));
+        self.show("DNS servers", &joined(&container.dns.nameservers));
+        self.show("DNS search", &joined(&container.dns.search));
+        self.labels("Sysctl", &container.sysctls, &container.sysctls);
+        self.show("Added capabilities", &joined(&container.cap_add));
+        self.show("Dropped capabilities", &joined(&container.cap_drop));
+        for limit in &container.ulimits {
+            self.show(&format!("Ulimit {}", limit.name), &format_args!("{}:{}", limit.soft, limit.hard));
+        }
+        self.show("OOM score", &container.oom_score_adj);
+        self.show("Devices", &joined(&container.devices));
+        for file in &container.files {
+            let source = format!("{} {}, version {}", file.kind, file.source, file.version);
+            self.show(&format!("File {}", file.path()), &source);
+        }
+    }
+
+    fn mount(&mut self, mount: &Mount) {
+        let kind = match mount.kind {
+            MountKind::Volume => "volume",
+            MountKind::Bind => "bind",
+            MountKind::Tmpfs => "tmpfs",
+        };
+        let words = [kind, mount.source.as_str(), if mount.read_only { "read-only" } else { "" }];
+        let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
+        self.show(&format!("Mount {}", mount.target), &words.join(" "));
+        self.show(&format!("Mount {} driver", mount.target), &mount.volume.driver);
+        self.options(&format!("Mount {} option", mount.target), &mount.volume.options);
+    }
+
+    fn rollout(&mut self, kind: &str, config: Option<UpdateConfig>) {
+        let config = config.unwrap_or_default();
+        self.show(&format!("{kind} parallelism"), &config.parallelism);
+        self.show(&format!("{kind} delay"), &format_args!("{:?}", config.delay));
+        self.show(&format!("{kind} failure action"), &config.failure_action);
+        self.show(&format!("{kind} monitor"), &format_args!("{:?}", config.monitor));
+        self.show(&format!("{kind} failure ratio"), &config.max_failure_ratio);
+        self.show(&format!("{kind} order"), &config.order);
+        self.show(&format!("{kind} deadline"), &format_args!("{:?}", config.progress_deadline));
+    }
+
+    /// Adds one field for each label. `shown` contains the labels as viewers get them.
+    fn labels(&mut self, kind: &str, labels: &BTreeMap<String, String>, shown: &BTreeMap<String, String>) {
+        for (key, text) in labels {
+            let value =
+                if shown.get(key) == Some(text) { Value::Shown(text.clone()) } else { Value::Hidden(text.clone()) };
+            self.0.insert(format!("{kind} {key}"), value);
+        }
+    }
+
+    fn options(&mut self, kind: &str, options: &BTreeMap<String, String>) {
+        self.labels(kind, options, &BTreeMap::new());
+    }
+
+    fn switch(&mut self, name: &str, is_on: bool) {
+        // An absent field means "off", so that a new object lists only what is on.
+        if is_on {
+            self.show(name, &"on");
+        }
+    }
+
+    /// Adds a limit or reservation, for which 0 means none.
+    fn amount(&mut self, name: &str, number: u64, value: &dyn Display) {
+        if number > 0 {
+            self.show(name, value);
+        }
+    }
+
+    fn show(&mut self, name: &str, value: &dyn Display) {
+        let text = value.to_string();
+        if !text.is_empty() {
+            self.0.insert(name.into(), Value::Shown(text));
+        }
+    }
+
+    fn hide(&mut self, name: &str, value: &dyn Debug) {
+        self.0.insert(name.into(), Value::Hidden(format!("{value:?}")));
+    }
+}
+
+/// Returns the items, separated by commas.
+pub fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::parse_mount;
+    use crate::spec::{Healthcheck, LogDriver, NetworkAttachment};
+    use crate::units::Bytes;
+
+    fn lines(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
+        let [before, after] = [before, after].map(|spec| Fields::of_service(spec, &|id| format!("net-{id}")));
+        let line = |change: &FieldChange| format!("{}: {} -> {}", change.field, change.before, change.after);
+        before.changes(&after, "").iter().map(line).collect()
+    }
+
+    #[test]
+    fn only_changed_fields_are_listed_with_their_units() {
+        let mut before = ServiceSpec::default();
+        before.task.container.image = "web:1".into();
+        before.task.resources.reserve_memory = Bytes(512 << 20);
+        before.labels.insert("team".into(), "shop".into());
+        assert_eq!(lines(&before, &before), [""; 0]);
+        let mut after = ServiceSpec { mode: ServiceMode::Replicated { replicas: 4 }, ..ServiceSpec::default() };
+        after.update = Some(UpdateConfig::default());
+        after.task.container.image = "web:2".into();
+        after.task.container.mounts = vec![parse_mount("type=bind,src=/etc,dst=/host,readonly").unwrap()];
+        after.task.resources.reserve_memory = Bytes(2 << 30);
+        after.task.networks = vec![NetworkAttachment { target: "7".into(), ..NetworkAttachment::default() }];
+        let expected = [
+            "Image: web:1 -> web:2",
+            "Label team: shop -> ",
+            "Mount /host:  -> bind /etc read-only",
+            "Networks:  -> net-7",
+            "Replicas: 1 -> 4",
+            "Reserved memory: 512MiB -> 2GiB",
+        ];
+        assert_eq!(lines(&before, &after), expected);
+    }
+
+    #[test]
+    fn hidden_values_are_reported_as_changed_and_never_shown() {
+        let planted = |password: &str| {
+            let mut spec = ServiceSpec { as_given: password.into(), ..ServiceSpec::default() };
+            let options = BTreeMap::from([("o".to_owned(), password.to_owned())]);
+            let container = &mut spec.task.container;
+            container.env = vec![format!("PASSWORD={password}"), "SAME=1".into()];
+            container.command = vec![password.into()];
+            container.args = vec![password.into()];
+            container.healthcheck = Some(Healthcheck { test: vec![password.into()], ..Healthcheck::default() });
+            container.mounts = vec![parse_mount("src=data,dst=/data").unwrap()];
+            container.mounts[0].volume.options = options.clone();
+            spec.task.log_driver = Some(LogDriver { name: "splunk".into(), options });
+            spec
+        };
+        let names =
+            ["Arguments", "Entrypoint", "Health check", "Log option o", "Mount /data option o", "Variable PASSWORD"];
+        assert_eq!(lines(&planted("hunter1"), &planted("hunter2")), names.map(|name| format!("{name}:  -> ")));
+        let (none, some) = (ServiceSpec::default(), planted("hunter2"));
+        let text = [lines(&none, &some), lines(&some, &none)].concat().join("\n");
+        assert!(text.contains("Variable SAME") && !text.contains("hunter"), "{text}");
+    }
+}
