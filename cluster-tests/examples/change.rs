@@ -218,6 +218,7 @@ impl Maker {
             caller: Caller { node: NodeId(1), role: Role::Manager },
             needs_level: 1,
             asked: None,
+            author: None,
             body,
         };
         let applied = self.state.apply(self.state.index() + 1, &command, [0; 32]);

@@ -61,7 +61,9 @@ impl Fixture {
         let index = self.state.index() + 1;
         let (at, wall) = (TimestampMs(index), TimestampMs(START.0 + index));
         let (request, caller, needs_level) = (RequestId(0), Default::default(), body.needs_level());
-        self.state.apply(index, &Command { at, wall, request, caller, needs_level, asked: None, body }, [0; 32]).result
+        self.state
+            .apply(index, &Command { at, wall, request, caller, needs_level, asked: None, author: None, body }, [0; 32])
+            .result
     }
 
     pub fn must(&mut self, body: Body) {

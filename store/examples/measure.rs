@@ -42,6 +42,7 @@ fn apply(state: &mut State, body: Body) {
         caller: Caller::default(),
         needs_level: 1,
         asked: None,
+        author: None,
         body,
     };
     let applied = state.apply(state.index() + 1, &command, [0; 32]);

@@ -26,6 +26,8 @@ pub struct Changed {
     pub groups: BTreeSet<GroupId>,
     /// Whether the settings of a volume or a backup target were created, changed or removed.
     pub policies: bool,
+    /// Whether a user, group, token or allowance was created, changed or removed. The audit log does not count.
+    pub access: bool,
 }
 
 impl Changed {
@@ -40,6 +42,7 @@ impl Changed {
             && !self.certificates
             && self.groups.is_empty()
             && !self.policies
+            && !self.access
     }
 
     /// Returns whether the routes or certificates of the edge may have changed.
@@ -61,5 +64,6 @@ impl Changed {
         self.routes |= other.routes;
         self.groups.extend(&other.groups);
         self.policies |= other.policies;
+        self.access |= other.access;
     }
 }

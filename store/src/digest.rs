@@ -35,6 +35,10 @@ enum Table {
     Groups = 14,
     Policies = 15,
     Targets = 16,
+    Subjects = 17,
+    Tokens = 18,
+    Allowances = 19,
+    Audit = 20,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -91,6 +95,10 @@ impl State {
         sum.add_rows(Table::Groups, self.groups.values());
         sum.add_rows(Table::Policies, self.policies.values());
         sum.add_rows(Table::Targets, self.targets.values());
+        sum.add_rows(Table::Subjects, self.subjects.values());
+        sum.add_rows(Table::Tokens, self.tokens.values());
+        sum.add_rows(Table::Allowances, self.allowances.values());
+        sum.add_rows(Table::Audit, self.audit_entries.values());
         for (network, last) in &self.address_cursors {
             sum.add(&hash_row(Table::AddressCursors, &(*network, *last)));
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use rswarm_types::access::Token;
 use rswarm_types::id::{ID_LENGTH, from_base36};
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
@@ -10,7 +11,7 @@ use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::Service;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{NetworkId, NodeId, PayloadId, Refusal, ServiceId, TaskId, TimestampMs};
+use rswarm_types::{NetworkId, NodeId, PayloadId, Refusal, ServiceId, TaskId, TimestampMs, TokenId};
 
 use crate::rows::Row;
 use crate::state::State;
@@ -59,6 +60,19 @@ impl State {
         }
         let found = by_prefix(&self.payloads, text, PayloadId).filter(|p| p.spec.kind == kind);
         one(&kind.to_string(), text, found, |p| format!("{} {}", p.id.short(), p.spec.name))
+    }
+
+    /// Finds a token by name, id or prefix of its id. Sessions have only an id, because their names are those of users.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if nothing matches, and `Conflict` if the prefix matches several tokens.
+    pub fn find_token(&self, text: &str) -> Result<&Arc<Token>, Refusal> {
+        match self.tokens().find(|token| !token.is_session() && token.name == text) {
+            Some(token) => Ok(token),
+            None => {
+                one("token", text, by_prefix(&self.tokens, text, TokenId), |t| format!("{} {}", t.id.short(), t.name))
+            }
+        }
     }
 
     /// Finds a node by id, hostname or prefix of its id.

@@ -10,7 +10,11 @@ use rswarm_types::service::Service;
 use rswarm_types::spec::{PortConfig, Protocol, PublishMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{Bytes, GroupId, NanoCpus, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs};
+use rswarm_types::{
+    Bytes, GroupId, NanoCpus, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs, TokenId,
+};
+
+use crate::audit_log::Share;
 
 /// The holder of an address in a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,6 +84,13 @@ pub(crate) struct Indexes {
     /// Secrets and configs that may have unused versions. Empty between entries, because each entry ends by removing
     /// these versions.
     pub outdated: OrdSet<PayloadId>,
+    pub token_hashes: OrdMap<[u8; 32], TokenId>,
+    /// Tokens that expire, by the wall time at which they do.
+    pub token_expiries: OrdSet<(TimestampMs, TokenId)>,
+    /// Weight of all entries of the audit log, and of those in each share.
+    pub audit_weight: usize,
+    pub audit_shares: OrdMap<Share, usize>,
+    pub audit_by_share: OrdSet<(Share, u64)>,
 }
 
 impl Indexes {

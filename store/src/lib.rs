@@ -11,6 +11,9 @@ mod home;
 
 mod volumes;
 
+mod access;
+mod audit_log;
+
 mod apply;
 pub use apply::{Applied, kept_spec, makes_same_tasks};
 

@@ -3,6 +3,9 @@
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
+use rswarm_types::access::allowance::Allowance;
+use rswarm_types::access::audit::AuditEntry;
+use rswarm_types::access::{Subject, SubjectKind, Token};
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
 use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
@@ -12,8 +15,9 @@ use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy};
-use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
+use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs, TokenId};
 
+use crate::audit_log::Share;
 use crate::digest::RowHash;
 use crate::state::State;
 
@@ -111,6 +115,60 @@ impl State {
 
     pub(crate) fn remove_target(&mut self, name: &str) {
         self.targets.remove(name);
+    }
+
+    pub(crate) fn put_subject(&mut self, subject: Subject) {
+        self.subjects.insert((subject.kind, subject.name.clone()), Row::new(subject));
+    }
+
+    pub(crate) fn remove_subject(&mut self, kind: SubjectKind, name: &str) {
+        self.subjects.remove(&(kind, name.to_owned()));
+    }
+
+    pub(crate) fn put_token(&mut self, token: Token) {
+        self.remove_token(token.id);
+        self.indexes.token_hashes.insert(token.hash, token.id);
+        if token.expires_at != TimestampMs(0) {
+            self.indexes.token_expiries.insert((token.expires_at, token.id));
+        }
+        self.tokens.insert(token.id, Row::new(token));
+    }
+
+    pub(crate) fn remove_token(&mut self, id: TokenId) {
+        if let Some(row) = self.tokens.remove(&id) {
+            self.indexes.token_hashes.remove(&row.record.hash);
+            self.indexes.token_expiries.remove(&(row.record.expires_at, id));
+        }
+    }
+
+    pub(crate) fn put_allowance(&mut self, allowance: Allowance) {
+        self.allowances.insert(allowance.stack.clone(), Row::new(allowance));
+    }
+
+    pub(crate) fn remove_allowance(&mut self, stack: &str) {
+        self.allowances.remove(stack);
+    }
+
+    pub(crate) fn put_audit_entry(&mut self, entry: AuditEntry) -> Arc<AuditEntry> {
+        self.remove_audit_entry(entry.index);
+        let (index, share, weight, indexes) = (entry.index, Share::of(&entry), entry.weight(), &mut self.indexes);
+        let others = indexes.audit_shares.get(&share).copied().unwrap_or(0);
+        indexes.audit_weight += weight;
+        indexes.audit_shares.insert(share.clone(), others + weight);
+        indexes.audit_by_share.insert((share, index));
+        let row = Row::new(entry);
+        self.audit_entries.insert(index, row.clone());
+        row.record
+    }
+
+    pub(crate) fn remove_audit_entry(&mut self, index: u64) {
+        let Some(row) = self.audit_entries.remove(&index) else { return };
+        let (share, weight, indexes) = (Share::of(&row.record), row.record.weight(), &mut self.indexes);
+        indexes.audit_weight -= weight;
+        if let Some(total) = indexes.audit_shares.remove(&share).filter(|total| *total > weight) {
+            indexes.audit_shares.insert(share.clone(), total - weight);
+        }
+        indexes.audit_by_share.remove(&(share, index));
     }
 
     pub(crate) fn put_service(&mut self, service: Service) {

@@ -43,6 +43,10 @@ impl State {
         let groups = self.volume_groups().map(|g| Record::VolumeGroup(Box::new(g.as_ref().clone())));
         let policies = self.volume_policies().map(|p| Record::VolumePolicy(Box::new(p.as_ref().clone())));
         let targets = self.backup_targets().map(|t| Record::BackupTarget(Box::new(t.as_ref().clone())));
+        let subjects = self.subjects().map(|s| Record::Subject(Box::new(s.as_ref().clone())));
+        let tokens = self.tokens().map(|t| Record::Token(Box::new(t.as_ref().clone())));
+        let allowances = self.allowances().map(|a| Record::Allowance(Box::new(a.as_ref().clone())));
+        let audit = self.audit_log().map(|e| Record::Audit(Box::new(e.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
             .chain(restarts)
             .chain(requests)
@@ -50,6 +54,7 @@ impl State {
             .chain(certificates)
             .chain(edge_keys)
             .chain(groups.chain(policies).chain(targets))
+            .chain(subjects.chain(tokens).chain(allowances).chain(audit))
             .chain(std::iter::once(Record::Cursor(cursor)))
     }
 
@@ -130,6 +135,25 @@ impl State {
                 Record::BackupTarget(target) => {
                     once(!state.targets.contains_key(&target.name), || format!("backup target {}", target.name))?;
                     state.put_target(*target);
+                }
+                Record::Subject(subject) => {
+                    let (kind, name) = (subject.kind, &subject.name);
+                    once(state.subject(kind, name).is_none(), || format!("{} {name}", kind.noun()))?;
+                    state.put_subject(*subject);
+                }
+                Record::Token(token) => {
+                    let is_first = state.token(token.id).is_none() && state.token_by_hash(&token.hash).is_none();
+                    once(is_first, || format!("token {}", token.id))?;
+                    state.put_token(*token);
+                }
+                Record::Allowance(allowance) => {
+                    let stack = &allowance.stack;
+                    once(state.allowance(stack).is_none(), || format!("the allowances of stack {stack}"))?;
+                    state.put_allowance(*allowance);
+                }
+                Record::Audit(entry) => {
+                    once(!state.audit_entries.contains_key(&entry.index), || format!("audit entry {}", entry.index))?;
+                    state.put_audit_entry(*entry);
                 }
                 Record::Cursor(last) => cursor = Some(last),
             }

@@ -4,6 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use rswarm_types::access::allowance::Allowance;
+use rswarm_types::access::audit::AuditEntry;
+use rswarm_types::access::{Subject, SubjectKind, Token};
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
 use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
@@ -15,7 +18,7 @@ use rswarm_types::service::Service;
 use rswarm_types::spec::{Protocol, share_address};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy};
-use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs};
+use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs, TokenId};
 
 use crate::indexes::{Holder, HostPort, Indexes, Load};
 use crate::rows::Row;
@@ -37,6 +40,11 @@ pub struct State {
     pub(crate) groups: OrdMap<GroupId, Row<VolumeGroup>>,
     pub(crate) policies: OrdMap<String, Row<VolumePolicy>>,
     pub(crate) targets: OrdMap<String, Row<BackupTarget>>,
+    pub(crate) subjects: OrdMap<(SubjectKind, String), Row<Subject>>,
+    pub(crate) tokens: OrdMap<TokenId, Row<Token>>,
+    pub(crate) allowances: OrdMap<String, Row<Allowance>>,
+    /// The audit log, by the log index of each entry.
+    pub(crate) audit_entries: OrdMap<u64, Row<AuditEntry>>,
     /// The last address allocated in each network, per address family.
     pub(crate) address_cursors: OrdMap<NetworkId, Addresses>,
     pub(crate) position: Position,

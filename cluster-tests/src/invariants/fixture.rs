@@ -72,6 +72,7 @@ impl Cluster {
             caller: Caller { node: caller, role: Role::Manager },
             needs_level: FEATURE_LEVEL,
             asked: None,
+            author: None,
             body,
         };
         let applied = self.state.apply(index, &command, [0; 32]);
@@ -119,6 +120,7 @@ impl Cluster {
             Record::Node(_) => 1,
             Record::Network(_) | Record::Payload(_) | Record::Certificate(_) | Record::EdgeKeys(_) => 2,
             Record::VolumeGroup(_) | Record::VolumePolicy(_) | Record::BackupTarget(_) => 2,
+            Record::Subject(_) | Record::Token(_) | Record::Allowance(_) | Record::Audit(_) => 2,
             Record::Service(_) => 3,
             Record::Task(_) => 4,
             Record::Restarts(_) | Record::Request(_) | Record::Retired(_) => 5,

@@ -1,5 +1,7 @@
 //! Applies one log entry: checks it, then applies or refuses it as a whole, and remembers the answer for retries.
 
+mod access;
+mod audit;
 mod cluster;
 mod container_networks;
 mod edge;
@@ -15,6 +17,10 @@ mod stack;
 mod task;
 mod volume;
 
+use std::sync::Arc;
+
+use rswarm_types::access::AccessChange;
+use rswarm_types::access::audit::{AuditEntry, Author, printable};
 use rswarm_types::cluster::Meta;
 use rswarm_types::command::{Answer, Body, Command, RequestRecord};
 use rswarm_types::edge::has_labels;
@@ -24,7 +30,8 @@ use rswarm_types::node::Node;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
-use rswarm_types::{NetworkId, NodeId, Refusal, RequestId, ServiceId, TaskId, TimestampMs, level};
+use rswarm_types::{NetworkId, NodeId, Refusal, RequestId, ServiceId, TaskId, TimestampMs, TokenId, level};
+use sha2::{Digest as _, Sha256};
 
 use service::Wanted;
 pub use service::makes_same_tasks;
@@ -36,9 +43,11 @@ use crate::state::State;
 /// The result of applying a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer for the proposer. A refused command changes nothing except the cluster time.
+    /// The answer for the proposer. A refused command changes nothing except the cluster time and the audit log.
     pub result: Result<Answer, Refusal>,
     pub changed: Changed,
+    /// The entry of the audit log that the command added, or in which it was counted as a repeat.
+    pub audit: Option<Arc<AuditEntry>>,
 }
 
 /// A working copy of the state that one entry changes. Discarded if the entry is refused.
@@ -49,6 +58,8 @@ pub(crate) struct Draft {
     pub index: u64,
     pub at: TimestampMs,
     pub wall: TimestampMs,
+    /// Name of the command's author; empty = it has none.
+    pub author: String,
 }
 
 impl State {
@@ -75,15 +86,17 @@ impl State {
                 level::version_of(command.needs_level),
             )));
         }
-        if let Some(result) = self.answered(command.caller.node, command.request, body_hash) {
-            return Applied { result, changed: Changed::default() };
+        let author = command.author.as_deref().filter(|_| level >= level::ACCESS_LEVEL);
+        let token = author.and_then(|author| author.token);
+        if let Some(result) = self.answered(command.caller.node, command.request, body_hash, token) {
+            return Applied { result, changed: Changed::default(), audit: None };
         }
-        let applied = self.apply_body(index, command);
+        let applied = self.apply_body(index, command, author);
         if command.request != RequestId(0) {
             self.put_request(RequestRecord {
                 caller: command.caller.node,
                 request: command.request,
-                body_hash,
+                body_hash: bound_to(token, body_hash),
                 at: command.at,
                 answer: applied.result.clone(),
             });
@@ -91,34 +104,52 @@ impl State {
         applied
     }
 
-    /// Returns the earlier answer if this request was already applied, or a refusal if its body was different then.
-    pub fn answered(&self, caller: NodeId, request: RequestId, body_hash: [u8; 32]) -> Option<Result<Answer, Refusal>> {
+    /// Returns the earlier answer if this request was already applied, or a refusal if its body or its token was
+    /// different then.
+    pub fn answered(
+        &self,
+        caller: NodeId,
+        request: RequestId,
+        body_hash: [u8; 32],
+        token: Option<TokenId>,
+    ) -> Option<Result<Answer, Refusal>> {
         let earlier = &self.requests.get(&(caller, request))?.record;
-        Some(if earlier.body_hash == body_hash {
+        Some(if earlier.body_hash == bound_to(token, body_hash) {
             earlier.answer.clone()
         } else {
             Err(Refusal::Unsupported(format!("request id {request} was already used for a different request")))
         })
     }
 
-    fn apply_body(&mut self, index: u64, command: &Command) -> Applied {
+    fn apply_body(&mut self, index: u64, command: &Command, author: Option<&Author>) -> Applied {
         // Commands from reconcilers and agents are never refused as a whole; outdated parts are dropped. They change
         // the state in place, which avoids copying parts of the tables.
-        let never_refused = matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Tick);
+        let never_refused =
+            author.is_none() && matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Tick);
         let state = if never_refused { std::mem::take(self) } else { self.clone() };
-        let mut draft = Draft { state, changed: Changed::default(), index, at: command.at, wall: command.wall };
+        let name = author.map(|author| printable(&author.name)).unwrap_or_default();
+        let mut draft =
+            Draft { state, changed: Changed::default(), index, at: command.at, wall: command.wall, author: name };
+        if author.is_some() {
+            draft.remove_expired_tokens();
+        }
         let mut result = draft.run(&command.body);
+        if let Some(token) = author.and_then(|author| author.token) {
+            result = result.and_then(|answer| draft.check_rights(self, token, &command.body).map(|()| answer));
+        }
         if !never_refused {
             result = result.and_then(|answer| draft.check_domains(self).map(|()| answer));
         }
-        if never_refused || result.is_ok() {
+        let is_kept = never_refused || result.is_ok();
+        let after = if is_kept { &draft.state } else { &*self };
+        let entry = author.and_then(|author| audit::entry(self, after, command, author, &result));
+        let mut changed = Changed::default();
+        if is_kept {
             draft.drop_unused_versions();
             draft.follow_edge_network();
-            *self = draft.state;
-            Applied { result, changed: draft.changed }
-        } else {
-            Applied { result, changed: Changed::default() }
+            (*self, changed) = (draft.state, draft.changed);
         }
+        Applied { result, changed, audit: entry.map(|entry| self.add_to_audit_log(entry)) }
     }
 
     /// Removes answers to old requests, and node numbers that are no longer reserved.
@@ -142,7 +173,19 @@ impl Draft {
     /// Creates a draft to test whether an operation would succeed.
     pub(crate) fn scratch(state: &State) -> Self {
         let index = state.index() + 1;
-        Self { state: state.clone(), changed: Changed::default(), index, at: state.now(), wall: TimestampMs(0) }
+        let (at, wall, author) = (state.now(), TimestampMs(0), String::new());
+        Self { state: state.clone(), changed: Changed::default(), index, at, wall, author }
+    }
+
+    /// Checks that a token allows what the body has done. The token or its grants may have changed since the manager
+    /// checked the call.
+    fn check_rights(&self, before: &State, token: TokenId, body: &Body) -> Result<(), Refusal> {
+        // Everybody may sign in, but a session that has just ended must not live on in a copy.
+        let is_sign_in = matches!(body, Body::Access(change) if matches!(**change, AccessChange::SignIn { .. }));
+        if is_sign_in && before.token(token).and_then(|token| before.rights_of(token, self.wall)).is_none() {
+            return Err(Refusal::Denied("the session has ended; sign in again".into()));
+        }
+        crate::rules::check(before, &self.state, token, self.wall, body)
     }
 
     fn run(&mut self, body: &Body) -> Result<Answer, Refusal> {
@@ -197,6 +240,8 @@ impl Draft {
             Body::RemoveStack { name } => self.remove_stack(name),
             Body::Edge(change) => self.change_edge(change),
             Body::Volume(change) => self.change_volume(change),
+            Body::Access(change) => self.change_access(change),
+            Body::Note(_) => Ok(Answer::Done),
             Body::SetPlace(place) => self.set_place(place),
             Body::Reconcile(changes) => {
                 changes.iter().for_each(|change| self.reconcile(change));
@@ -284,5 +329,13 @@ fn check_version(kind: &str, name: &str, at: u64, from: u64) -> Result<(), Refus
 }
 
 fn refused(refusal: Refusal) -> Applied {
-    Applied { result: Err(refusal), changed: Changed::default() }
+    Applied { result: Err(refusal), changed: Changed::default(), audit: None }
+}
+
+/// Returns the hash under which an answer is stored. It includes the token, so that nobody gets the answer of another
+/// caller by repeating its request.
+fn bound_to(token: Option<TokenId>, body_hash: [u8; 32]) -> [u8; 32] {
+    token.map_or(body_hash, |token| {
+        Sha256::new().chain_update(body_hash).chain_update(token.to_bytes()).finalize().into()
+    })
 }

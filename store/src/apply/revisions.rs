@@ -45,7 +45,8 @@ impl Draft {
         };
         let number = service.revision.max(1);
         let spec = Arc::clone(&service.spec);
-        service.revisions.push(Revision { number, spec, replaced_at: self.wall, was_up });
+        let author = std::mem::replace(&mut service.author, self.author.clone());
+        service.revisions.push(Revision { number, spec, replaced_at: self.wall, was_up, author });
         service.revision = number + 1;
         if service.revisions.len() > REVISIONS_KEPT {
             // Keep the last revision that was fully running, because a failed update rolls back to it.

@@ -81,6 +81,7 @@ impl Draft {
             previous: None,
             spec_version: self.index,
             revision: if self.state.level() >= 2 { 1 } else { 0 },
+            author: self.author.clone(),
             revisions: Vec::new(),
             last_run: TimestampMs(0),
             ports,

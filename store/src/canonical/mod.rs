@@ -99,7 +99,8 @@ macro_rules! unit_enums {
     })* };
 }
 
-// The module uses the macros above.
+// The modules use the macros above.
+mod access;
 mod volumes;
 
 impl Canonical for bool {
@@ -421,7 +422,6 @@ records! {
     }
 
     SlotFailure { slot, at }
-    Revision { number, spec, replaced_at, was_up }
     Rebalance { started, limit, moved, is_over, message }
     UpdateStatus { state, message, started, last_slot, started_at, completed_at, failures }
     VirtualIp { network, addresses }
@@ -433,6 +433,17 @@ records! {
     RequestRecord { caller, request, body_hash, at, answer }
     RetiredNumber { number, until }
     Violation { field, message }
+}
+
+impl Canonical for Revision {
+    fn write(&self, out: &mut Vec<u8>) {
+        // The service writes the authors of its revisions.
+        let Self { number, spec, replaced_at, was_up, author: _ } = self;
+        number.write(out);
+        spec.write(out);
+        replaced_at.write(out);
+        was_up.write(out);
+    }
 }
 
 /// A record that is written with the hash of its spec instead of the spec itself, because many records share one spec.
@@ -447,6 +458,7 @@ impl Canonical for WithSpec<'_, Service> {
             previous,
             spec_version,
             revision,
+            author,
             revisions,
             last_run,
             ports,
@@ -470,6 +482,11 @@ impl Canonical for WithSpec<'_, Service> {
         rebalance.write(out);
         removing.write(out);
         registry_auth.write(out);
+        // Authors come last and only if there are any, so that older services keep their digests.
+        let authors = || revisions.iter().map(|revision| &revision.author).chain([author]);
+        if authors().any(|name| !name.is_empty()) {
+            authors().for_each(|name| name.write(out));
+        }
     }
 }
 

@@ -88,6 +88,7 @@ impl Cell {
             caller: Caller { node: MANAGER, role: Role::Manager },
             needs_level: 1,
             asked: None,
+            author: None,
             body,
         }
     }
