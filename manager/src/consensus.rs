@@ -18,6 +18,7 @@ use rswarm_api::{Reason, Wire, pb};
 use rswarm_metrics::recorded::RAFT_TRANSACTION;
 use rswarm_raft::{LogPosition, MemberId, ProposeError as RaftProposeError};
 use rswarm_store::{Changed, State};
+use rswarm_types::access::audit::Author;
 use rswarm_types::command::{Answer, Body, Caller, Command};
 use rswarm_types::limits::MANAGER_STALE_MS;
 use rswarm_types::{Refusal, RequestId, TimestampMs, level};
@@ -259,11 +260,12 @@ impl Consensus {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose(&self, body: Body, request: RequestId, caller: Caller) -> Result<(u64, Answer), ProposeError> {
-        self.propose_asked(body, request, caller, None).await
+        self.propose_asked(body, request, caller, None, None).await
     }
 
     /// Like [`Consensus::propose`], with the hash of the client's request. The state uses the hash to detect a request
-    /// id that is reused for another request.
+    /// id that is reused for another request. A command with an author gets an entry in the audit log, and is refused
+    /// unless the author's token allows it.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -273,11 +275,18 @@ impl Consensus {
         request: RequestId,
         caller: Caller,
         asked: Option<[u8; 32]>,
+        author: Option<Arc<Author>>,
     ) -> Result<(u64, Answer), ProposeError> {
         let needs_level = body.needs_level().max(if asked.is_some() { level::ASKED_LEVEL } else { 0 });
-        let command = Command { at: TimestampMs(0), wall: TimestampMs(0), request, caller, needs_level, asked, body };
         let deadline = Instant::now() + PATIENCE;
         self.wait_for_level(needs_level, deadline).await?;
+        // Older managers would ignore the author. A token is never left out, because the command would then have all
+        // rights.
+        let has_audit_log = self.peek(|snapshot| snapshot.state.level()) >= level::ACCESS_LEVEL;
+        let author = author.filter(|author| has_audit_log || author.token.is_some());
+        let needs_level = needs_level.max(if author.is_some() { level::ACCESS_LEVEL } else { 0 });
+        let (at, wall) = (TimestampMs(0), TimestampMs(0));
+        let command = Command { at, wall, request, caller, needs_level, asked, author, body };
         let mut sent = false;
         loop {
             let problem = match self.try_propose(command.clone(), &mut sent, deadline).await {

@@ -72,6 +72,7 @@ pub fn everything(state: &State) -> Changed {
         routes: true,
         groups: state.volume_groups().map(|group| group.id).collect(),
         policies: true,
+        access: true,
     }
 }
 

@@ -24,6 +24,7 @@ mod grpc_peers;
 mod image_copies;
 mod image_names;
 mod images;
+mod journal;
 mod leader;
 mod leader_exit;
 pub mod liveness;

@@ -279,8 +279,16 @@ mod tests {
 
     fn apply(snapshot: &mut Snapshot, index: u64, at: TimestampMs, body: Body) {
         let caller = Caller::default();
-        let command =
-            Command { at, wall: at, request: RequestId::default(), caller, needs_level: 1, asked: None, body };
+        let command = Command {
+            at,
+            wall: at,
+            request: RequestId::default(),
+            caller,
+            needs_level: 1,
+            asked: None,
+            author: None,
+            body,
+        };
         snapshot.state.apply(index, &command, [0; 32]).result.unwrap();
     }
 

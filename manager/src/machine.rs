@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use crate::events::{happened, is_told};
 use crate::feed::{Feed, everything};
-use crate::records;
+use crate::{journal, records};
 
 /// The replicated state at one log position. Clones are cheap.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +49,8 @@ impl Snapshot {
 pub struct Machine {
     current: watch::Sender<Snapshot>,
     feed: Feed,
+    /// Wall time from which the entries of the audit log also go to the daemon's log; `None` = never.
+    journal_since: Option<TimestampMs>,
 }
 
 impl Machine {
@@ -56,7 +58,16 @@ impl Machine {
     pub fn new() -> (Self, watch::Receiver<Snapshot>, Feed) {
         let (current, receiver) = watch::channel(Snapshot::default());
         let feed = Feed::default();
-        (Self { current, feed: feed.clone() }, receiver, feed)
+        (Self { current, feed: feed.clone(), journal_since: None }, receiver, feed)
+    }
+
+    /// Also writes the entries of the audit log to the daemon's log. `wall` is the current time.
+    ///
+    /// A manager applies its Raft log again after each start, so older entries are left out. Those of the last minute
+    /// may appear twice, because the manager may have stopped before it wrote them.
+    #[must_use]
+    pub fn with_journal(self, wall: TimestampMs) -> Self {
+        Self { journal_since: Some(TimestampMs(wall.0.saturating_sub(60_000))), ..self }
     }
 }
 
@@ -115,7 +126,7 @@ impl StateMachine for Machine {
             (state.cluster().is_some(), state.level())
         };
         let (command, body_hash) = decode(bytes, has_cluster, level)?;
-        let mut answer = None;
+        let (mut answer, mut audit) = (None, None);
         let before = is_told(&command.body).then(|| self.current.borrow().state.without_requests());
         // Publish the changes under the same lock as the state, so that readers always find both.
         self.current.send_modify(|snapshot| {
@@ -126,11 +137,18 @@ impl StateMachine for Machine {
             }
             self.feed.publish(&applied.changed);
             if let Some(before) = before {
-                let events = happened(&before, &snapshot.state, &applied.changed, command.wall);
-                events.into_iter().for_each(|event| self.feed.events.tell(event));
+                for mut event in happened(&before, &snapshot.state, &applied.changed, command.wall) {
+                    if let Some(entry) = &applied.audit {
+                        event.attributes.insert("author".into(), entry.author.name.clone());
+                    }
+                    self.feed.events.tell(event);
+                }
             }
-            answer = Some(applied.result);
+            (answer, audit) = (Some(applied.result), applied.audit);
         });
+        if let Some(entry) = audit.filter(|_| self.journal_since.is_some_and(|since| command.wall >= since)) {
+            journal::write(&entry);
+        }
         let answer = answer.ok_or_else(|| Halt("the store returned no answer".into()))?;
         Ok(answer.to_pb().encode_to_vec().into())
     }
@@ -203,7 +221,7 @@ mod tests {
 
     fn command(needs_level: u32, body: Body) -> pb::Command {
         let (at, request, caller) = (TimestampMs(0), RequestId::default(), Caller::default());
-        Command { at, wall: at, request, caller, needs_level, asked: None, body }.to_pb()
+        Command { at, wall: at, request, caller, needs_level, asked: None, author: None, body }.to_pb()
     }
 
     #[test]

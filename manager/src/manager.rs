@@ -123,6 +123,7 @@ impl Manager {
         raft_config.wrap = config.wrap;
         let peers = GrpcPeers::new(config.credentials);
         let (machine, current, feed) = Machine::new();
+        let machine = machine.with_journal(config.environment.wall());
         let raft = Raft::start(raft_config, Arc::new(peers.clone()), machine).await.map_err(ManagerError::Start)?;
         let core = Core::start(
             Arc::new(raft.clone()),

@@ -227,6 +227,7 @@ impl Saved {
             caller: Caller::default(),
             needs_level: body.needs_level(),
             asked: None,
+            author: None,
             body,
         };
         self.state.apply(self.end.at.index, &command, [0; 32]).result.map(drop)

@@ -24,6 +24,7 @@ pub(super) fn waiting(state: &State, unallocated: &BTreeSet<TaskId>) -> Vec<Task
             caller: Caller::default(),
             needs_level: 0,
             asked: None,
+            author: None,
             body: Body::Reconcile(asked),
         };
         let changed = state.clone().apply(state.index() + 1, &command, [0; 32]).changed.tasks;

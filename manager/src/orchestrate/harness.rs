@@ -192,6 +192,7 @@ impl Lab {
             caller: Caller { node: MANAGER, role: Role::Manager },
             needs_level: 1,
             asked: None,
+            author: None,
             body,
         };
         let applied = self.state.apply(self.state.index() + 1, &command, [0; 32]);

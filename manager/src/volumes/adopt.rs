@@ -127,6 +127,7 @@ pub(super) fn attempt(state: &State, change: &VolumeChange) -> Result<State, Str
         caller: Caller { role: Role::Manager, ..Caller::default() },
         needs_level: 0,
         asked: None,
+        author: None,
         body: Body::Volume(Box::new(change.clone())),
     };
     let mut after = state.clone();

@@ -100,6 +100,7 @@ pub(crate) fn try_out(state: &mut State, body: Body, wall: TimestampMs) -> Appli
         caller: Caller::default(),
         needs_level: body.needs_level(),
         asked: None,
+        author: None,
         body,
     };
     let index = state.index() + 1;
