@@ -3,26 +3,10 @@
 use std::io;
 
 use rswarm_types::sort::SortExt;
-use rswarm_types::validate::CAPABILITIES;
+use rswarm_types::validate::{CAPABILITIES, DEFAULT_CAPABILITIES};
 use rustix::thread::CapabilitySet;
 
-/// Default capabilities: Docker's 14 without MKNOD and AUDIT_WRITE.
-const DEFAULT: [&str; 12] = [
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "NET_BIND_SERVICE",
-    "NET_RAW",
-    "SETFCAP",
-    "SETGID",
-    "SETPCAP",
-    "SETUID",
-    "SYS_CHROOT",
-];
-
-/// Docker's default capabilities that are not in [`DEFAULT`].
+/// Docker's default capabilities that are not in [`DEFAULT_CAPABILITIES`].
 const DOCKER_ADDS: [&str; 2] = ["AUDIT_WRITE", "MKNOD"];
 
 /// Selects the default capabilities.
@@ -43,7 +27,7 @@ impl DefaultCapabilities {
             Self::Own => &[],
             Self::Docker => &DOCKER_ADDS,
         };
-        let mut names: Vec<&'static str> = DEFAULT.iter().chain(added).copied().collect();
+        let mut names: Vec<&'static str> = DEFAULT_CAPABILITIES.iter().chain(added).copied().collect();
         names.order();
         names
     }

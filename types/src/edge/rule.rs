@@ -104,7 +104,7 @@ impl Rule {
 }
 
 /// Splits a text at its commas.
-pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn fields(text: &str) -> Result<Vec<String>, String> {
     if text.len() > DOMAIN_TEXT_BYTES_MAX {
         return Err(format!("it has {} bytes; the limit is {DOMAIN_TEXT_BYTES_MAX}", text.len()));
     }
@@ -112,7 +112,7 @@ pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// Splits `KEY=VALUE`. Keys may be written with dashes, like flags, or with underscores, like compose keys.
-pub(super) fn option(field: &str) -> Option<(String, &str)> {
+pub(crate) fn option(field: &str) -> Option<(String, &str)> {
     let (key, value) = field.split_once('=').filter(|(key, _)| !key.contains('/'))?;
     Some((key.trim().to_ascii_lowercase().replace('-', "_"), value.trim()))
 }

@@ -62,6 +62,22 @@ pub const CAPABILITIES: [&str; 41] = [
     "WAKE_ALARM",
 ];
 
+/// Default capabilities: Docker's 14 without MKNOD and AUDIT_WRITE.
+pub const DEFAULT_CAPABILITIES: [&str; 12] = [
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "NET_BIND_SERVICE",
+    "NET_RAW",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+
 /// Sysctls that apply only to a container's namespaces.
 const SYSCTLS: [&str; 8] = [
     "kernel.msgmax",

@@ -1,0 +1,264 @@
+//! Removes the values that viewers may not see from specs, services and tasks.
+//!
+//! Every struct is taken apart without `..`, so a new field does not compile until somebody decides about it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::edge::{domain, rule};
+use crate::service::{RegistryAuth, Revision, Service};
+use crate::spec::{ContainerSpec, Healthcheck, LogDriver, Mount, ServiceSpec, TaskSpec, VolumeOptions, no_entrypoint};
+use crate::task::Task;
+
+/// Text in place of a hidden value.
+pub const HIDDEN: &str = "<hidden>";
+/// Minimum length of an option's value that is removed from error messages. Shorter ones, such as `nfs`, are also
+/// ordinary words.
+const QUOTED_LENGTH_MIN: usize = 6;
+
+/// Returns a spec for a viewer. The names of variables and options stay.
+pub fn spec(spec: &ServiceSpec) -> ServiceSpec {
+    hidden_spec(spec, true)
+}
+
+/// Returns a service for a viewer, with its earlier specs.
+pub fn service(service: &Service) -> Service {
+    hidden_service(service, true)
+}
+
+/// Returns a task for a viewer.
+pub fn task(task: &Task) -> Task {
+    hidden_task(task, true)
+}
+
+/// Like [`service`], for proxies on the read-only socket, which need the credentials in their labels.
+pub fn service_except_labels(service: &Service) -> Service {
+    hidden_service(service, false)
+}
+
+/// Like [`task`], for proxies on the read-only socket.
+pub fn task_except_labels(task: &Task) -> Task {
+    hidden_task(task, false)
+}
+
+fn hidden_service(service: &Service, hides_labels: bool) -> Service {
+    let mut shown = service.clone();
+    #[rustfmt::skip]
+    let Service {
+        id: _, meta: _, spec, previous, spec_version: _, revision: _, author: _, revisions, last_run: _, ports: _,
+        vips: _, update, rebalance: _, removing: _, registry_auth,
+    } = &mut shown;
+    let earlier = revisions.iter_mut().map(|Revision { number: _, spec, replaced_at: _, was_up: _, author: _ }| spec);
+    for spec in earlier.chain(previous).chain([spec]) {
+        if let Some(update) = update {
+            hide_quotes(&mut update.message, spec);
+        }
+        *spec = Arc::new(hidden_spec(spec, hides_labels));
+    }
+    *registry_auth = RegistryAuth::default();
+    shown
+}
+
+fn hidden_task(task: &Task, hides_labels: bool) -> Task {
+    let mut shown = task.clone();
+    #[rustfmt::skip]
+    let Task {
+        id: _, meta: _, service: _, slot: _, node: _, spec, spec_version: _, status, desired: _, desired_reason: _,
+        stop_at: _, attachments: _, ingress: _, allocated: _, start_after: _, replaces: _, created: _, running_since: _,
+    } = &mut shown;
+    hide_quotes(&mut status.error, spec);
+    *spec = Arc::new(hidden_spec(spec, hides_labels));
+    shown
+}
+
+/// Hides the options of volumes and log drivers in a message. Errors of mounts and plugins may repeat them.
+fn hide_quotes(message: &mut String, spec: &ServiceSpec) {
+    let of_volumes = spec.task.container.mounts.iter().flat_map(|mount| mount.volume.options.values());
+    let of_logs = spec.task.log_driver.iter().flat_map(|driver| driver.options.values());
+    // A message may contain only some parts of the option `o`.
+    for part in of_volumes.chain(of_logs).flat_map(|value| value.split(',')) {
+        if part.len() >= QUOTED_LENGTH_MIN && !HIDDEN.contains(part) && message.contains(part) {
+            *message = message.replace(part, HIDDEN);
+        }
+    }
+}
+
+fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
+    let mut shown = spec.clone();
+    #[rustfmt::skip]
+    let ServiceSpec {
+        name: _, labels, task, mode: _, update: _, rollback: _, endpoint: _, depends_on: _, schedule: _, is_stateful: _,
+        as_given, shows_uname: _,
+    } = &mut shown;
+    #[rustfmt::skip]
+    let TaskSpec {
+        container, resources: _, generic_resources: _, restart: _, placement: _, networks: _, log_driver,
+        force_update: _,
+    } = task;
+    #[rustfmt::skip]
+    let ContainerSpec {
+        image: _, labels: container_labels, command, args, env, hostname: _, dir: _, user: _, groups: _, privileges: _,
+        tty: _, open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck, mounts, hosts: _, dns: _,
+        init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files: _, devices: _,
+    } = container;
+    as_given.clear();
+    if hides_labels {
+        hide_labels(labels);
+        hide_labels(container_labels);
+    }
+    if *command != no_entrypoint() {
+        hide_words(command, 0);
+    }
+    hide_words(args, 0);
+    for variable in env {
+        if let Some((name, _)) = variable.split_once('=') {
+            *variable = format!("{name}={HIDDEN}");
+        }
+    }
+    if let Some(check) = healthcheck {
+        let Healthcheck { test, interval: _, timeout: _, start_period: _, start_interval: _, retries: _ } = check;
+        // The first word is the kind of the check.
+        hide_words(test, 1);
+    }
+    for Mount { kind: _, source: _, target: _, read_only: _, bind: _, volume, tmpfs: _ } in mounts {
+        let VolumeOptions { no_copy: _, labels: _, subpath: _, driver: _, options } = volume;
+        options.values_mut().for_each(|value| *value = HIDDEN.to_owned());
+    }
+    if let Some(LogDriver { name: _, options }) = log_driver {
+        options.values_mut().for_each(|value| *value = HIDDEN.to_owned());
+    }
+    shown
+}
+
+fn hide_words(words: &mut Vec<String>, kept: usize) {
+    if words.len() > kept {
+        words.truncate(kept);
+        words.push(HIDDEN.to_owned());
+    }
+}
+
+/// Hides the credentials in the labels of the edge and of Traefik.
+fn hide_labels(labels: &mut BTreeMap<String, String>) {
+    for (key, value) in labels {
+        let lower = key.to_ascii_lowercase();
+        if key.starts_with(domain::LABEL) {
+            hide_in_domain(value);
+        } else if lower.starts_with("traefik.") {
+            let parts =
+                [".users", ".auth.basic", ".customrequestheaders", ".plugin.", ".healthcheck.headers", ".tls.key"];
+            if lower.ends_with(".address") {
+                *value = hidden_url(value);
+            } else if parts.iter().any(|part| has_option(&lower, part)) {
+                *value = HIDDEN.to_owned();
+            }
+        }
+    }
+}
+
+/// Returns whether a key of Traefik has this part after the name of a router, service or middleware.
+fn has_option(key: &str, part: &str) -> bool {
+    let named = key.strip_prefix("traefik.http.").and_then(|rest| rest.split_once('.')).map(|(_, named)| named);
+    named.unwrap_or(key).contains(part)
+}
+
+fn hide_in_domain(text: &mut String) {
+    let Ok(fields) = rule::fields(text) else {
+        *text = HIDDEN.to_owned();
+        return;
+    };
+    let hidden = |field: &String| match rule::option(field) {
+        Some((key, header)) if key == "request_header" => {
+            format!("{key}={}:{HIDDEN}", header.split_once(':').map_or("", |(name, _)| name))
+        }
+        Some((key, url)) if key == "forward_auth" => format!("{key}={}", hidden_url(url)),
+        _ => field.clone(),
+    };
+    let shown: Vec<String> = fields.iter().map(hidden).collect();
+    if shown != fields {
+        *text = rule::join(shown);
+    }
+}
+
+/// Removes the user and hides the query of a URL.
+fn hidden_url(url: &str) -> String {
+    let (place, query) = url.split_once('?').map_or((url, String::new()), |(place, _)| (place, format!("?{HIDDEN}")));
+    match place.split_once("://").zip(place.rsplit_once('@')) {
+        Some(((scheme, _), (_, host))) => format!("{scheme}://{host}{query}"),
+        None => format!("{place}{query}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::UpdateStatus;
+
+    const PASSWORD: &str = "hunter2";
+
+    fn planted() -> Arc<ServiceSpec> {
+        let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+        let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
+            pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+        };
+        let labels = map(&[
+            (
+                "rswarm.domain",
+                "a.org,Request-Header=X-Key: hunter2,forward_auth=https://me:hunter2@b.org/c?key=hunter2",
+            ),
+            ("rswarm.domain.2", "\"hunter2"),
+            ("traefik.http.middlewares.a.BasicAuth.users", "me:hunter2"),
+            ("traefik.http.middlewares.b.headers.customrequestheaders.x-key", PASSWORD),
+            ("traefik.http.middlewares.c.forwardauth.address", "http://me:hunter2@auth/"),
+            ("traefik.frontend.auth.basic", "me:hunter2"),
+            ("traefik.http.routers.users.rule", "Host(`a.org`)"),
+        ]);
+        let volume = VolumeOptions { options: map(&[("o", "user=me,pass=hunter2")]), ..VolumeOptions::default() };
+        let container = ContainerSpec {
+            labels: labels.clone(),
+            command: words(&["sh", "-c", PASSWORD]),
+            args: words(&[PASSWORD]),
+            env: words(&["KEY=a=hunter2", "UNSET"]),
+            healthcheck: Some(Healthcheck { test: words(&["CMD", "check", PASSWORD]), ..Healthcheck::default() }),
+            mounts: vec![Mount { volume, ..Mount::default() }],
+            ..ContainerSpec::default()
+        };
+        let log_driver = Some(LogDriver { name: "gelf".into(), options: map(&[("tag", PASSWORD)]) });
+        let task = TaskSpec { container, log_driver, ..TaskSpec::default() };
+        Arc::new(ServiceSpec { labels, task, as_given: PASSWORD.into(), ..ServiceSpec::default() })
+    }
+
+    #[test]
+    fn no_spec_of_a_service_or_task_keeps_a_password() {
+        let error = "cannot mount with user=me,pass=hunter2";
+        let shown = service(&Service {
+            spec: planted(),
+            previous: Some(planted()),
+            revisions: vec![Revision { spec: planted(), ..Revision::default() }],
+            update: Some(UpdateStatus { message: error.into(), ..UpdateStatus::default() }),
+            registry_auth: RegistryAuth(PASSWORD.into()),
+            ..Service::default()
+        });
+        assert!(!format!("{shown:?}").contains(PASSWORD), "{shown:?}");
+        assert_eq!(shown.registry_auth.0, "");
+        let mut failed = Task { spec: planted(), ..Task::default() };
+        failed.status.error = error.into();
+        assert!(!format!("{:?}", task(&failed)).contains(PASSWORD));
+    }
+
+    #[test]
+    fn names_and_routes_stay_readable() {
+        let shown = spec(&planted());
+        assert_eq!(shown.task.container.env, ["KEY=<hidden>", "UNSET"]);
+        assert_eq!(shown.task.container.healthcheck.unwrap().test, ["CMD", HIDDEN]);
+        assert_eq!(shown.labels["traefik.http.routers.users.rule"], "Host(`a.org`)");
+        let domains = domain::parse(&shown.labels[domain::LABEL]).unwrap();
+        assert_eq!(domains[0].own.forward_auth, "https://b.org/c?<hidden>");
+        assert_eq!(spec(&ServiceSpec::default()), ServiceSpec::default());
+    }
+
+    #[test]
+    fn proxies_keep_only_the_labels() {
+        let shown = task_except_labels(&Task { spec: planted(), ..Task::default() }).spec;
+        assert_eq!((&shown.labels, &shown.task.container.env[0][..]), (&planted().labels, "KEY=<hidden>"));
+    }
+}
