@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::node::Node;
+use crate::spec::Role;
 
 const ALLOWED: &str = "KEY == VALUE or KEY != VALUE with KEY one of node.id, node.hostname, node.ip, node.role, \
                        node.platform.os, node.platform.arch, node.labels.NAME, engine.labels.NAME";
@@ -69,6 +70,12 @@ impl Constraint {
         let key = read_key(key).map_err(error)?;
         let net = check_value(&key, value).map_err(error)?;
         Ok(Self { key, is_equal, value: value.into(), net })
+    }
+
+    /// Returns the only role that satisfies a constraint on `node.role`.
+    pub fn role(&self) -> Option<Role> {
+        let is_worker = self.value.eq_ignore_ascii_case("worker") == self.is_equal;
+        (self.key == Key::Role).then_some(if is_worker { Role::Worker } else { Role::Manager })
     }
 
     /// Returns whether a node satisfies the constraint. The comparison ignores case, and a missing label counts as

@@ -73,6 +73,11 @@ pub fn drivers() -> impl Iterator<Item = &'static str> {
     DRIVERS.into_iter().map(|(name, _)| name)
 }
 
+/// Returns whether an option has no effect outside a container's own log, whatever the driver is.
+pub fn is_local_option(name: &str) -> bool {
+    FILES.contains(&name) || DETAILS.contains(&name) || COMMON.contains(&name)
+}
+
 /// Driver of containers that name none.
 pub const DEFAULT_DRIVER: &str = "json-file";
 /// Tag of containers that set none, as in Docker.
