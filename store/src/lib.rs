@@ -16,6 +16,8 @@ pub use apply::{Applied, kept_spec, makes_same_tasks};
 
 mod allocate;
 
+pub mod rules;
+
 mod audit;
 mod snapshot;
 

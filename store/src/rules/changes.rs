@@ -1,0 +1,207 @@
+//! Rules for the objects that a deployer changes. Unlike those of the review, they never lock a stack: an admin may
+//! run a stack's tasks on managers, choose any image, and share the stack's objects with other services.
+
+use rswarm_types::access::allowance::{Allowed, repository};
+use rswarm_types::access::confine::{Reference, Review, has_prefix, is_limited_to};
+use rswarm_types::edge::domain;
+use rswarm_types::edge::rule::Rule;
+use rswarm_types::payload::{Payload, PayloadKind};
+use rswarm_types::service::{RegistryAuth, Service};
+use rswarm_types::spec::{FailureAction, Role, ServiceSpec};
+use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
+
+use super::owners::{services_of, services_outside, stack_of_service};
+use super::review::{Findings, allowed};
+use crate::state::State;
+
+/// Returns whether a service of the stack uses exactly this image, or can roll back to it.
+pub fn has_image(state: &State, stack: &str, image: &str) -> bool {
+    services_of(state, stack).into_iter().flat_map(specs).any(|spec| spec.task.container.image == image)
+}
+
+/// Returns whether the stack may use the nodes' copies of an image with this name, without a registry.
+pub fn allows_copies(state: &State, stack: &str, image: &str) -> bool {
+    allowed(state, stack).iter().any(|allowed| allowed.covers_image(image))
+}
+
+/// Returns whether the tasks of a stack's deployers must stay on workers.
+pub(super) fn needs_workers(state: &State, stack: &str) -> bool {
+    state.nodes().any(|node| node.membership.role == Role::Worker)
+        && !allowed(state, stack).contains(&Allowed::Managers)
+}
+
+impl Findings<'_> {
+    /// Checks a created or updated service. `auth` is the registry login that the command brings.
+    pub fn changed_service(&mut self, before: &State, service: &Service, auth: Option<&RegistryAuth>) {
+        let (state, stack, spec) = (self.state, self.stack, &*service.spec);
+        let (object, old) = (format!("service {}", spec.name), before.service(service.id));
+        // A login names no registry, so nodes would send an admin's password to the deployer's own one.
+        let keeps_login = auth.is_none() && !service.registry_auth.0.is_empty();
+        let login_of = old.filter(|_| keeps_login).map(|old| registry(&old.spec));
+        let check_login = |review: &mut Review<'_>, spec: &ServiceSpec| {
+            if login_of.as_ref().is_some_and(|known| *known != registry(spec)) {
+                let advice = "log in to the new registry and add --with-registry-auth, or remove the service first";
+                review.refuse("the stored login for an image of another registry".into(), advice);
+            }
+        };
+        self.review(&object, |review| {
+            review.service(spec);
+            check_login(review, spec);
+            check_claims(before, review);
+            let image = &spec.task.container.image;
+            if !image.contains('@') && !has_image(before, stack, image) && !allows_copies(state, stack, image) {
+                review.need(format!("image {image:?} without a digest"), &Allowed::Image(repository(image)));
+            }
+            let has_role = [Role::Worker, Role::Manager].map(|role| is_limited_to(&spec.task.placement, role));
+            if needs_workers(state, stack) && !has_role.contains(&true) {
+                review.need("tasks without the constraint node.role==worker".into(), &Allowed::Managers);
+            }
+        });
+        // The managers' own rollback has no author, and a deployer can make an update fail.
+        if spec.update.is_some_and(|update| update.failure_action == FailureAction::Rollback) {
+            for revision in &service.revisions {
+                let object =
+                    format!("{object}, which failure_action rollback can return to revision {}", revision.number);
+                self.review(&object, |review| {
+                    review.service(&revision.spec);
+                    check_login(review, &revision.spec);
+                });
+            }
+        }
+    }
+
+    /// Checks a created, updated or removed secret or config.
+    pub fn changed_payload(&mut self, payload: &Payload) {
+        let (kind, name) = (payload.spec.kind, &payload.spec.name);
+        let is_secret = kind == PayloadKind::Secret;
+        let uses = |service: &&Service| {
+            let names_it = |domain: &domain::Domain| domain.secrets().any(|secret| secret == name);
+            service.spec.task.container.files.iter().any(|file| file.id == payload.id)
+                || is_secret && domain::of_labels(&service.spec.labels).iter().any(names_it)
+        };
+        let is_shared =
+            services_outside(self.state, self.stack).iter().any(uses) || is_secret && is_of_settings(self.state, name);
+        self.review(&format!("{kind} {name}"), |review| {
+            review.owned(name, &payload.spec.labels);
+            if is_shared {
+                review.refuse("it is in use outside the stack".into(), "ask an admin to change it");
+            }
+        });
+    }
+
+    /// Checks the settings of volumes in a deploy.
+    pub fn changed_policies(&mut self, before: &State, policies: &[VolumePolicy]) {
+        let (state, stack) = (self.state, self.stack);
+        let is_own = |name: &str| {
+            let names_it = |allowed: &Allowed| matches!(allowed, Allowed::Volume { name: own, .. } if own == name);
+            has_prefix(name, stack) || allowed(state, stack).iter().any(names_it)
+        };
+        for VolumePolicy { name, stack: _, settings } in policies {
+            let VolumeSettings { drain: _, max_pause: _, backup, standby: _, failover: _ } = settings;
+            self.review(&format!("volume {name}"), |review| {
+                if !is_own(name) {
+                    review.need("settings for a volume outside the stack".into(), &plain_volume(name));
+                } else if has_prefix(name, stack) {
+                    review.references.push(Reference::Volume(name.clone()));
+                    check_claims(before, review);
+                }
+                let Some(backup) = backup else { return };
+                let BackupSettings { target: _, schedule: _, keep: _, consistency: _, paths: _, before, after } =
+                    backup;
+                // Without a name, a hook runs in any service that mounts the volume, now or later.
+                for Hook { service, command: _, timeout: _ } in before.iter().chain(after) {
+                    let found = state.indexes.service_names.get(service).and_then(|id| state.service(*id));
+                    if found.and_then(|found| stack_of_service(found)) != Some(stack) {
+                        review.refuse("a backup hook without a service of the stack".into(), "set the hook's service");
+                    }
+                }
+            });
+        }
+        // The settings of one volume apply to its whole group.
+        for group in state.volume_groups().filter(|group| !group.volumes.iter().all(|name| is_own(name))) {
+            if before.volume_settings(group) != state.volume_settings(group) {
+                let problem = "new settings would also apply to a volume outside the stack";
+                self.refuse(&format!("volume {}", group.name), problem, "ask an admin to change them");
+            }
+        }
+    }
+}
+
+/// Refuses volumes and host names that are new to the stack, and that a service outside it already has. An allowance
+/// for exactly that name permits them.
+fn check_claims(before: &State, review: &mut Review<'_>) {
+    let is_claim = |reference: &&Reference| matches!(reference, Reference::Volume(_) | Reference::Host(_));
+    let mut new: Vec<Reference> = review.references.iter().filter(is_claim).cloned().collect();
+    if new.is_empty() {
+        return;
+    }
+    let own = claims(review.stack, &services_of(before, review.stack));
+    new.retain(|claim| !own.contains(claim));
+    if new.is_empty() {
+        return;
+    }
+    let taken = claims(review.stack, &services_outside(before, review.stack));
+    for claim in &new {
+        let is_taken = taken.iter().any(|other| match (claim, other) {
+            (Reference::Volume(name), Reference::Volume(other)) => may_be_same(name, other),
+            (Reference::Host(name), Reference::Host(other)) => domain::covers(other, name),
+            _ => false,
+        });
+        match claim {
+            Reference::Volume(name) if is_taken => {
+                review.need(format!("volume {name:?}, which a service outside the stack uses"), &plain_volume(name));
+            }
+            // Without any allowance, the review has refused the name already.
+            Reference::Host(name) if is_taken && review.allows_domain(name) => {
+                let field = format!("domain {name:?}, which a service outside the stack serves");
+                review.need(field, &Allowed::Domain(name.clone()));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the named volumes and the host names of services, among their other references.
+fn claims(stack: &str, services: &[&Service]) -> Vec<Reference> {
+    let mut review = Review::new(stack, &[]);
+    for service in services {
+        review.service(&service.spec);
+        let volumes = service.spec.named_volumes().map(|mount| Reference::Volume(mount.source.clone()));
+        review.references.extend(volumes);
+    }
+    review.references
+}
+
+/// Returns whether two names of volumes can be equal once their templates are expanded.
+fn may_be_same(a: &str, b: &str) -> bool {
+    let can_become = |template: &str, name: &str| {
+        template.split_once("{{").is_some_and(|(start, _)| !start.is_empty() && name.starts_with(start))
+    };
+    a == b || can_become(a, b) || can_become(b, a)
+}
+
+fn plain_volume(name: &str) -> Allowed {
+    Allowed::Volume { name: name.to_owned(), driver: String::new(), options: Default::default() }
+}
+
+fn specs(service: &Service) -> impl Iterator<Item = &ServiceSpec> {
+    let earlier = service.revisions.iter().map(|revision| &revision.spec).chain(&service.previous);
+    earlier.chain([&service.spec]).map(|spec| &**spec)
+}
+
+/// Returns the registry of a spec's image; empty = Docker Hub.
+fn registry(spec: &ServiceSpec) -> String {
+    let name = repository(&spec.task.container.image);
+    let is_host =
+        |first: &&str| *first == "localhost" || first.contains(|c: char| c.is_ascii_uppercase() || ".:".contains(c));
+    name.split_once('/').map(|(first, _)| first).filter(is_host).unwrap_or_default().to_owned()
+}
+
+/// Returns whether a setting of the cluster names a secret.
+fn is_of_settings(state: &State, name: &str) -> bool {
+    let Some(cluster) = state.cluster() else { return false };
+    let (edge, ui) = (&cluster.spec.edge, &cluster.spec.ui);
+    [&edge.acme.eab, &edge.acme.dns, &ui.oidc_secret, &ui.tls].iter().any(|secret| secret.as_str() == name)
+        || edge.rules.values().any(|text| Rule::parse(text).is_ok_and(|rule| rule.auth == name))
+        || state.backup_targets().any(|target| target.credentials == name)
+}

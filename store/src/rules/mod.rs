@@ -1,0 +1,251 @@
+//! Decides which commands a token may run. A deployer must not become root or reach another stack.
+//!
+//! The rules judge the state after a command, in which names are resolved and rollbacks have chosen their spec. `apply`
+//! runs them, so a change to them needs a new feature level.
+
+mod changes;
+mod owners;
+mod review;
+
+use rswarm_types::access::confine;
+use rswarm_types::access::{AccessChange, AccessRole, Rights};
+use rswarm_types::command::{Body, StackChange};
+use rswarm_types::spec::{Role, STACK_LABEL, ServiceSpec};
+use rswarm_types::task::Task;
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenId, validate};
+
+use crate::state::State;
+use changes::needs_workers;
+pub use changes::{allows_copies, has_image};
+pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
+pub use review::locked;
+use review::{Findings, allowed, payload_allowance};
+
+/// Constraint that keeps a deployer's tasks off the managers.
+const WORKERS_ONLY: &str = "node.role==worker";
+/// Maximum number of reasons in one refusal.
+const REASONS_MAX: usize = 20;
+
+/// Checks that a token may run a command. `after` is `before` with the command's changes.
+///
+/// # Errors
+/// Returns `Denied`, with each refused setting and the command that allows it.
+pub fn check(before: &State, after: &State, token: TokenId, wall: TimestampMs, body: &Body) -> Result<(), Refusal> {
+    let known = before.token(token);
+    let is_session = known.is_some_and(|token| token.is_session());
+    let needs_no_role = match body {
+        Body::Note(_) => true,
+        Body::Access(change) => match **change {
+            AccessChange::SignIn { .. } => true,
+            AccessChange::RemoveToken { id } => id == token && is_session,
+            _ => false,
+        },
+        _ => false,
+    };
+    if needs_no_role {
+        return Ok(());
+    }
+    match known.and_then(|token| before.rights_of(token, wall)) {
+        Some(rights) if rights.is_admin() => Ok(()),
+        Some(rights) => Deployer { before, after, rights: &rights }.command(body),
+        None => Err(Refusal::Denied("the token has expired or was revoked".into())),
+    }
+}
+
+/// Checks that a stack's deployers may run commands in a task's container, or copy its files.
+///
+/// # Errors
+/// Returns `Denied` if the stack is locked, or if the task has ended and had more than the stack is allowed.
+pub fn check_enter(state: &State, task: &Task) -> Result<(), Refusal> {
+    let stack = of_service(state, task.service).ok_or_else(outside_stacks)?;
+    check_unlocked(state, stack)?;
+    let mut findings = Findings::new(state, stack);
+    findings.review(&format!("task {}", task.name()), |review| review.task(&task.spec.task));
+    denied(&format!("only admins can enter this task of stack \"{stack}\""), findings.lines)
+}
+
+/// Adapts a deployer's spec to the rules, where the deployer has not asked for the opposite. A second call changes
+/// nothing.
+pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
+    let placement = &mut spec.task.placement;
+    let has_role = [Role::Worker, Role::Manager].into_iter().any(|role| confine::is_limited_to(placement, role));
+    if needs_workers(state, stack) && !has_role {
+        placement.constraints.push(WORKERS_ONLY.to_owned());
+    }
+    // A compose file gives each service its short name as an alias, also on networks of others.
+    let short = spec.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
+    for attachment in &mut spec.task.networks {
+        if state.find_network(&attachment.target).is_ok_and(|network| stack_of_network(network) != Some(stack)) {
+            attachment.aliases.retain(|alias| Some(alias.as_str()) != short);
+        }
+    }
+}
+
+/// A command of a caller who is not an admin.
+struct Deployer<'a> {
+    before: &'a State,
+    after: &'a State,
+    rights: &'a Rights,
+}
+
+impl Deployer<'_> {
+    fn command(&self, body: &Body) -> Result<(), Refusal> {
+        let (before, after) = (self.before, self.after);
+        match body {
+            Body::CreateService { id, spec: _, auth } => self.change(of_service(after, *id), &|findings| {
+                after
+                    .service(*id)
+                    .into_iter()
+                    .for_each(|service| findings.changed_service(before, service, Some(auth)));
+            }),
+            Body::UpdateService { id, version: _, spec: _, auth, rollback: _, revision: _ } => {
+                self.change(of_service(before, *id), &|findings| {
+                    if let Some(service) = after.service(*id) {
+                        findings.changed_service(before, service, auth.as_ref());
+                    }
+                })
+            }
+            Body::RemoveService { id } => self.change(of_service(before, *id), &|_| {}),
+            Body::CreateNetwork { id, spec } => self.change(of_network(after, *id), &|findings| {
+                findings.review(&format!("network {}", spec.name), |review| review.network(spec));
+            }),
+            Body::RemoveNetwork { id } => self.change(of_network(before, *id), &|_| {}),
+            Body::CreatePayload(new) => self.change(of_payload(after, new.id), &|findings| {
+                after.payload(new.id).into_iter().for_each(|payload| findings.changed_payload(payload));
+            }),
+            Body::UpdatePayload { id, version: _, labels: _, content: _, is_deploy: _ }
+            | Body::RemovePayload { id } => self.change(of_payload(before, *id), &|findings| {
+                let payload = after.payload(*id).or(before.payload(*id));
+                payload.into_iter().for_each(|payload| findings.changed_payload(payload));
+            }),
+            Body::DeployStack(change) => self.change(Some(&change.name), &|findings| self.deploy(findings, change)),
+            Body::RemoveStack { name } => self.change(Some(name), &|findings| self.removals(findings)),
+            Body::Note(_) => Ok(()),
+            Body::Init { .. }
+            | Body::Tick
+            | Body::UpdateCluster { .. }
+            | Body::RaiseLevel { .. }
+            | Body::RotateTokens { .. }
+            | Body::ChangeRoot { .. }
+            | Body::AdoptRoot { .. }
+            | Body::SetGossipKeys { .. }
+            | Body::Admit { .. }
+            | Body::UpdateNode { .. }
+            | Body::RemoveNode { .. }
+            | Body::OpenSession { .. }
+            | Body::DescribeNode { .. }
+            | Body::SetNodeState { .. }
+            | Body::SetMembership { .. }
+            | Body::Reconcile(_)
+            | Body::SetPlace(_)
+            | Body::Edge(_)
+            | Body::Volume(_)
+            | Body::Access(_)
+            | Body::Report { .. } => Err(Refusal::Denied("this change needs the role admin".into())),
+        }
+    }
+
+    /// Checks the caller's role and the lock of a stack, and then what `look` finds in the new state.
+    fn change(&self, stack: Option<&str>, look: &dyn Fn(&mut Findings<'_>)) -> Result<(), Refusal> {
+        let stack = stack.filter(|stack| validate::stack_name(stack).is_none()).ok_or_else(outside_stacks)?;
+        if !self.rights.has(AccessRole::Deployer, Some(stack)) {
+            return Err(Refusal::Denied(format!("this change needs the role deployer:{stack}")));
+        }
+        check_unlocked(self.before, stack)?;
+        let mut findings = Findings::new(self.after, stack);
+        look(&mut findings);
+        denied(&format!("deployers of stack \"{stack}\" may not use these settings"), findings.lines)
+    }
+
+    fn deploy(&self, findings: &mut Findings<'_>, change: &StackChange) {
+        let (before, after) = (self.before, self.after);
+        for network in change.networks.iter().filter(|new| !before.indexes.network_names.contains_key(&new.spec.name)) {
+            findings.review(&format!("network {}", network.spec.name), |review| review.network(&network.spec));
+        }
+        for new in &change.payloads {
+            let (kind, name) = (new.spec.kind, &new.spec.name);
+            let Some(payload) =
+                after.indexes.payload_names.get(&(kind, name.clone())).and_then(|id| after.payload(*id))
+            else {
+                continue;
+            };
+            // A deploy replaces the labels, so only the earlier state shows the owner.
+            let old = before.payload(payload.id);
+            let is_foreign = old.is_some_and(|old| stack_of_payload(old) != Some(change.name.as_str()));
+            let is_same = old.is_some_and(|old| {
+                (&old.spec, old.latest(), &old.replaced_deploy)
+                    == (&payload.spec, payload.latest(), &payload.replaced_deploy)
+            });
+            // Without the allowance, an unchanged secret is refused too. Otherwise, a deploy would confirm a guess.
+            if is_foreign && !(is_same && allowed(before, &change.name).contains(&payload_allowance(kind, name))) {
+                findings.refuse(&format!("{kind} {name}"), "it exists outside the stack", "declare it as external");
+            } else if !is_same {
+                findings.changed_payload(payload);
+            }
+        }
+        for wanted in &change.services {
+            let service = after.indexes.service_names.get(&wanted.spec.name).and_then(|id| after.service(*id));
+            let auth = Some(&wanted.auth).filter(|auth| !auth.0.is_empty());
+            service.into_iter().for_each(|service| findings.changed_service(before, service, auth));
+        }
+        findings.changed_policies(before, &change.volumes);
+        self.removals(findings);
+    }
+
+    /// Finds removed objects that have the stack's label but do not belong to it. `--prune` and `stack rm` select by
+    /// the label alone.
+    fn removals(&self, findings: &mut Findings<'_>) {
+        let (before, after, stack) = (self.before, self.after, findings.stack);
+        let services = before.services().filter(|old| !old.removing);
+        let services = services.filter(|old| after.service(old.id).is_none_or(|new| new.removing));
+        let networks = before.networks().filter(|old| !old.removing && old.spec.labels.contains_key(STACK_LABEL));
+        let networks = networks.filter(|old| after.network(old.id).is_none_or(|new| new.removing));
+        let removed = (services.map(|old| ("service", &old.spec.name, stack_of_service(old))))
+            .chain(networks.map(|old| ("network", &old.spec.name, stack_of_network(old))));
+        for (kind, name, _) in removed.filter(|(.., owner)| *owner != Some(stack)) {
+            findings.refuse(
+                &format!("{kind} {name}"),
+                "its name lacks the stack's prefix",
+                "ask an admin to remove it",
+            );
+        }
+        for payload in before.payloads().filter(|old| after.payload(old.id).is_none()) {
+            findings.changed_payload(payload);
+        }
+    }
+}
+
+fn of_service(state: &State, id: ServiceId) -> Option<&str> {
+    stack_of_service(state.service(id)?)
+}
+
+fn of_network(state: &State, id: NetworkId) -> Option<&str> {
+    stack_of_network(state.network(id)?)
+}
+
+fn of_payload(state: &State, id: PayloadId) -> Option<&str> {
+    stack_of_payload(state.payload(id)?)
+}
+
+fn check_unlocked(state: &State, stack: &str) -> Result<(), Refusal> {
+    denied(&format!("only admins can change or enter stack \"{stack}\""), locked(state, stack))
+}
+
+fn denied(summary: &str, mut reasons: Vec<String>) -> Result<(), Refusal> {
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    if reasons.len() > REASONS_MAX {
+        let more = format!("and {} more", reasons.len() - REASONS_MAX);
+        reasons.truncate(REASONS_MAX);
+        reasons.push(more);
+    }
+    Err(Refusal::Denied(format!("{summary}:\n       {}", reasons.join("\n       "))))
+}
+
+fn outside_stacks() -> Refusal {
+    Refusal::Denied(format!(
+        "objects outside stacks need the role admin\n       \
+         a stack's objects have the label {STACK_LABEL}=STACK and a name that starts with STACK_"
+    ))
+}

@@ -1,0 +1,150 @@
+//! Completes the review of specs with the objects that they name, and finds stacks that only admins may change.
+
+use rswarm_types::access::allowance::Allowed;
+use rswarm_types::access::confine::{Excess, Reference, Review, has_prefix};
+use rswarm_types::edge::domain::covers;
+use rswarm_types::payload::PayloadKind;
+use rswarm_types::spec::{NetworkDriver, TaskSpec};
+use rswarm_types::{NetworkId, PayloadId};
+
+use super::owners::{services_of, stack_of_network, stack_of_payload, stack_of_service, stacks};
+use crate::state::State;
+
+/// Returns why only admins can change or enter a stack; empty = its deployers can.
+///
+/// If one container has more than the stack is allowed, a new image, a config, a shared volume or `exec` would give
+/// that to the deployers.
+pub fn locked(state: &State, stack: &str) -> Vec<String> {
+    let mut findings = Findings::new(state, stack);
+    // DNS and Traefik ignore the case of names.
+    let own = stack.to_ascii_lowercase();
+    for other in stacks(state).into_iter().filter(|other| *other != stack) {
+        let lower = other.to_ascii_lowercase();
+        if lower == own || has_prefix(&lower, &own) || has_prefix(&own, &lower) {
+            findings.refuse(&format!("stack {other}"), "both stacks could own the same names", "rename one of them");
+        }
+    }
+    for service in services_of(state, stack) {
+        let (name, mut seen) = (&service.spec.name, Vec::<&TaskSpec>::new());
+        if !service.removing {
+            findings.review(&format!("service {name}"), |review| review.service(&service.spec));
+            seen.push(&service.spec.task);
+        }
+        for task in state.tasks_of_service(service.id).filter(|task| !task.status.state.is_terminal()) {
+            let spec = &task.spec.task;
+            if !seen.iter().any(|known| std::ptr::eq(*known, spec) || *known == spec) {
+                findings.review(&format!("an old task of service {name}"), |review| review.task(spec));
+                seen.push(spec);
+            }
+        }
+    }
+    findings.lines
+}
+
+/// The reasons to refuse something of one stack.
+pub(super) struct Findings<'a> {
+    pub state: &'a State,
+    pub stack: &'a str,
+    /// One line for each setting, with its object and the fix.
+    pub lines: Vec<String>,
+}
+
+impl<'a> Findings<'a> {
+    pub fn new(state: &'a State, stack: &'a str) -> Self {
+        Self { state, stack, lines: Vec::new() }
+    }
+
+    pub fn refuse(&mut self, object: &str, problem: &str, advice: &str) {
+        self.lines.push(format!("{object}: {problem}; {advice}"));
+    }
+
+    /// Reviews an object with `look`, and then everything that the object names.
+    pub fn review(&mut self, object: &str, look: impl FnOnce(&mut Review<'_>)) {
+        let mut review = Review::new(self.stack, allowed(self.state, self.stack));
+        look(&mut review);
+        self.complete(object, review);
+    }
+
+    fn complete(&mut self, object: &str, mut review: Review<'_>) {
+        for reference in std::mem::take(&mut review.references) {
+            match reference {
+                Reference::Network { target, names } => network(self.state, &mut review, &target, &names),
+                Reference::Payload { kind, id, name } => payload(self.state, &mut review, kind, id, &name),
+                Reference::Host(name) => refuse_dashboard(self.state, &mut review, &name),
+                Reference::Login(host) => login(self.state, &mut review, &host),
+                // Only a new use is checked, so that an admin can mount a stack's volume without locking the stack.
+                Reference::Volume(_) => {}
+            }
+        }
+        for Excess { field, advice } in review.excesses {
+            self.refuse(object, &field, &advice);
+        }
+    }
+}
+
+pub(super) fn allowed<'a>(state: &'a State, stack: &str) -> &'a [Allowed] {
+    state.allowance(stack).map(|allowance| allowance.allowed.as_slice()).unwrap_or_default()
+}
+
+pub(super) fn payload_allowance(kind: PayloadKind, name: &str) -> Allowed {
+    match kind {
+        PayloadKind::Secret => Allowed::Secret(name.to_owned()),
+        PayloadKind::Config => Allowed::Config(name.to_owned()),
+    }
+}
+
+fn network(state: &State, review: &mut Review<'_>, target: &str, names: &[String]) {
+    const ADVICE: &str = "use an overlay network";
+    // `apply` replaces all names with ids, except that of the nodes' default bridge.
+    let Ok(id) = target.parse::<NetworkId>() else { return review.refuse(format!("network {target:?}"), ADVICE) };
+    // An earlier spec may name a removed network. No task can start with it.
+    let Some(network) = state.network(id) else { return };
+    let name = &network.spec.name;
+    match network.spec.driver {
+        NetworkDriver::Null => {}
+        NetworkDriver::Host | NetworkDriver::Bridge | NetworkDriver::Macvlan => {
+            review.refuse(format!("network {name:?}"), ADVICE);
+        }
+        NetworkDriver::Overlay if stack_of_network(network) == Some(review.stack) => {}
+        NetworkDriver::Overlay => {
+            review.need(format!("network {name:?}"), &Allowed::Network(name.clone()));
+            // Other containers on the network would send their connections for these names here.
+            names.iter().for_each(|own| review.need_prefix(&format!("on network {name}, the alias or hostname"), own));
+        }
+    }
+}
+
+fn payload(state: &State, review: &mut Review<'_>, kind: PayloadKind, id: PayloadId, name: &str) {
+    let named = || state.indexes.payload_names.get(&(kind, name.to_owned())).and_then(|id| state.payload(*id));
+    let found = if id == PayloadId::default() { named() } else { state.payload(id) };
+    let is_own = match found {
+        Some(payload) => stack_of_payload(payload) == Some(review.stack),
+        None => has_prefix(name, review.stack),
+    };
+    if !is_own {
+        review.need(format!("{kind} {name:?}"), &payload_allowance(kind, name));
+    }
+}
+
+/// Refuses the dashboard's name, and wildcards for it: their certificate and route would receive admins' cookies.
+fn refuse_dashboard(state: &State, review: &mut Review<'_>, name: &str) {
+    let dashboard = state.cluster().map_or("", |cluster| cluster.spec.ui.domain.as_str());
+    if !dashboard.is_empty() && covers(name, dashboard) {
+        review.refuse(format!("domain {name:?}, which includes the dashboard's"), "use another name");
+    }
+}
+
+/// Checks the host of `forward_auth`. The edge sends requests there from the node, and shows the answers to the client.
+fn login(state: &State, review: &mut Review<'_>, host: &str) {
+    let named = |name: &str| state.indexes.service_names.get(name).and_then(|id| state.service(*id));
+    let (field, lower) = (format!("forward_auth to {host:?}"), host.to_ascii_lowercase());
+    refuse_dashboard(state, review, &lower);
+    match named(&format!("{}_{host}", review.stack)).or_else(|| named(host)) {
+        Some(service) if stack_of_service(service) == Some(review.stack) => {}
+        _ if review.allows_domain(&lower) => {}
+        _ if host.contains('.') => review.need(field, &Allowed::Domain(lower)),
+        // The edge refuses a route whose service is missing. Removing that service must not lock the stack.
+        None if !host.contains(':') => {}
+        _ => review.refuse(field, "name a service of the stack, or use a rule of the edge"),
+    }
+}
