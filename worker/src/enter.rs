@@ -193,10 +193,11 @@ impl Worker {
                 return self.inner.host.give_part(part, caller).await;
             }
             Some(What::Repository(order)) => return self.inner.host.use_repository(order, caller).await,
-            Some(what @ (What::FindImage(_) | What::KeepImage(_))) => {
+            Some(what @ (What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_))) => {
                 return match (self.inner.host.cluster_images(), what) {
                     (Some(images), What::FindImage(order)) => images.answer_find(order, caller).await,
                     (Some(images), What::KeepImage(order)) => images.answer_keep(order, caller).await,
+                    (Some(images), What::ResolveImage(order)) => images.answer_resolve(order, caller).await,
                     _ => caller.refuse(EnterFailure::Other, "this host has no images".to_owned()).await,
                 };
             }
@@ -354,7 +355,7 @@ fn question_of(what: What) -> Result<Question, String> {
         What::Repository(_) => return Err("a request about backups must not name a container".to_owned()),
         What::Processes(pb::ProcessesOrder { ps_args }) => return Ok(Question::Processes(ps_args)),
         What::Usage(pb::UsageOrder {}) => return Ok(Question::Usage),
-        What::ReadBlob(_) | What::FindImage(_) | What::KeepImage(_) => {
+        What::ReadBlob(_) | What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_) => {
             return Err("a request about an image must not name a container".to_owned());
         }
         What::Build(_) | What::ReadBuildCache(_) | What::ReadBaseImage(_) => {

@@ -10,8 +10,8 @@ use rswarm_api::pb::enter_message::End;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_image::{
-    Digest, ImageError, ImageId, ImageStore, Origin, OwnName, PullProgress, Reference, can_run, host_platform,
-    is_same_platform,
+    Digest, ImageError, ImageId, ImageStore, Origin, OwnName, PullProgress, Reference, RegistryAuth, can_run,
+    host_platform, is_same_platform,
 };
 use rswarm_types::TimestampMs;
 use rswarm_types::errors::chain;
@@ -171,6 +171,29 @@ impl ClusterImages {
         };
         match kept {
             Ok(_) => caller.end(End::default()).await,
+            Err(why) => caller.refuse(pb::EnterFailure::Other, why).await,
+        }
+    }
+
+    /// Tells a manager which image a registry gives to a login.
+    pub(crate) async fn answer_resolve(&self, order: pb::ResolveImageOrder, mut caller: Caller) {
+        let resolving = Box::pin(async {
+            let auth = RegistryAuth::from_docker_header(&order.registry_auth).map_err(|error| chain(&error))?;
+            self.store.resolve(&order.image, auth.as_ref()).await.map_err(|error| chain(&error))
+        });
+        let resolved = tokio::select! {
+            resolved = resolving => resolved,
+            // The manager no longer waits.
+            () = async { while caller.says.next().await.is_some() {} } => return,
+        };
+        match resolved {
+            Ok(resolved) => {
+                let reference = resolved.pinned();
+                let platforms =
+                    resolved.platforms.into_iter().map(|(os, architecture)| pb::Platform { os, architecture });
+                let answer = pb::ResolvedImage { reference, platforms: platforms.collect(), warning: String::new() };
+                caller.send(&answer.encode_to_vec()[..]).await;
+            }
             Err(why) => caller.refuse(pb::EnterFailure::Other, why).await,
         }
     }

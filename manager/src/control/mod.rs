@@ -5,6 +5,7 @@ mod autolock;
 mod backups;
 mod census;
 mod cluster;
+mod deployer_images;
 mod doctor;
 mod edge;
 mod enter;
