@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::pb::Event;
-use rswarm_store::{Changed, State};
+use rswarm_store::{Changed, State, rules};
 use rswarm_types::command::{Body, Change};
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
@@ -14,6 +14,10 @@ use rswarm_types::spec::ServiceMode;
 use rswarm_types::{PayloadId, TimestampMs};
 
 const NS_PER_MS: u64 = 1_000_000;
+
+/// Attribute with the stack of the event's object, which may be gone when the event is read. It decides who gets the
+/// event, and clients do not get it.
+pub const STACK_ATTRIBUTE: &str = "rswarm.stack";
 
 type Attributes = BTreeMap<String, String>;
 
@@ -35,24 +39,28 @@ pub fn is_told(body: &Body) -> bool {
 /// Returns the events for all differences between two states. Only looks at the objects in `changed`.
 pub fn happened(old: &State, new: &State, changed: &Changed, wall: TimestampMs) -> Vec<Event> {
     let mut told = Vec::new();
-    let mut tell = |kind: &str, id: String, what: Option<(&str, Attributes)>| {
-        told.extend(what.map(|(action, attributes)| event(kind, action, id, attributes, wall)));
+    let mut tell = |kind: &str, id: String, stack: Option<&str>, what: Option<(&str, Attributes)>| {
+        let Some((action, mut attributes)) = what else { return };
+        attributes.extend(stack.map(|stack| (STACK_ATTRIBUTE.to_owned(), stack.to_owned())));
+        told.push(event(kind, action, id, attributes, wall));
     };
     for id in &changed.nodes {
         let (old, new) = (old.node(*id).map(AsRef::as_ref), new.node(*id).map(AsRef::as_ref));
-        tell("node", id.to_string(), of(old, new, Node::display_name, node_changes));
+        tell("node", id.to_string(), None, of(old, new, Node::display_name, node_changes));
     }
     for id in &changed.networks {
         let live = |state: &State| state.network(*id).filter(|network| !network.removing).cloned();
         let (old, new) = (live(old), live(new));
         let name = |network: &Network| network.spec.name.clone();
-        tell("network", id.to_string(), of(old.as_deref(), new.as_deref(), name, |_, _| None));
+        let stack = new.as_deref().or(old.as_deref()).and_then(rules::stack_of_network);
+        tell("network", id.to_string(), stack, of(old.as_deref(), new.as_deref(), name, |_, _| None));
     }
     for id in &changed.services {
         let live = |state: &State| state.service(*id).filter(|service| !service.removing).cloned();
         let (old, new) = (live(old), live(new));
         let name = |service: &Service| service.spec.name.clone();
-        tell("service", id.to_string(), of(old.as_deref(), new.as_deref(), name, service_changes));
+        let stack = new.as_deref().or(old.as_deref()).and_then(rules::stack_of_service);
+        tell("service", id.to_string(), stack, of(old.as_deref(), new.as_deref(), name, service_changes));
     }
     if changed.payloads {
         let ids: BTreeSet<PayloadId> = old.payloads().chain(new.payloads()).map(|payload| payload.id).collect_tree();
@@ -60,7 +68,8 @@ pub fn happened(old: &State, new: &State, changed: &Changed, wall: TimestampMs) 
             let (old, new) = (old.payload(id).map(AsRef::as_ref), new.payload(id).map(AsRef::as_ref));
             let Some(kind) = new.or(old).map(|payload| payload.spec.kind) else { continue };
             let name = |payload: &Payload| payload.spec.name.clone();
-            tell(&kind.to_string(), id.to_string(), of(old, new, name, payload_changes));
+            let stack = new.or(old).and_then(rules::stack_of_payload);
+            tell(&kind.to_string(), id.to_string(), stack, of(old, new, name, payload_changes));
         }
     }
     for target in new.backup_targets().filter(|_| changed.policies) {

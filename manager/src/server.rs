@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::access::{self, Denied};
 use crate::admission::{AdmissionError, Applicant, Gate, issue};
 use crate::consensus::ProposeError;
+use crate::control::check_own_call;
 use crate::core::Core;
 use crate::dispatcher::{Arrival, DOWN_QUEUE, Entry, ExamineError};
 use crate::grpc_peers::{GrpcPeers, fact_from_pb, relayed_to_pb};
@@ -44,6 +45,7 @@ impl CaService {
     }
 
     fn pass<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
+        check_own_call(request.metadata())?;
         let peer = Peer::of(request)?;
         match peer {
             Peer::Anonymous(source) if !self.gate.admits(source, tokio::time::Instant::now()) => {
@@ -144,6 +146,7 @@ pub(crate) fn denied(why: &Denied) -> Status {
 /// Returns the caller's identity, if it has a certificate from the cluster's root. Does not check whether the node is
 /// still in the cluster.
 fn bearer_of<T>(request: &Request<T>) -> Result<Identity, Status> {
+    check_own_call(request.metadata())?;
     match Peer::of(request)? {
         Peer::Node(identity) => Ok(identity),
         _ => Err(Status::unauthenticated("a certificate of this cluster is required")),

@@ -35,6 +35,8 @@ const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
 /// Time for which streams with tokens continue without a leader. It allows for an election. After that, this manager
 /// could miss that a token was removed.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+/// Name of all callers without a valid token.
+const ANONYMOUS: &str = "anonymous";
 
 /// An allowed call, with the caller on whose behalf it runs.
 #[derive(Clone, Debug)]
@@ -134,14 +136,19 @@ impl Ask {
 impl ControlService {
     /// Checks a call with a token or a limit before its handler runs, so that no handler can leave the check out.
     pub(super) async fn admit(&self, claim: &Claim, call: &str) -> Result<(), Status> {
+        if !claim.is_limited() {
+            return Ok(());
+        }
+        let need = need_of(call)?;
+        // Nodes repeat GetCaller every second for each open stream, so a recent state must do for that call.
+        if need.call == "GetCaller" && self.core.consensus.hears_leader() && self.check(claim, need).is_ok() {
+            return Ok(());
+        }
         if claim.token.is_some() && !matches!(claim.peer, Peer::Anonymous(_)) {
             // A manager that is behind would accept a removed token, or refuse a new one.
             self.read().await?;
         }
-        if claim.is_limited() {
-            self.check(claim, need_of(call)?)?;
-        }
-        Ok(())
+        self.check(claim, need).map(drop)
     }
 
     /// Checks whether the caller may make this call for at least one stack.
@@ -291,9 +298,6 @@ fn node_of(snapshot: &Snapshot, this: NodeId, peer: Peer) -> Result<(Caller, Con
     Ok((Caller { node: node.id, role: node.membership.role }, control))
 }
 
-/// Name of all callers without a valid token.
-const ANONYMOUS: &str = "anonymous";
-
 /// Returns the author and the rights of a call. A caller who lacks a valid token is anonymous, and has no rights.
 fn permit_of(state: &State, caller: Caller, claim: &Claim, wall: TimestampMs) -> Permit {
     let node = state.node_name(caller.node);
@@ -402,7 +406,9 @@ mod tests {
         let cluster = lab.state.cluster().unwrap().id;
         let peer = Peer::Node(Identity { cluster, node: WORKER, role: Role::Worker, as_of: None });
         let claim = Claim { peer, ..local() };
-        for (control, expected) in [(Control::None, [false; 2]), (Control::Read, [true, false]), (Control::Full, [true; 2])] {
+        for (control, expected) in
+            [(Control::None, [false; 2]), (Control::Read, [true, false]), (Control::Full, [true; 2])]
+        {
             lab.update_node(WORKER, |spec| spec.control = control);
             assert_eq!(["ListBackupTargets", "GetTokens"].map(|call| check(&lab, &claim, call).is_ok()), expected);
         }

@@ -10,7 +10,6 @@ use rswarm_types::spec::Role;
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::authorize::Need;
 
 /// Maximum time to wait until another manager has written its keys and got a new certificate.
 const APPLIED_WITHIN: Duration = Duration::from_secs(5);
@@ -25,7 +24,7 @@ impl ControlService {
         &self,
         request: Request<pb::ApplyAutolockRequest>,
     ) -> Result<pb::ApplyAutolockReply, Status> {
-        self.permit(&request, Need::Write)?;
+        self.permit(&request, "ApplyAutolock")?;
         let applied = self.core.autolock.apply().await;
         applied.map_err(|why| {
             Status::unavailable(format!(

@@ -8,10 +8,9 @@ use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::payload::{Content, PayloadKind};
 use rswarm_types::volume::{BackupTarget, NO_REPOSITORY, VolumeChange};
-use rswarm_types::{NodeId, Refusal, level, validate};
+use rswarm_types::{NodeId, Refusal, RequestId, level, validate};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
 use super::{ControlService, found, node_named, refuse};
 use crate::cluster_backup::runner;
 use crate::image_names::order_node;
@@ -20,7 +19,7 @@ use crate::volumes::usage::suggestion;
 
 impl ControlService {
     pub(super) async fn backup_targets(&self, request: Request<pb::Empty>) -> Result<pb::BackupTargetList, Status> {
-        self.permit(&request, Need::Read)?;
+        self.permit(&request, "ListBackupTargets")?;
         let state = self.read().await?.state;
         let node_name = |id: NodeId| state.node(id).map_or_else(|| id.to_string(), |node| node.display_name());
         let targets = state.backup_targets().map(|target| pb::BackupTargetView {
@@ -82,7 +81,10 @@ impl ControlService {
         request: Request<pb::ListBackupsRequest>,
     ) -> Result<pb::StoredBackupList, Status> {
         // A verification locks the repository and downloads all of it.
-        self.permit(&request, if request.get_ref().verifies { Need::Write } else { Need::Read })?;
+        let permit = match request.get_ref().verifies {
+            true => self.permit_change(&request, "ListBackups")?,
+            false => self.permit(&request, "ListBackups")?,
+        };
         let pb::ListBackupsRequest { volume, target, verifies } = request.into_inner();
         if let Some(problem) = validate::volume_name(&volume) {
             return Err(refuse(Refusal::invalid("volume", problem)));
@@ -111,7 +113,10 @@ impl ControlService {
         if let Some(group) = group.filter(|_| verifies) {
             let change =
                 VolumeChange::Verified { group: group.id, target: target.name.clone(), damage: list.damage.clone() };
-            if let Err(error) = self.core.consensus.propose_own(Body::Volume(Box::new(change))).await {
+            let (body, id) = (Body::Volume(Box::new(change)), RequestId::default());
+            if let Err(error) =
+                self.core.consensus.propose_asked(body, id, permit.caller, None, Some(permit.author)).await
+            {
                 let found = if list.damage.is_empty() { "no errors" } else { list.damage.as_str() };
                 return Err(Status::unknown(format!("cannot record the verification: {error}; restic found: {found}")));
             }

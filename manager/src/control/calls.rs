@@ -183,7 +183,7 @@ pub(super) fn of_order(what: &What) -> OrderNeed {
         What::Update(_) | What::NewUpdate(_) => noted("container.update", Admin),
         What::Build(_) => noted("image.build", Admin),
         What::ReadBuildCache(_) | What::ReadBaseImage(_) | What::ReadBlob(_) => quiet("image.read", Admin),
-        What::FindImage(_) | What::KeepImage(_) => quiet("image.find", Admin),
+        What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_) => quiet("image.find", Admin),
         What::ListVolumes(_) | What::ReceiveVolumes(_) | What::Repository(_) => quiet("volume.read", Admin),
     }
 }

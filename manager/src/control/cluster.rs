@@ -1,30 +1,45 @@
 //! API calls for the cluster's settings, its join tokens, its root certificate and its unlock key.
 
 use rswarm_api::{Wire, pb, roots, status};
+use rswarm_store::State;
+use rswarm_types::access::audit::Note;
 use rswarm_types::cluster::{JoinTokens, UnlockKey};
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::spec::ClusterSpec;
 use rswarm_types::{Refusal, validate};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
+use super::authorize::Permit;
 use super::edge::check_edge_settings;
 use super::{ControlService, refuse, unexpected};
 use crate::ca::{self, CaError};
 use crate::machine::Snapshot;
 use crate::{root_change, token};
 
+/// Returns the cluster as everybody may see it: without keys and tokens, and with only the names of the edge's rules,
+/// whose headers may contain passwords.
+pub(super) fn cluster_for(state: &State) -> Option<pb::Cluster> {
+    let mut cluster = state.cluster()?.to_pb();
+    cluster.tokens = Some(pb::JoinTokens::default());
+    cluster.gossip = Some(pb::GossipKeys::default());
+    (cluster.unlock_key, cluster.former_unlock_key) = (None, None);
+    let next = cluster.root_change.as_mut().and_then(|change| change.next.as_mut());
+    cluster.root.as_mut().into_iter().chain(next).for_each(|root| root.key.clear());
+    if let Some(edge) = cluster.spec.as_mut().and_then(|spec| spec.edge.as_mut()) {
+        edge.rules.values_mut().for_each(String::clear);
+    }
+    Some(cluster)
+}
+
 impl ControlService {
     /// Returns the cluster without its secrets.
     pub(super) async fn cluster(&self, request: Request<pb::Empty>) -> Result<pb::Cluster, Status> {
-        self.permit(&request, Need::Read)?;
-        let snapshot = self.read().await?;
-        let mut cluster = snapshot.state.cluster().ok_or_else(no_cluster)?.to_pb();
-        cluster.tokens = Some(pb::JoinTokens::default());
-        cluster.gossip = Some(pb::GossipKeys::default());
-        (cluster.unlock_key, cluster.former_unlock_key) = (None, None);
-        let next = cluster.root_change.as_mut().and_then(|change| change.next.as_mut());
-        cluster.root.as_mut().into_iter().chain(next).for_each(|root| root.key.clear());
+        let permit = self.permit(&request, "GetCluster")?;
+        let state = self.read().await?.state;
+        let mut cluster = cluster_for(&state).ok_or_else(no_cluster)?;
+        if permit.rights.is_admin() {
+            cluster.spec = state.cluster().map(|cluster| cluster.spec.to_pb());
+        }
         Ok(cluster)
     }
 
@@ -55,13 +70,15 @@ impl ControlService {
         Ok(pb::Empty {})
     }
 
-    /// Returns the keys that unlock managers. This needs write access, because a caller with the key could also disable
-    /// the lock.
+    /// Returns the keys that unlock managers.
     pub(super) async fn unlock_key(&self, request: Request<pb::Empty>) -> Result<pb::UnlockKey, Status> {
-        self.permit(&request, Need::Write)?;
+        let permit = self.permit(&request, "GetUnlockKey")?;
         // The key is needed most when managers are locked and there is no leader.
         let snapshot = self.read_or_local().await?;
         let cluster = snapshot.state.cluster().ok_or_else(no_cluster)?;
+        if cluster.unlock_key.is_some() || cluster.former_unlock_key.is_some() {
+            self.note_reading(&permit, "cluster.read-unlock-key").await?;
+        }
         let text = |key: Option<UnlockKey>| key.map(|key| key.text()).unwrap_or_default();
         Ok(pb::UnlockKey { text: text(cluster.unlock_key), former: text(cluster.former_unlock_key) })
     }
@@ -91,13 +108,18 @@ impl ControlService {
         Ok(pb::Empty {})
     }
 
-    /// Returns the join tokens. This needs write access, because a caller with a token can add nodes.
+    /// Returns the join tokens.
     pub(super) async fn tokens(&self, request: Request<pb::Empty>) -> Result<pb::JoinTokens, Status> {
-        self.permit(&request, Need::Write)?;
+        let permit = self.permit(&request, "GetTokens")?;
         // Without a leader, a token cannot add nodes. But managers with new addresses can still use it to find this
         // manager.
         let snapshot = self.read_or_local().await?;
+        self.note_reading(&permit, "cluster.read-join-tokens").await?;
         Ok(snapshot.state.cluster().ok_or_else(no_cluster)?.tokens.to_pb())
+    }
+
+    async fn note_reading(&self, permit: &Permit, action: &str) -> Result<(), Status> {
+        self.note(permit, Note { action: action.into(), ..Note::default() }).await
     }
 
     /// Returns the latest state. Without a leader, returns this manager's own state, which may be behind.

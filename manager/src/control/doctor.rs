@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::authorize::Need;
+use super::authorize::Permit;
 use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
 use crate::dispatcher::ExamineError;
 use crate::machine::Snapshot;
@@ -61,19 +61,30 @@ async fn probe_domains(snapshot: &Snapshot) -> Vec<Probed> {
 
 impl ControlService {
     pub(super) async fn troubles(&self, request: Request<pb::Empty>) -> Result<pb::TroubleList, Status> {
-        self.permit(&request, Need::Read)?;
-        let state = self.read().await?.state;
-        let mut troubles = troubles::all(&state, self.core.consensus.now());
-        troubles.extend(troubles::unplaced_jobs(&state));
-        troubles.extend(volumes::troubles::all(&state, self.core.consensus.now(), self.core.consensus.wall()));
-        Ok(pb::TroubleList {
-            troubles: troubles.iter().map(finding).collect(),
-            volumes: volumes::troubles::summary(&state),
-        })
+        let permit = self.permit(&request, "ListTroubles")?;
+        Ok(self.troubles_for(&permit, &self.read().await?))
+    }
+
+    /// Returns the problems of the services and volumes that the caller sees.
+    pub(super) fn troubles_for(&self, permit: &Permit, snapshot: &Snapshot) -> pb::TroubleList {
+        let (state, now, wall) = (&snapshot.state, self.core.consensus.now(), self.core.consensus.wall());
+        let mut troubles = troubles::of_services(state, now, &|service| permit.sees_service(service));
+        let jobs = state.services().filter(|service| permit.sees_service(service));
+        troubles.extend(jobs.filter_map(|service| troubles::unplaced_job(state, service)));
+        let mut summary = String::new();
+        if permit.sees(None) {
+            troubles.extend(volumes::troubles::all(state, now, wall));
+            summary = volumes::troubles::summary(state);
+        } else {
+            let groups = state.volume_groups().filter(|group| !group.volumes.is_empty());
+            let groups = groups.filter(|group| group.volumes.iter().all(|name| permit.sees_volume(state, name)));
+            troubles.extend(groups.flat_map(|group| volumes::troubles::of_group(state, group, now, wall)));
+        }
+        pb::TroubleList { troubles: troubles.iter().map(finding).collect(), volumes: summary }
     }
 
     pub(super) async fn diagnose_cluster(&self, request: Request<pb::Empty>) -> Result<DiagnoseStream, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "Diagnose")?;
         let places = self.core.examinations.places.clone();
         let Ok(place) = places.try_acquire_owned() else {
             return Err(Status::resource_exhausted(
@@ -91,7 +102,7 @@ impl ControlService {
                 () = service.examine_all(snapshot, &sender) => {}
             }
         });
-        Ok(Box::pin(ReceiverStream::new(receiver)))
+        Ok(self.while_permitted(&permit, ReceiverStream::new(receiver).boxed()))
     }
 
     async fn examine_all(&self, snapshot: Snapshot, out: &mpsc::Sender<Result<pb::DiagnoseProgress, Status>>) {

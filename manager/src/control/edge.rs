@@ -5,7 +5,7 @@ use rswarm_api::pb::domain_view::State as Shown;
 use rswarm_domains::certificates::{self, check_settings};
 use rswarm_domains::routes::{Entry, Routing, Source, check_rule, own_certificate};
 use rswarm_domains::status::{self, Condition};
-use rswarm_store::State;
+use rswarm_store::{State, rules};
 use rswarm_types::command::{Body, NewPayload};
 use rswarm_types::edge::certificate::EdgeChange;
 use rswarm_types::edge::domain::{self, Domain, Tls};
@@ -14,25 +14,36 @@ use rswarm_types::edge::settings::EdgeSpec;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::validate::Violation;
-use rswarm_types::{Refusal, TimestampMs, level};
+use rswarm_types::{Refusal, ServiceId, TimestampMs, level};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
-use super::{ControlService, found, refuse};
+use super::authorize::Permit;
+use super::{ControlService, refuse};
 use crate::diagnose::shorten;
 use crate::edge::Replicated;
+use crate::machine::Snapshot;
 
 impl ControlService {
     pub(super) async fn domains(&self, request: Request<pb::Ref>) -> Result<pb::DomainList, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "ListDomains")?;
         let snapshot = self.read().await?;
-        let (state, edge) = (&snapshot.state, snapshot.edge());
         let only = match request.into_inner().name.as_str() {
             "" => None,
-            name => Some(found(state, state.find_service(name))?.id),
+            name => Some(permit.service(&snapshot.state, name)?.id),
         };
+        Ok(self.domains_of(&permit, &snapshot, only))
+    }
+
+    /// Returns the domains of the services that the caller sees.
+    pub(super) fn domains_for(&self, permit: &Permit, snapshot: &Snapshot) -> pb::DomainList {
+        self.domains_of(permit, snapshot, None)
+    }
+
+    fn domains_of(&self, permit: &Permit, snapshot: &Snapshot, only: Option<ServiceId>) -> pb::DomainList {
+        let (state, edge) = (&snapshot.state, snapshot.edge());
+        let sees = |id: ServiceId| permit.sees(state.service(id).and_then(|service| rules::stack_of_service(service)));
         let mut all = status::domains(state, edge, self.core.consensus.wall());
-        all.retain(|(entry, _)| only.is_none_or(|service| entry.service == service));
+        all.retain(|(entry, _)| only.is_none_or(|service| entry.service == service) && sees(entry.service));
         let problems = status::problems(state, edge).into_iter().map(|(problem, nodes)| {
             let names: Vec<String> = nodes.iter().map(|node| node.display_name()).collect();
             format!("on {}: {problem}", shorten(&names))
@@ -43,12 +54,16 @@ impl ControlService {
             .filter_map(|record| record.issued.as_ref())
             .any(|issued| issued.authority == directory);
         let is_new = !has_certificate && edge.routing.sources.values().any(|source| *source == Source::Acme);
-        Ok(pb::DomainList {
-            domains: all.into_iter().map(|(entry, status)| view(entry, status)).collect(),
-            problems: problems.collect(),
+        let domains = all.into_iter().map(|(entry, status)| view(entry, status));
+        pb::DomainList {
+            domains: domains
+                .map(|view| pb::DomainView { detail: permit.without_others(&view.detail), ..view })
+                .collect(),
+            // An edge's errors may name the routes of any stack.
+            problems: if permit.sees(None) { problems.collect() } else { Vec::new() },
             lagging: edge.lagging(state).iter().map(|node| node.display_name()).collect(),
             new_authority: if is_new { directory.into() } else { String::new() },
-        })
+        }
     }
 
     pub(super) async fn retry_domain(&self, request: Request<pb::Ref>) -> Result<pb::Empty, Status> {
@@ -72,12 +87,12 @@ impl ControlService {
     }
 
     pub(super) async fn edge_root(&self, request: Request<pb::Empty>) -> Result<pb::GetRootCaReply, Status> {
-        self.permit(&request, Need::Read)?;
+        self.permit(&request, "GetEdgeRoot")?;
         let state = self.read().await?.state;
         if let Some(root) = state.edge_keys().and_then(|keys| keys.root.as_ref()) {
             return Ok(pb::GetRootCaReply { certificate: root.certificate.clone() });
         }
-        self.permit(&request, Need::Write)?;
+        self.permit_change(&request, "GetEdgeRoot")?;
         if let Some(refusal) = level::lacking(level::EDGE_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }

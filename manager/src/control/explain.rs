@@ -20,7 +20,6 @@ use rswarm_types::{NodeId, TimestampMs};
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::authorize::Need;
 use super::services::selected;
 use crate::orchestrate::home::{self, Bond};
 use crate::orchestrate::{depend, drain, restart, volumes};
@@ -72,9 +71,9 @@ fn remedies(why: &str) -> Vec<String> {
 
 impl ControlService {
     pub(super) async fn explain(&self, request: Request<pb::ListTasksRequest>) -> Result<pb::ExplanationList, Status> {
-        let permit = self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "ExplainTasks")?;
         let state = self.read().await?.state;
-        let tasks = selected(&state, &request.into_inner(), permit.node)?;
+        let tasks = selected(&state, &request.into_inner(), &permit)?;
         let now = self.core.consensus.now();
         Ok(pb::ExplanationList { explanations: explanations(&state, &tasks, now), tasks: tasks.len() as u64 })
     }

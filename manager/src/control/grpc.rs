@@ -1,10 +1,12 @@
 //! Implements the gRPC service `ControlApi` by forwarding each call to a method of [`ControlService`].
 
+use futures::stream::BoxStream;
 use rswarm_api::pb;
 use rswarm_api::pb::control_api_server::ControlApi;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::ControlService;
+use super::claim::Claim;
 use super::doctor::DiagnoseStream;
 use super::enter::EnterStream;
 use super::events::EventStream;
@@ -12,9 +14,11 @@ use super::logs::LogStream;
 use super::watch::ProgressStream;
 
 type Answer<T> = Result<Response<T>, Status>;
+type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
+/// A row may end with the field of the message that names the object, for the audit log's entry about a refusal.
 macro_rules! forward {
-    ($($name:ident($message:ty) -> $answer:ty = $method:ident;)*) => {
+    ($($name:ident($message:ty) -> $answer:ty = $method:ident $(, $object:ident)?;)*) => {
         #[tonic::async_trait]
         impl ControlApi for ControlService {
             type WatchServiceStream = ProgressStream;
@@ -23,9 +27,20 @@ macro_rules! forward {
             type EnterStream = EnterStream;
             type DiagnoseStream = DiagnoseStream;
             type EventsStream = EventStream;
+            type WatchClusterStream = Stream<pb::ClusterRows>;
+            type ReadAuditStream = Stream<pb::AuditBatch>;
             $(
                 async fn $name(&self, request: Request<$message>) -> Answer<$answer> {
-                    self.$method(request).await.map(Response::new)
+                    let (call, claim) = (stringify!($name), Claim::of(&request)?);
+                    let object = String::new() $(+ request.get_ref().$object.as_str())?;
+                    let status = match self.admit(&claim, call).await {
+                        Ok(()) => match self.$method(request).await {
+                            Ok(answer) => return Ok(Response::new(answer)),
+                            Err(status) => status,
+                        },
+                        Err(status) => status,
+                    };
+                    Err(self.failed(&claim, call, &object, status).await)
                 }
             )*
         }
@@ -42,46 +57,56 @@ forward! {
     change_root(pb::ChangeRootRequest) -> pb::Empty = change_root;
     list_nodes(pb::Empty) -> pb::NodeList = nodes;
     get_node(pb::Ref) -> pb::NodeView = node;
-    update_node(pb::UpdateNodeRequest) -> pb::Empty = change_node;
-    remove_node(pb::RemoveNodeRequest) -> pb::Empty = drop_node;
-    create_network(pb::NetworkSpec) -> pb::Ref = make_network;
+    update_node(pb::UpdateNodeRequest) -> pb::Empty = change_node, name;
+    remove_node(pb::RemoveNodeRequest) -> pb::Empty = drop_node, name;
+    create_network(pb::NetworkSpec) -> pb::Ref = make_network, name;
     list_networks(pb::Empty) -> pb::NetworkList = networks;
     get_network(pb::Ref) -> pb::Network = network;
-    remove_network(pb::Ref) -> pb::Empty = drop_network;
+    remove_network(pb::Ref) -> pb::Empty = drop_network, name;
     create_payload(pb::NewPayload) -> pb::Payload = make_payload;
     update_payload(pb::UpdatePayloadRequest) -> pb::Payload = change_payload;
     list_payloads(pb::PayloadRef) -> pb::PayloadList = payloads;
-    get_payload(pb::PayloadRef) -> pb::Payload = payload;
-    remove_payload(pb::PayloadRef) -> pb::Empty = drop_payload;
-    set_backup_target(pb::SetBackupTargetRequest) -> pb::Empty = change_backup_target;
+    get_payload(pb::PayloadRef) -> pb::Payload = payload, name;
+    remove_payload(pb::PayloadRef) -> pb::Empty = drop_payload, name;
+    set_backup_target(pb::SetBackupTargetRequest) -> pb::Empty = change_backup_target, name;
     list_backup_targets(pb::Empty) -> pb::BackupTargetList = backup_targets;
-    remove_backup_target(pb::Ref) -> pb::Empty = drop_backup_target;
+    remove_backup_target(pb::Ref) -> pb::Empty = drop_backup_target, name;
     list_backups(pb::ListBackupsRequest) -> pb::StoredBackupList = backups;
     create_service(pb::CreateServiceRequest) -> pb::ServiceAnswer = make_service;
-    update_service(pb::UpdateServiceRequest) -> pb::ServiceAnswer = change_service;
-    remove_service(pb::Ref) -> pb::Empty = drop_service;
+    update_service(pb::UpdateServiceRequest) -> pb::ServiceAnswer = change_service, name;
+    remove_service(pb::Ref) -> pb::Empty = drop_service, name;
     list_services(pb::Empty) -> pb::ServiceList = services;
-    get_service(pb::Ref) -> pb::ServiceView = service;
+    get_service(pb::Ref) -> pb::ServiceView = service, name;
     list_tasks(pb::ListTasksRequest) -> pb::TaskList = tasks;
     get_task(pb::Ref) -> pb::Task = task;
     explain_tasks(pb::ListTasksRequest) -> pb::ExplanationList = explain;
     list_troubles(pb::Empty) -> pb::TroubleList = troubles;
     rebalance_services(pb::RebalanceRequest) -> pb::RebalancePlan = rebalance;
-    watch_service(pb::Ref) -> ProgressStream = watch;
-    logs(pb::LogsRequest) -> LogStream = log_stream;
+    watch_service(pb::Ref) -> ProgressStream = watch, name;
+    logs(pb::LogsRequest) -> LogStream = log_stream, name;
     enter(Streaming<pb::EnterMessage>) -> EnterStream = enter;
     diagnose(pb::Empty) -> DiagnoseStream = diagnose_cluster;
     events(pb::EventsRequest) -> EventStream = event_stream;
     list_cluster_volumes(pb::ListClusterVolumesRequest) -> pb::VolumeViewList = volumes;
     get_cluster_volume(pb::Ref) -> pb::VolumeView = volume;
-    change_volume(pb::ChangeVolumeRequest) -> pb::VolumeAnswer = alter_volume;
+    change_volume(pb::ChangeVolumeRequest) -> pb::VolumeAnswer = alter_volume, name;
     plan_drain(pb::DrainRequest) -> pb::DrainPlan = drain_plan;
     find_image(pb::Ref) -> pb::FoundImage = find_image;
     list_domains(pb::Ref) -> pb::DomainList = domains;
-    retry_certificate(pb::Ref) -> pb::Empty = retry_domain;
+    retry_certificate(pb::Ref) -> pb::Empty = retry_domain, name;
     get_edge_root(pb::Empty) -> pb::GetRootCaReply = edge_root;
-    edge_logs(pb::LogsRequest) -> LogStream = edge_log_stream;
-    deploy_stack(pb::StackChange) -> pb::StackAnswer = deploy;
-    remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack;
-    plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change;
+    edge_logs(pb::LogsRequest) -> LogStream = edge_log_stream, name;
+    deploy_stack(pb::StackChange) -> pb::StackAnswer = deploy, name;
+    remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack, name;
+    plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
+    watch_cluster(pb::Empty) -> Stream<pb::ClusterRows> = watch_cluster;
+    get_load(pb::LoadRequest) -> pb::Load = load;
+    plan_service(pb::UpdateServiceRequest) -> pb::PlannedService = plan_service, name;
+    get_caller(pb::Empty) -> pb::CallerView = caller;
+    list_access(pb::Empty) -> pb::AccessList = access_list;
+    change_access(pb::ChangeAccessRequest) -> pb::AccessAnswer = alter_access;
+    get_sign_in_options(pb::Empty) -> pb::SignInOptions = sign_in_options;
+    sign_in(pb::SignInRequest) -> pb::CallerView = sign_in;
+    sign_out(pb::Empty) -> pb::Empty = sign_out;
+    read_audit(pb::AuditRequest) -> Stream<pb::AuditBatch> = audit_stream;
 }

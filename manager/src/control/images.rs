@@ -5,19 +5,28 @@ use rswarm_types::Refusal;
 use rswarm_types::parse::ImageName;
 use tonic::{Request, Status};
 
-use super::authorize::Need;
 use super::{ControlService, refuse};
 use crate::image_names::Holdings;
 
 impl ControlService {
     /// Returns the newest image with this name, and the nodes that have it.
     pub(super) async fn find_image(&self, request: Request<pb::Ref>) -> Result<pb::FoundImage, Status> {
-        let asker = self.permit(&request, Need::Read)?.node;
+        let permit = self.permit(&request, "FindImage")?;
         let wanted = ImageName::of(&request.get_ref().name);
         let state = self.read().await?.state;
+        // Nodes also hold the private images of other stacks.
+        let covers = |allowed: &str| {
+            wanted
+                .name
+                .strip_prefix(allowed)
+                .is_some_and(|rest| allowed.ends_with('/') || rest.starts_with(':') && !rest.contains('/'))
+        };
+        if !permit.rights.is_admin() && !permit.has_allowance(&state, "image", &covers) {
+            return Err(refuse(Refusal::not_found("image", &wanted.name)));
+        }
         let holdings = Holdings::survey(&self.core, &self.peers, &state, &wanted).await;
         let newest =
-            holdings.newest(&wanted, asker).ok_or_else(|| refuse(Refusal::not_found("image", &wanted.name)))?;
+            holdings.newest(&wanted, permit.node).ok_or_else(|| refuse(Refusal::not_found("image", &wanted.name)))?;
         let (image, mut nodes) = (newest.image, holdings.up_with(&newest.image.digest));
         nodes.extend(nodes.is_empty().then_some(newest.node));
         let platforms = if image.platform.architecture.is_empty() { Vec::new() } else { vec![image.platform.to_pb()] };

@@ -3,8 +3,11 @@
 mod authorize;
 mod autolock;
 mod backups;
+mod calls;
 mod census;
+mod claim;
 mod cluster;
+mod deployers;
 mod doctor;
 mod edge;
 mod enter;
@@ -16,12 +19,14 @@ mod logs;
 mod named;
 mod networks;
 mod nodes;
+mod notes;
 mod payloads;
 mod port_capacity;
 mod rebalance;
 mod services;
 mod stack_volumes;
 mod stacks;
+mod visible;
 mod volumes;
 mod watch;
 
@@ -36,8 +41,8 @@ use crate::consensus::ProposeError;
 use crate::core::Core;
 use crate::grpc_peers::GrpcPeers;
 use crate::machine::Snapshot;
-pub(crate) use authorize::request_id;
 use authorize::{Ask, Permit};
+pub(crate) use claim::{check_own_call, request_id};
 use named::found;
 
 /// Serves `ControlApi`. Clones share the same state.
@@ -46,13 +51,14 @@ pub struct ControlService {
     core: Core,
     /// Connections to the other managers, to reach nodes whose sessions are with them.
     peers: GrpcPeers,
+    notes: notes::Notes,
     /// The node on which this manager runs.
     node: NodeId,
 }
 
 impl ControlService {
     pub fn new(core: Core, peers: GrpcPeers, node: NodeId) -> Self {
-        Self { core, peers, node }
+        Self { core, peers, notes: notes::Notes::default(), node }
     }
 
     /// Returns the latest state.
@@ -76,7 +82,7 @@ impl ControlService {
         ask: Ask,
         decide: impl FnOnce(&State) -> Result<Body, Status> + Clone,
     ) -> Result<(u64, Answer), Status> {
-        let Permit { request, mut caller, .. } = ask.permit;
+        let Permit { request, mut caller, author, .. } = ask.permit;
         let led = self.core.consensus.led();
         let is_led = led.is_some();
         let state = match led {
@@ -91,8 +97,8 @@ impl ControlService {
         if let Some(hash) = asked {
             // Leave out the caller's node, because the client may repeat the request through another node.
             caller.node = NodeId::default();
-            if let Some(answer) = state.answered(caller.node, request, hash) {
-                return answer.map(|answer| (0, answer)).map_err(refuse);
+            if let Some(answer) = state.answered(caller.node, request, hash, author.token) {
+                return answer.map(|answer| (0, answer)).map_err(|refusal| notes::already_noted(refuse(refusal)));
             }
         }
         let body = match decide.clone()(&state) {
@@ -102,13 +108,17 @@ impl ControlService {
             decided => decided?,
         };
         drop(state);
-        match self.core.consensus.propose_asked(body, request, caller, asked).await {
-            Ok(made) => Ok(made),
-            Err(ProposeError::Refused(refusal)) => Err(refuse(refusal)),
-            Err(error @ ProposeError::Uncertain(_)) => Err(Status::deadline_exceeded(error.to_string())),
-            Err(error @ ProposeError::NoLeader(_)) => Err(Reason::NoLeader.on(Status::unavailable(error.to_string()))),
-            Err(error) => Err(Status::unavailable(error.to_string())),
-        }
+        self.core.consensus.propose_asked(body, request, caller, asked, Some(author)).await.map_err(not_proposed)
+    }
+}
+
+/// Returns the error for a command that has no result.
+fn not_proposed(error: ProposeError) -> Status {
+    match error {
+        ProposeError::Refused(refusal) => notes::already_noted(refuse(refusal)),
+        ProposeError::Uncertain(_) => Status::deadline_exceeded(error.to_string()),
+        ProposeError::NoLeader(_) => Reason::NoLeader.on(Status::unavailable(error.to_string())),
+        ProposeError::Stopped(_) => Status::unavailable(error.to_string()),
     }
 }
 

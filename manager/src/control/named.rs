@@ -9,7 +9,7 @@ use tonic::Status;
 use super::refuse;
 
 /// Maximum number of names to compare.
-const NAMES_MAX: usize = 2_000;
+pub(super) const NAMES_MAX: usize = 2_000;
 
 /// Converts the error of a failed lookup to a status, with a suggestion.
 pub(super) fn found<T>(state: &State, result: Result<T, Refusal>) -> Result<T, Status> {

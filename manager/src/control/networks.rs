@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb, status};
+use rswarm_store::rules;
+use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::network::overlap;
-use rswarm_types::spec::SubnetSpec;
+use rswarm_types::spec::{NetworkSpec, SubnetSpec};
 use rswarm_types::{NetworkId, Refusal, validate};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
-use super::{ControlService, found, refuse, unexpected};
+use super::{ControlService, refuse, unexpected};
 use crate::machine::Snapshot;
 
 /// Maximum time to wait for networks that are being removed. Most containers stop within their grace period of ten
@@ -20,11 +21,12 @@ const REMOVED_WITHIN: Duration = Duration::from_secs(15);
 impl ControlService {
     pub(super) async fn make_network(&self, request: Request<pb::NetworkSpec>) -> Result<pb::Ref, Status> {
         let ask = self.ask("CreateNetwork", &request)?;
-        let spec = Wire::from_pb(request.into_inner()).map_err(status::from_wire)?;
+        let spec: NetworkSpec = Wire::from_pb(request.into_inner()).map_err(status::from_wire)?;
         let violations = validate::network_spec(&spec);
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
         }
+        ask.permit.check_new("network", &spec.name, &spec.labels)?;
         self.await_removals(spec.ipam.subnets.clone()).await;
         let id = NetworkId(self.core.consensus.environment().random());
         match self.change(ask, |_| Ok(Body::CreateNetwork { id, spec })).await? {
@@ -47,21 +49,27 @@ impl ControlService {
     }
 
     pub(super) async fn networks(&self, request: Request<pb::Empty>) -> Result<pb::NetworkList, Status> {
-        self.permit(&request, Need::Read)?;
-        let snapshot = self.read().await?;
-        Ok(pb::NetworkList { networks: snapshot.state.networks().filter(|n| !n.removing).map(|n| n.to_pb()).collect() })
+        let permit = self.permit(&request, "ListNetworks")?;
+        let state = self.read().await?.state;
+        let networks = state.networks().filter(|network| !network.removing && permit.sees_network(&state, network));
+        Ok(pb::NetworkList { networks: networks.map(|network| network.to_pb()).collect() })
     }
 
     pub(super) async fn network(&self, request: Request<pb::Ref>) -> Result<pb::Network, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "GetNetwork")?;
         let snapshot = self.read().await?;
-        Ok(found(&snapshot.state, snapshot.state.find_network(&request.into_inner().name))?.to_pb())
+        Ok(permit.network(&snapshot.state, &request.into_inner().name)?.to_pb())
     }
 
     pub(super) async fn drop_network(&self, request: Request<pb::Ref>) -> Result<pb::Empty, Status> {
         let ask = self.ask("RemoveNetwork", &request)?;
-        let name = request.into_inner().name;
-        self.change(ask, |state| Ok(Body::RemoveNetwork { id: found(state, state.find_network(&name))?.id })).await?;
+        let (permit, name) = (ask.permit.clone(), request.into_inner().name);
+        let removed = self.change(ask, |state| {
+            let network = permit.network(state, &name)?;
+            permit.require("network.remove", AccessRole::Deployer, rules::stack_of_network(network))?;
+            Ok(Body::RemoveNetwork { id: network.id })
+        });
+        removed.await?;
         Ok(pb::Empty {})
     }
 }

@@ -10,7 +10,7 @@ use rswarm_types::spec::Role;
 use rswarm_types::{NodeId, Refusal, validate};
 use tonic::{Request, Status};
 
-use super::authorize::{Ask, Need};
+use super::authorize::{Ask, Permit};
 use super::{ControlService, node_named, refuse};
 use crate::machine::Snapshot;
 use crate::standings::{self, Standing};
@@ -19,38 +19,51 @@ use crate::standings::{self, Standing};
 const DEMOTED_WITHIN: Duration = Duration::from_secs(5);
 
 impl ControlService {
-    fn node_view(&self, snapshot: &Snapshot, node: &Node, (this, roots): (NodeId, Option<&Roots>)) -> pb::NodeView {
+    /// Describes a node. `roots` are the root certificates that all nodes should have.
+    pub(super) fn node_view(
+        &self,
+        permit: &Permit,
+        snapshot: &Snapshot,
+        node: &Node,
+        roots: Option<&Roots>,
+    ) -> pb::NodeView {
         let status = self.core.consensus.engine().status();
         let member = node.membership.member.0;
         let standings = self.core.standings.all();
         let standing = standings.get(&node.membership.member);
         let is_leader = member != 0 && status.leader.as_ref().is_some_and(|(id, _)| id.0 == member);
         let votes = snapshot.membership.voters.keys().any(|m| m.0 == member);
+        let mut shown = node.to_pb();
+        if let Some(description) = shown.description.as_mut().filter(|_| !permit.sees(None)) {
+            // These name the images, ports and routes of all stacks.
+            description.images.clear();
+            description.port_problems.clear();
+            description.edge.iter_mut().for_each(|edge| edge.errors.clear());
+        }
         pb::NodeView {
-            node: Some(node.to_pb()),
+            node: Some(shown),
             is_leader,
             is_reachable: node.status.state == NodeState::Ready && votes && standing.is_none_or(Standing::is_heard),
-            is_self: node.id == this,
+            is_self: node.id == permit.node,
             manager_note: standings::note(node, &status, standing).filter(|_| !is_leader).unwrap_or_default(),
             awaits_certificate: roots.is_some() && node.description.roots.as_ref() != roots,
         }
     }
 
     pub(super) async fn nodes(&self, request: Request<pb::Empty>) -> Result<pb::NodeList, Status> {
-        let permit = self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "ListNodes")?;
         let snapshot = self.read().await?;
         let roots = snapshot.state.cluster().and_then(|cluster| roots::wanted(cluster));
-        let nodes =
-            snapshot.state.nodes().map(|n| self.node_view(&snapshot, n, (permit.node, roots.as_ref()))).collect();
+        let nodes = snapshot.state.nodes().map(|n| self.node_view(&permit, &snapshot, n, roots.as_ref())).collect();
         Ok(pb::NodeList { nodes })
     }
 
     pub(super) async fn node(&self, request: Request<pb::Ref>) -> Result<pb::NodeView, Status> {
-        let permit = self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "GetNode")?;
         let snapshot = self.read().await?;
         let node = node_named(&snapshot.state, &request.into_inner().name, permit.node)?;
         let roots = snapshot.state.cluster().and_then(|cluster| roots::wanted(cluster));
-        Ok(self.node_view(&snapshot, node, (permit.node, roots.as_ref())))
+        Ok(self.node_view(&permit, &snapshot, node, roots.as_ref()))
     }
 
     pub(super) async fn change_node(&self, request: Request<pb::UpdateNodeRequest>) -> Result<pb::Empty, Status> {

@@ -2,19 +2,20 @@
 //! clients.
 
 use rswarm_api::{Wire, pb, status};
-use rswarm_store::State;
+use rswarm_store::{State, rules};
+use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, NewPayload};
 use rswarm_types::level::KEPT_PAYLOADS_LEVEL;
 use rswarm_types::payload::{Content, Payload, PayloadKind};
 use rswarm_types::{PayloadId, Refusal, validate};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
-use super::{ControlService, found, refuse, unexpected};
+use super::authorize::Permit;
+use super::{ControlService, refuse, unexpected};
 
 /// Returns a payload without content that clients must not see. With `has_content`, a config keeps the content of its
 /// latest version.
-fn shown(payload: &Payload, has_content: bool) -> pb::Payload {
+pub(super) fn shown(payload: &Payload, has_content: bool) -> pb::Payload {
     let mut shown = Payload { replaced_deploy: String::new(), ..payload.clone() };
     for version in &mut shown.versions {
         let is_seen = has_content && payload.spec.kind == PayloadKind::Config && version.number == payload.latest();
@@ -29,8 +30,11 @@ fn kind(pb: i32) -> Result<PayloadKind, Status> {
     Wire::from_pb(pb).map_err(status::from_wire)
 }
 
-fn named<'a>(state: &'a State, wanted: &pb::PayloadRef) -> Result<&'a Payload, Status> {
-    found(state, state.find_payload(kind(wanted.kind)?, &wanted.name)).map(|payload| &**payload)
+/// Returns the id of a secret or config that the caller may change. `verb` is `update` or `remove`.
+fn own(permit: &Permit, state: &State, wanted: &pb::PayloadRef, verb: &str) -> Result<PayloadId, Status> {
+    let payload = permit.payload(state, kind(wanted.kind)?, &wanted.name)?;
+    permit.require(&format!("{}.{verb}", payload.spec.kind), AccessRole::Deployer, rules::stack_of_payload(payload))?;
+    Ok(payload.id)
 }
 
 impl ControlService {
@@ -41,6 +45,7 @@ impl ControlService {
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
         }
+        ask.permit.check_new(&new.spec.kind.to_string(), &new.spec.name, &new.spec.labels)?;
         let id = PayloadId(self.core.consensus.environment().random());
         let body = Body::CreatePayload(Box::new(NewPayload { id, ..new }));
         let answer = self.change(ask, |_| Ok(body)).await?;
@@ -60,9 +65,10 @@ impl ControlService {
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
         }
+        let permit = ask.permit.clone();
         let answer = self.change(ask, |state| {
             let is_deploy = is_deploy && state.level() >= KEPT_PAYLOADS_LEVEL;
-            Ok(Body::UpdatePayload { id: named(state, &wanted)?.id, version, labels, content, is_deploy })
+            Ok(Body::UpdatePayload { id: own(&permit, state, &wanted, "update")?, version, labels, content, is_deploy })
         });
         let answer = answer.await?;
         self.payload_of(&answer).await
@@ -77,23 +83,24 @@ impl ControlService {
     }
 
     pub(super) async fn payloads(&self, request: Request<pb::PayloadRef>) -> Result<pb::PayloadList, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "ListPayloads")?;
         let kind = kind(request.into_inner().kind)?;
         let state = self.read().await?.state;
-        let all = state.payloads().filter(|payload| payload.spec.kind == kind);
+        let all = state.payloads().filter(|payload| payload.spec.kind == kind && permit.sees_payload(&state, payload));
         Ok(pb::PayloadList { payloads: all.map(|payload| shown(payload, false)).collect() })
     }
 
     pub(super) async fn payload(&self, request: Request<pb::PayloadRef>) -> Result<pb::Payload, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "GetPayload")?;
         let state = self.read().await?.state;
-        Ok(shown(named(&state, request.get_ref())?, true))
+        let payload = permit.payload(&state, kind(request.get_ref().kind)?, &request.get_ref().name)?;
+        Ok(shown(payload, permit.sees_values(rules::stack_of_payload(payload))))
     }
 
     pub(super) async fn drop_payload(&self, request: Request<pb::PayloadRef>) -> Result<pb::Empty, Status> {
         let ask = self.ask("RemovePayload", &request)?;
-        let wanted = request.into_inner();
-        self.change(ask, |state| Ok(Body::RemovePayload { id: named(state, &wanted)?.id })).await?;
+        let (permit, wanted) = (ask.permit.clone(), request.into_inner());
+        self.change(ask, |state| Ok(Body::RemovePayload { id: own(&permit, state, &wanted, "remove")? })).await?;
         Ok(pb::Empty {})
     }
 }

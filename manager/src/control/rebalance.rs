@@ -10,7 +10,6 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
 use super::{ControlService, found};
 use crate::orchestrate::rebalance::{self, Move};
 
@@ -18,7 +17,7 @@ impl ControlService {
     pub(super) async fn rebalance(&self, request: Request<pb::RebalanceRequest>) -> Result<pb::RebalancePlan, Status> {
         let ask = match request.get_ref().is_dry_run {
             true => {
-                self.permit(&request, Need::Read)?;
+                self.permit(&request, "RebalanceServices")?;
                 None
             }
             false => Some(self.ask("RebalanceServices", &request)?),

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_api::{Wire, pb, status};
-use rswarm_store::State;
+use rswarm_store::{State, rules};
+use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, NewPayload};
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::node::Node;
@@ -13,13 +14,14 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Availability, FileRef, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, TimestampMs, level, validate};
+use rswarm_types::{PayloadId, Refusal, ServiceId, TimestampMs, level, validate};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
+use super::authorize::Permit;
+use super::deployers::lock_warnings;
 use super::edge::domain_violations;
 use super::named::with_nearest;
-use super::{ControlService, found, node_named, refuse, unexpected};
+use super::{ControlService, node_named, refuse, unexpected};
 use crate::orchestrate::{depend, home, restart};
 use crate::schedule;
 
@@ -88,9 +90,28 @@ fn missing(state: &State, refusal: Refusal, create: &str) -> String {
     }
 }
 
-fn spec_from(pb: Option<pb::ServiceSpec>) -> Result<ServiceSpec, Status> {
+pub(super) fn spec_from(pb: Option<pb::ServiceSpec>) -> Result<ServiceSpec, Status> {
     let pb = pb.ok_or_else(|| Status::invalid_argument("no spec"))?;
     Wire::from_pb(pb).map_err(status::from_wire)
+}
+
+/// Returns the command for an update or a rollback.
+pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateServiceRequest) -> Result<Body, Status> {
+    let service = permit.service(state, &message.name)?;
+    let spec = if message.rollback {
+        Arc::clone(&service.spec)
+    } else {
+        Arc::new(prepare(state, spec_from(message.spec)?, &|_| None, &[])?)
+    };
+    super::port_capacity::check(state, [&*spec], &|other| other.id == service.id).map_err(refuse)?;
+    Ok(Body::UpdateService {
+        id: service.id,
+        version: message.version,
+        spec,
+        auth: message.registry_auth.map(RegistryAuth),
+        rollback: message.rollback,
+        revision: message.revision,
+    })
 }
 
 /// Returns the service with its task counts, and without its registry password.
@@ -169,14 +190,16 @@ impl ControlService {
     ) -> Result<pb::ServiceAnswer, Status> {
         let ask = self.ask("CreateService", &request)?;
         let pb::CreateServiceRequest { spec, registry_auth } = request.into_inner();
-        let spec = spec_from(spec)?;
+        let (mut spec, auth) = (spec_from(spec)?, RegistryAuth(registry_auth));
+        self.confine_new(&ask.permit, &mut spec, &auth).await?;
+        let before = self.core.consensus.local().state;
         let id = ServiceId(self.core.consensus.environment().random());
         let answer = self.change(ask, |state| {
             let spec = Arc::new(prepare(state, spec, &|_| None, &[])?);
             super::port_capacity::check(state, [&*spec], &|_| false).map_err(refuse)?;
-            Ok(Body::CreateService { id, spec, auth: RegistryAuth(registry_auth) })
+            Ok(Body::CreateService { id, spec, auth })
         });
-        service_answer(answer.await?)
+        self.service_answer(&before, answer.await?)
     }
 
     pub(super) async fn change_service(
@@ -184,80 +207,80 @@ impl ControlService {
         request: Request<pb::UpdateServiceRequest>,
     ) -> Result<pb::ServiceAnswer, Status> {
         let ask = self.ask("UpdateService", &request)?;
-        let message = request.into_inner();
-        let answer = self.change(ask, |state| {
-            let service = found(state, state.find_service(&message.name))?;
-            let spec = if message.rollback {
-                Arc::clone(&service.spec)
-            } else {
-                Arc::new(prepare(state, spec_from(message.spec)?, &|_| None, &[])?)
-            };
-            super::port_capacity::check(state, [&*spec], &|other| other.id == service.id).map_err(refuse)?;
-            Ok(Body::UpdateService {
-                id: service.id,
-                version: message.version,
-                spec,
-                auth: message.registry_auth.map(RegistryAuth),
-                rollback: message.rollback,
-                revision: message.revision,
-            })
-        });
-        service_answer(answer.await?)
+        let (permit, mut message) = (ask.permit.clone(), request.into_inner());
+        self.confine_update(&permit, &mut message).await?;
+        let before = self.core.consensus.local().state;
+        let answer = self.change(ask, |state| update_body(&permit, state, message)).await?;
+        self.service_answer(&before, answer)
+    }
+
+    fn service_answer(&self, before: &State, answer: Answer) -> Result<pb::ServiceAnswer, Status> {
+        let Answer::Service { id, version } = answer else { return Err(unexpected(&answer)) };
+        let after = self.core.consensus.local().state;
+        let stack = after.service(id).and_then(|service| rules::stack_of_service(service));
+        Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings: lock_warnings(before, &after, stack) })
     }
 
     pub(super) async fn drop_service(&self, request: Request<pb::Ref>) -> Result<pb::Empty, Status> {
         let ask = self.ask("RemoveService", &request)?;
-        let name = request.into_inner().name;
-        self.change(ask, |state| Ok(Body::RemoveService { id: found(state, state.find_service(&name))?.id })).await?;
+        let (permit, name) = (ask.permit.clone(), request.into_inner().name);
+        let removed = self.change(ask, |state| {
+            let service = permit.service(state, &name)?;
+            permit.require("service.remove", AccessRole::Deployer, rules::stack_of_service(service))?;
+            Ok(Body::RemoveService { id: service.id })
+        });
+        removed.await?;
         Ok(pb::Empty {})
     }
 
     pub(super) async fn services(&self, request: Request<pb::Empty>) -> Result<pb::ServiceList, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "ListServices")?;
         let snapshot = self.read().await?;
         let state = &snapshot.state;
-        let services = state.services().filter(|service| !service.removing);
-        Ok(pb::ServiceList { services: services.map(|service| brief(view(state, service))).collect() })
+        let services = state.services().filter(|service| !service.removing && permit.sees_service(service));
+        Ok(pb::ServiceList { services: services.map(|service| brief(view(state, &permit.shown(service)))).collect() })
     }
 
     pub(super) async fn service(&self, request: Request<pb::Ref>) -> Result<pb::ServiceView, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "GetService")?;
         let snapshot = self.read().await?;
-        let service = found(&snapshot.state, snapshot.state.find_service(&request.into_inner().name))?;
-        Ok(view(&snapshot.state, service))
+        let service = permit.service(&snapshot.state, &request.into_inner().name)?;
+        Ok(view(&snapshot.state, &permit.shown(service)))
     }
 
     pub(super) async fn tasks(&self, request: Request<pb::ListTasksRequest>) -> Result<pb::TaskList, Status> {
-        let permit = self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "ListTasks")?;
         let snapshot = self.read().await?;
         let state = &snapshot.state;
-        let tasks = selected(state, &request.into_inner(), permit.node)?;
+        let tasks = selected(state, &request.into_inner(), &permit)?;
         let now = self.core.consensus.now();
-        Ok(pb::TaskList { tasks: tasks.into_iter().map(|task| told(state, task, now)).collect() })
+        Ok(pb::TaskList {
+            tasks: tasks.into_iter().map(|task| told(state, &permit.shown_task(state, task), now)).collect(),
+        })
     }
 
     pub(super) async fn task(&self, request: Request<pb::Ref>) -> Result<pb::Task, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "GetTask")?;
         let snapshot = self.read().await?;
-        let task = found(&snapshot.state, snapshot.state.find_task(&request.into_inner().name))?;
-        Ok(told(&snapshot.state, task, self.core.consensus.now()))
+        let task = permit.task(&snapshot.state, &request.into_inner().name)?;
+        Ok(told(&snapshot.state, &permit.shown_task(&snapshot.state, task), self.core.consensus.now()))
     }
 }
 
-/// Returns the tasks that match the client's filter. `this` is the node from which the call was made.
+/// Returns the tasks that match the client's filter, and that the caller sees.
 pub(super) fn selected<'a>(
     state: &'a State,
     wanted: &pb::ListTasksRequest,
-    this: NodeId,
+    permit: &Permit,
 ) -> Result<Vec<&'a Arc<Task>>, Status> {
     let mut tasks: Vec<&Arc<Task>> = if !wanted.attachments_of.is_empty() {
-        let network = found(state, state.find_network(&wanted.attachments_of))?.id;
+        let network = permit.network(state, &wanted.attachments_of)?.id;
         let places = state.tasks_of_service(ServiceId::NONE);
         places.filter(|task| task.attachments.iter().any(|place| place.network == network)).collect()
     } else if !wanted.service.is_empty() {
-        state.tasks_of_service(found(state, state.find_service(&wanted.service))?.id).collect()
+        state.tasks_of_service(permit.service(state, &wanted.service)?.id).collect()
     } else if !wanted.node.is_empty() {
-        state.tasks_on_node(node_named(state, &wanted.node, this)?.id).collect()
+        state.tasks_on_node(node_named(state, &wanted.node, permit.node)?.id).collect()
     } else if !wanted.stack.is_empty() {
         state
             .services()
@@ -270,6 +293,7 @@ pub(super) fn selected<'a>(
     // Standalone containers are stored as tasks without a service. Only include them if the client asked for a
     // network's attachments.
     tasks.retain(|task| !wanted.attachments_of.is_empty() || !task.is_attachment());
+    tasks.retain(|task| permit.sees_task(state, task));
     Ok(tasks)
 }
 
@@ -282,11 +306,4 @@ pub(super) fn told(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
         told.desired_reason = remark;
     }
     told
-}
-
-fn service_answer(answer: Answer) -> Result<pb::ServiceAnswer, Status> {
-    match answer {
-        Answer::Service { id, version } => Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings: Vec::new() }),
-        other => Err(unexpected(&other)),
-    }
 }

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rswarm_api::{Wire, pb, status};
-use rswarm_store::State;
+use rswarm_store::{State, rules};
+use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, StackChange};
 use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
 use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, validate};
 use tonic::{Request, Status};
 
-use super::authorize::Need;
+use super::deployers::lock_warnings;
 use super::services::prepare;
 use super::{ControlService, refuse, stack_volumes, unexpected};
 use crate::environment::Environment;
@@ -21,33 +22,45 @@ impl ControlService {
     pub(super) async fn deploy(&self, request: Request<pb::StackChange>) -> Result<pb::StackAnswer, Status> {
         let ask = self.ask("DeployStack", &request)?;
         let mut change = read(request.into_inner())?;
+        self.confine_stack(&ask.permit, &mut change).await?;
         self.await_removals(subnets(&change)).await;
-        let mut warnings = unchanged(&self.core.consensus.local().state, &change);
-        warnings.extend(stack_volumes::turned_off(&self.core.consensus.local().state, &change));
-        let unprotected = stack_volumes::unprotected(&self.core.consensus.local().state, &change);
+        let (before, name) = (self.core.consensus.local().state, change.name.clone());
+        let mut warnings = unchanged(&before, &change);
+        warnings.extend(stack_volumes::turned_off(&before, &change));
+        let unprotected = stack_volumes::unprotected(&before, &change);
         let environment = self.core.consensus.environment();
         let answer = self.change_at(ask, move |state| {
             resolve(state, &mut change, environment)?;
             Ok(Body::DeployStack(Box::new(change)))
         });
         let (version, answer) = answer.await?;
+        warnings.extend(lock_warnings(&before, &self.core.consensus.local().state, Some(&name)));
         Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
     }
 
     /// Deploys the stack to a copy of the state, and returns the differences.
     pub(super) async fn plan_stack_change(&self, request: Request<pb::StackChange>) -> Result<pb::StackPlan, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "PlanStack")?;
         let mut change = read(request.into_inner())?;
+        self.confine_stack(&permit, &mut change).await?;
         self.await_removals(subnets(&change)).await;
         let before = self.read().await?.state;
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
         resolve(&before, &mut change, self.core.consensus.environment())?;
         let mut after = before.clone();
-        let applied = try_out(&mut after, Body::DeployStack(Box::new(change)), self.core.consensus.wall());
+        let (name, wall) = (change.name.clone(), self.core.consensus.wall());
+        let body = Body::DeployStack(Box::new(change));
+        let mut applied = try_out(&mut after, body.clone(), wall);
         let Answer::Stack(outcomes) = applied.result.map_err(refuse)? else {
             return Err(Status::internal("unexpected answer to a stack change"));
         };
+        permit.check_plan(&before, &after, wall, &body)?;
+        warnings.extend(lock_warnings(&before, &after, Some(&name)));
+        // A new version of a secret or config also changes the services of other stacks that may use it.
+        let stack_of =
+            |id: ServiceId| after.service(id).or(before.service(id)).and_then(|it| rules::stack_of_service(it));
+        applied.changed.services.retain(|id| permit.sees_values(stack_of(*id)));
         let shown = |state: &State, id| {
             let service = state.service(id).filter(|service| !service.removing)?;
             Some(pb::Service { registry_auth: String::new(), ..service.to_pb() })
@@ -64,6 +77,10 @@ impl ControlService {
     pub(super) async fn drop_stack(&self, request: Request<pb::Ref>) -> Result<pb::StackAnswer, Status> {
         let ask = self.ask("RemoveStack", &request)?;
         let name = request.into_inner().name;
+        if !ask.permit.sees(Some(&name)) {
+            return Err(refuse(Refusal::not_found("stack", &name)));
+        }
+        ask.permit.require("stack.remove", AccessRole::Deployer, Some(&name))?;
         stack_answer(self.change(ask, |_| Ok(Body::RemoveStack { name })).await?)
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rswarm_store::{State, rules};
 use rswarm_types::Refusal;
+use rswarm_types::access::audit::AuthorKind;
 use rswarm_types::access::{AccessRole, hide};
 use rswarm_types::network::Network;
 use rswarm_types::parse::nearest;
@@ -79,6 +80,8 @@ impl Permit {
     pub fn shown<'a>(&self, service: &'a Service) -> Cow<'a, Service> {
         match self.sees_values(rules::stack_of_service(service)) {
             true => Cow::Borrowed(service),
+            // Proxies such as Traefik read their settings from the labels.
+            false if self.author.kind == AuthorKind::ReadOnly => Cow::Owned(hide::service_except_labels(service)),
             false => Cow::Owned(hide::service(service)),
         }
     }
@@ -87,6 +90,7 @@ impl Permit {
     pub fn shown_task<'a>(&self, state: &State, task: &'a Task) -> Cow<'a, Task> {
         match self.sees_values(None) || self.sees_values(stack_of_task(state, task)) {
             true => Cow::Borrowed(task),
+            false if self.author.kind == AuthorKind::ReadOnly => Cow::Owned(hide::task_except_labels(task)),
             false => Cow::Owned(hide::task(task)),
         }
     }

@@ -6,14 +6,15 @@ use futures::future::join_all;
 use prost::Message as _;
 use rswarm_api::pb;
 use rswarm_api::pb::enter_order::What;
-use rswarm_store::State;
+use rswarm_store::{State, rules};
+use rswarm_types::access::hide::HIDDEN;
 use rswarm_types::command::Body;
 use rswarm_types::level::{self, VOLUMES_LEVEL};
 use rswarm_types::node::Node;
 use rswarm_types::{GroupId, NodeId, Refusal, RequestId};
 use tonic::{Request, Status};
 
-use super::authorize::{Ask, Need, Permit};
+use super::authorize::{Ask, Permit};
 use super::{ControlService, found, node_named, refuse};
 use crate::image_names::order_node;
 use crate::volumes::drain;
@@ -25,8 +26,23 @@ const MEASURE_MS: u64 = 3_000;
 /// Maximum time for a node's answer, in addition to that.
 const ANSWER_MS: u64 = 3_000;
 
+/// Removes what the caller may not see from the description of a volume.
+fn shown(permit: &Permit, state: &State, mut view: pb::VolumeView) -> pb::VolumeView {
+    if !permit.sees(None) {
+        view.users
+            .retain(|name| state.find_service(name).is_ok_and(|it| it.spec.name == *name && permit.sees_service(it)));
+    }
+    if !permit.sees_values(rules::stack_of_volume(state, &view.name)) {
+        let backups = view.settings.iter_mut().chain(&mut view.own_settings).filter_map(|it| it.backup.as_mut());
+        for hook in backups.flat_map(|backup| backup.before.iter_mut().chain(&mut backup.after)) {
+            hook.command = vec![HIDDEN.to_owned()];
+        }
+    }
+    view
+}
+
 impl ControlService {
-    fn call(&self, permit: Permit) -> Call {
+    fn call(&self, permit: &Permit) -> Call {
         Call { now: self.core.consensus.now(), wall: self.core.consensus.wall(), node: permit.node }
     }
 
@@ -69,27 +85,34 @@ impl ControlService {
         &self,
         request: Request<pb::ListClusterVolumesRequest>,
     ) -> Result<pb::VolumeViewList, Status> {
-        let permit = self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "ListClusterVolumes")?;
         let mut state = self.read().await?.state;
         let mut seen = Seen::default();
         if !request.into_inner().skips_nodes {
             seen = self.ask_nodes(&state, None, Vec::new(), true).await;
             state = self.core.consensus.local().state;
         }
+        let all = views::all(&state, &seen, self.call(&permit)).into_iter();
+        let own = all.filter(|view| permit.sees_volume(&state, &view.name));
         Ok(pb::VolumeViewList {
-            volumes: views::all(&state, &seen, self.call(permit)),
+            volumes: own.map(|view| shown(&permit, &state, view)).collect(),
             warnings: seen.warnings(&state),
         })
     }
 
     pub(super) async fn volume(&self, request: Request<pb::Ref>) -> Result<pb::VolumeView, Status> {
-        let permit = self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "GetClusterVolume")?;
         let state = self.read().await?.state;
-        Ok(views::one(&state, &request.into_inner().name, self.call(permit)))
+        let (name, call) = (request.into_inner().name, self.call(&permit));
+        if !permit.sees_volume(&state, &name) {
+            // This is also the answer for a name that nothing uses.
+            return Ok(views::one(&State::empty(), &name, call));
+        }
+        Ok(shown(&permit, &state, views::one(&state, &name, call)))
     }
 
     pub(super) async fn drain_plan(&self, request: Request<pb::DrainRequest>) -> Result<pb::DrainPlan, Status> {
-        let permit = self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "PlanDrain")?;
         let (request, state) = (request.into_inner(), self.read().await?.state);
         let node = node_named(&state, &request.node, permit.node)?.id;
         let outlook = drain::outlook(&state, node);
@@ -106,7 +129,10 @@ impl ControlService {
         &self,
         request: Request<pb::ChangeVolumeRequest>,
     ) -> Result<pb::VolumeAnswer, Status> {
-        let permit = self.permit(&request, if request.get_ref().is_dry_run { Need::Read } else { Need::Write })?;
+        let permit = match request.get_ref().is_dry_run {
+            true => self.permit(&request, "ChangeVolume")?,
+            false => self.permit_change(&request, "ChangeVolume")?,
+        };
         let request = request.into_inner();
         let ask = |permit| Ask::new(permit, "ChangeVolume", &request);
         let mut state = self.read().await?.state;
@@ -119,7 +145,7 @@ impl ControlService {
             state = self.read().await?.state;
         }
         let new_group = GroupId(self.core.consensus.environment().random());
-        let wish = Wish { request: &request, seen: &seen, call: self.call(permit), new_group };
+        let wish = Wish { request: &request, seen: &seen, call: self.call(&permit), new_group };
         let plan = |state: &State| found(state, requests::plan(state, wish));
         let Plan { adoption, change, answer } = match plan(&state) {
             Ok(plan) if request.is_dry_run => return Ok(plan.answer),
@@ -134,7 +160,7 @@ impl ControlService {
             return self.change(ask(permit), |_| Ok(Body::Volume(Box::new(change)))).await.map(|_| answer);
         };
         // Only the last entry carries the request's id. A repeated request finds the record, and continues from there.
-        let unnamed = Permit { request: RequestId::default(), ..permit };
+        let unnamed = Permit { request: RequestId::default(), ..permit.clone() };
         self.change(ask(unnamed), |_| Ok(Body::Volume(Box::new(adoption)))).await?;
         let decide = |state: &State| match plan(state)? {
             Plan { adoption: None, change: Some(change), .. } => Ok(Body::Volume(Box::new(change))),

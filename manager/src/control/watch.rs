@@ -10,9 +10,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
-use super::authorize::Need;
+use super::ControlService;
 use super::services::{brief, told as told_task, view};
-use super::{ControlService, found};
 
 /// Time to wait after a change, so that several quick changes cause only one message.
 const COALESCE: Duration = Duration::from_millis(20);
@@ -23,31 +22,35 @@ pub(super) type ProgressStream = BoxStream<'static, Result<pb::ServiceProgress, 
 
 impl ControlService {
     pub(super) async fn watch(&self, request: Request<pb::Ref>) -> Result<ProgressStream, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "WatchService")?;
         let snapshot = self.read().await?;
         let name = request.into_inner().name;
         // Accept an id as well as a name. Commands that wait until a removed service is gone use its id.
         let by_id = name.parse().ok().and_then(|id: ServiceId| snapshot.state.service(id));
-        let id = match by_id {
+        let id = match by_id.filter(|service| permit.sees_service(service)) {
             Some(service) => service.id,
-            None => found(&snapshot.state, snapshot.state.find_service(&name))?.id,
+            None => permit.service(&snapshot.state, &name)?.id,
         };
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let (consensus, stop) = (self.core.consensus.clone(), self.core.stopping());
-        let mut news = consensus.watch();
+        let (mut news, viewer) = (consensus.watch(), permit.clone());
         self.core.tasks().spawn(async move {
             let mut told = None;
             loop {
                 let (state, now) = (consensus.local().state, consensus.now());
                 let shown = |service: &Service| {
                     let is_paused = service.update.as_ref().is_some_and(|update| update.state == UpdateState::Paused);
+                    let whole = view(&state, &viewer.shown(service));
                     // While an update is paused, the user may want to roll back and needs the list of revisions.
-                    if is_paused { view(&state, service) } else { brief(view(&state, service)) }
+                    if is_paused { whole } else { brief(whole) }
                 };
-                let progress = match state.service(id) {
+                let progress = match state.service(id).filter(|service| viewer.sees_service(service)) {
                     Some(service) => pb::ServiceProgress {
                         service: Some(shown(service)),
-                        tasks: state.tasks_of_service(id).map(|t| told_task(&state, t, now)).collect(),
+                        tasks: state
+                            .tasks_of_service(id)
+                            .map(|t| told_task(&state, &viewer.shown_task(&state, t), now))
+                            .collect(),
                         removed: false,
                     },
                     None => pb::ServiceProgress { removed: true, ..Default::default() },
@@ -70,6 +73,6 @@ impl ControlService {
                 }
             }
         });
-        Ok(Box::pin(ReceiverStream::new(receiver)))
+        Ok(self.while_permitted(&permit, Box::pin(ReceiverStream::new(receiver))))
     }
 }

@@ -22,7 +22,13 @@ use crate::runs;
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
-    let mut services: Vec<&Arc<Service>> = state.services().filter(|service| !service.removing).collect();
+    of_services(state, now, &|_| true)
+}
+
+/// Returns the problems of the selected services.
+pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Service) -> bool) -> Vec<Finding> {
+    let mut services: Vec<&Arc<Service>> =
+        state.services().filter(|service| !service.removing && selects(service)).collect();
     services.order_by(|one, other| one.spec.name.cmp(&other.spec.name));
     let of_service = |service: &Arc<Service>| {
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
@@ -32,16 +38,16 @@ pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
     services.into_iter().flat_map(of_service).flatten().collect()
 }
 
-/// Returns the jobs with a task that finds no node. `doctor` finds such tasks itself, but the numbers of tasks that
+/// Reports a job with a task that finds no node. `doctor` finds such tasks itself, but the numbers of tasks that
 /// `status` reads do not tell a waiting job from a finished one.
-pub(crate) fn unplaced_jobs(state: &State) -> Vec<Finding> {
-    let of_job = |service: &Arc<Service>| {
-        let task = state.tasks_of_service(service.id).find(|task| task.is_live() && task.is_unplaced())?;
-        let problem = format!("{} cannot be placed: {}", task.short_name(), task.status.error);
-        let advice = format!("rswarm service ps --explain {}", service.spec.name);
-        Some(finding("task-unplaced", true, service, &problem, advice))
-    };
-    state.services().filter(|service| !service.removing && service.spec.mode.is_job()).filter_map(of_job).collect()
+pub(crate) fn unplaced_job(state: &State, service: &Service) -> Option<Finding> {
+    if service.removing || !service.spec.mode.is_job() {
+        return None;
+    }
+    let task = state.tasks_of_service(service.id).find(|task| task.is_live() && task.is_unplaced())?;
+    let problem = format!("{} cannot be placed: {}", task.short_name(), task.status.error);
+    let advice = format!("rswarm service ps --explain {}", service.spec.name);
+    Some(finding("task-unplaced", true, service, &problem, advice))
 }
 
 /// Returns why a service's update or rollback makes no progress. `None`: it does, or there is none.

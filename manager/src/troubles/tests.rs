@@ -144,7 +144,7 @@ fn a_job_that_finds_no_node_is_reported() {
     spec.task.placement.constraints = vec!["node.labels.zone==b".into()];
     lab.create(50, spec);
     lab.run_for(10 * SECOND);
-    let found = unplaced_jobs(&lab.state);
+    let found: Vec<Finding> = lab.state.services().filter_map(|service| unplaced_job(&lab.state, service)).collect();
     assert_eq!(found.len(), 1);
     assert!(found[0].problem.starts_with("service backup: backup.1 cannot be placed"), "{}", found[0].problem);
 }

@@ -89,7 +89,7 @@ fn finding(code: &'static str, is_fault: bool, problem: String, advice: String) 
     Finding { code, check: Check::Volumes, is_fault, nodes: Vec::new(), problem, advice }
 }
 
-fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampMs) -> Vec<Finding> {
+pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampMs) -> Vec<Finding> {
     let name = group.volumes.first().unwrap_or(&group.name);
     let (settings, inspect) = (state.volume_settings(group), format!("rswarm volume inspect {name}"));
     let mut found = Vec::new();

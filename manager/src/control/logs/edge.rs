@@ -1,6 +1,6 @@
 //! Reads the access log of all edges.
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb;
 use rswarm_store::State;
 use rswarm_types::edge::network::edge_of;
@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 use super::merge::{Merge, Order};
 use super::tap::Tap;
 use super::{Asked, LogStream, Reading, TAP_QUEUE, Target};
-use crate::control::authorize::Need;
+use crate::control::authorize::Permit;
 use crate::control::{ControlService, refuse};
 
 impl ControlService {
@@ -24,7 +24,7 @@ impl ControlService {
         &self,
         request: Request<pb::LogsRequest>,
     ) -> Result<LogStream, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "EdgeLogs")?;
         let mut wanted = request.into_inner();
         if !wanted.name.is_empty() {
             wanted.name = domain::check_name(&wanted.name).map_err(|why| refuse(Refusal::invalid("domain", why)))?;
@@ -33,8 +33,36 @@ impl ControlService {
         if let Some(refusal) = level::lacking(EXTENDED_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }
-        Ok(self.start_reading(wanted, Target::Edges))
+        let mut batches = self.start_reading(wanted, Target::Edges);
+        if !permit.sees(None) {
+            let (permit, consensus) = (permit.clone(), self.core.consensus.clone());
+            let only_own = move |batch: Result<pb::StreamData, Status>| {
+                let own = batch.map(|batch| own_lines(&permit, &consensus.local().state, batch));
+                std::future::ready(own.transpose())
+            };
+            batches = batches.filter_map(only_own).boxed();
+        }
+        Ok(self.while_permitted(&permit, batches))
     }
+}
+
+/// Keeps the requests that went to services of the caller. Several stacks can share a domain.
+fn own_lines(permit: &Permit, state: &State, mut batch: pb::StreamData) -> Option<pb::StreamData> {
+    let had_lines = !batch.lines.is_empty();
+    batch.lines.retain(|line| {
+        let service = std::str::from_utf8(&line.text).ok().and_then(service_of);
+        service.is_some_and(|name| {
+            state.find_service(name).is_ok_and(|it| it.spec.name == name && permit.sees_service(it))
+        })
+    });
+    (!had_lines || !batch.lines.is_empty()).then_some(batch)
+}
+
+/// Returns the service in a line of the access log: `CLIENT "REQUEST" STATUS SIZE DURATION service=NAME …`. Quotes
+/// that a client sends are escaped.
+fn service_of(line: &str) -> Option<&str> {
+    let (end, _) = line.match_indices("\" ").find(|(at, _)| !line[..*at].ends_with('\\'))?;
+    line[end + 2..].split_whitespace().nth(3)?.strip_prefix("service=")
 }
 
 impl Reading {
@@ -69,5 +97,25 @@ impl Reading {
             };
             taps.spawn(tap.run().boxed());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::visible::tests::two_stacks;
+
+    #[test]
+    fn a_viewer_of_one_stack_gets_only_the_requests_to_its_services() {
+        let state = two_stacks().state;
+        let is_seen = |text: &str| {
+            let line = pb::LogLine { text: text.as_bytes().to_vec().into(), ..pb::LogLine::default() };
+            let batch = pb::StreamData { lines: vec![line], ..pb::StreamData::default() };
+            own_lines(&Permit::with(&["viewer:shop"]), &state, batch).is_some()
+        };
+        assert!(is_seen(r#"10.0.0.1 "GET http://a.test/ HTTP/1.1" 200 5 1ms service=shop_web task=shop_web.1"#));
+        assert!(!is_seen(r#"10.0.0.1 "GET http://a.test/ HTTP/1.1" 200 5 1ms service=shot_web"#));
+        assert!(!is_seen(r#"10.0.0.1 "GET http://a.test/ HTTP/1.1" 404 - 1ms"#));
+        assert!(!is_seen(r#"10.0.0.1 "GET http://a\" 1 2 3 service=shop_web / HTTP/1.1" 200 5 1ms service=shot_web"#));
     }
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::stream::BoxStream;
 use rswarm_api::{Wire, pb};
-use rswarm_store::State;
+use rswarm_store::{State, rules};
+use rswarm_types::access::AccessRole;
 use rswarm_types::log::{self, Labelled};
 use rswarm_types::session::{LogBatch, LogSource};
 use rswarm_types::task::{Task, swarm_labels};
@@ -23,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::authorize::Need;
+use super::visible::stack_of_task;
 use merge::{Item, Merge, Order};
 use tap::Tap;
 
@@ -100,14 +101,21 @@ impl ControlService {
     /// Streams existing log lines in order of time. With `follow`, continues with new lines, also from tasks that start
     /// later.
     pub(super) async fn log_stream(&self, request: Request<pb::LogsRequest>) -> Result<LogStream, Status> {
-        self.permit(&request, Need::Read)?;
+        let permit = self.permit(&request, "Logs")?;
         let wanted = request.into_inner();
         let state = self.read().await?.state;
-        let target = match state.find_service(&wanted.name) {
-            Ok(service) => Target::Service(service.id),
-            Err(refusal) => Target::Task(state.find_task(&wanted.name).map_err(|_| super::refuse(refusal))?.id),
+        let (target, stack) = match permit.service(&state, &wanted.name) {
+            Ok(service) => (Target::Service(service.id), rules::stack_of_service(service)),
+            Err(error) => {
+                let task = permit.task(&state, &wanted.name).map_err(|_| error)?;
+                (Target::Task(task.id), stack_of_task(&state, task))
+            }
         };
-        Ok(self.start_reading(wanted, target))
+        if wanted.with_details {
+            // Details may contain the values of variables.
+            permit.require("service.logs with --details", AccessRole::Deployer, stack)?;
+        }
+        Ok(self.while_permitted(&permit, self.start_reading(wanted, target)))
     }
 
     fn start_reading(&self, wanted: pb::LogsRequest, target: Target) -> LogStream {

@@ -1,0 +1,244 @@
+//! Prepares the changes of callers who are not admins.
+//!
+//! `apply` decides about these changes (`rswarm_store::rules`). The checks here come first, because the errors of
+//! later steps would show which objects other stacks have.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rswarm_api::{Wire, pb};
+use rswarm_store::{State, rules};
+use rswarm_types::access::{AccessRole, Grant, Holder};
+use rswarm_types::command::{Body, StackChange};
+use rswarm_types::edge::domain::{self, Tls};
+use rswarm_types::network::DEFAULT_BRIDGE;
+use rswarm_types::payload::PayloadKind;
+use rswarm_types::service::RegistryAuth;
+use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
+use rswarm_types::{PayloadId, Refusal, TimestampMs};
+use tonic::Status;
+
+use super::authorize::Permit;
+use super::services::spec_from;
+use super::visible::has_prefix;
+use super::{ControlService, refuse};
+
+impl Permit {
+    /// Checks that a new object belongs to a stack that the caller may deploy.
+    pub(super) fn check_new(&self, kind: &str, name: &str, labels: &BTreeMap<String, String>) -> Result<(), Status> {
+        if self.rights.is_admin() {
+            return Ok(());
+        }
+        let stack = labels.get(STACK_LABEL).filter(|stack| has_prefix(name, stack));
+        match stack {
+            Some(stack) => self.require(&format!("changing {kind} {name}"), AccessRole::Deployer, Some(stack)),
+            None => Err(refuse(Refusal::Denied(format!(
+                "{kind} {name} belongs to no stack, so only admins can create it\n       \
+                 start its name with STACK_, and add the label {STACK_LABEL}=STACK"
+            )))),
+        }
+    }
+
+    /// Checks a change that was tried on a copy of the state, as `apply` would.
+    pub(super) fn check_plan(
+        &self,
+        before: &State,
+        after: &State,
+        wall: TimestampMs,
+        body: &Body,
+    ) -> Result<(), Status> {
+        self.author.token.map_or(Ok(()), |token| rules::check(before, after, token, wall, body).map_err(refuse))
+    }
+
+    /// Checks the networks, secrets and configs that a spec names. `change` has those that the same request creates.
+    fn check_references(
+        &self,
+        state: &State,
+        stack: &str,
+        spec: &ServiceSpec,
+        change: &StackChange,
+    ) -> Result<(), Status> {
+        // The refusal is the same whether another stack has an object with this name or not.
+        let unseen = |kind: &str, name: &str, error: Option<Status>| match error.filter(|_| has_prefix(name, stack)) {
+            Some(error) => error,
+            None => refuse(Refusal::Denied(format!(
+                "service {}: stack {stack} has no {kind} {name}, and may not use those of others\n       \
+                 an admin can allow it with: rswarm stack allow --{kind} {name} {stack}",
+                spec.name
+            ))),
+        };
+        for name in spec.task.networks.iter().map(|attachment| attachment.target.as_str()) {
+            let is_made = name == DEFAULT_BRIDGE || change.networks.iter().any(|new| new.spec.name == name);
+            if !is_made && !state.find_network(name).is_ok_and(|network| self.sees_network(state, network)) {
+                return Err(unseen("network", name, self.network(state, name).err()));
+            }
+        }
+        let files = spec.task.container.files.iter().filter(|file| file.id == PayloadId::default());
+        let mut payloads: Vec<(PayloadKind, String)> = files.map(|file| (file.kind, file.source.clone())).collect();
+        for domain in domain::of_labels(&spec.labels) {
+            if let Tls::Secret(name) = domain.tls {
+                payloads.push((PayloadKind::Secret, name));
+            }
+            if !domain.own.auth.is_empty() {
+                payloads.push((PayloadKind::Secret, domain.own.auth));
+            }
+        }
+        for (kind, name) in payloads {
+            let is_made = change.payloads.iter().any(|new| new.spec.kind == kind && new.spec.name == name);
+            if !is_made && !state.find_payload(kind, &name).is_ok_and(|payload| self.sees_payload(state, payload)) {
+                return Err(unseen(&kind.to_string(), &name, self.payload(state, kind, &name).err()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the names of everything in a stack except its services.
+    fn check_parts(&self, state: &State, change: &StackChange) -> Result<(), Status> {
+        let stack = &change.name;
+        self.require("stack.deploy", AccessRole::Deployer, Some(stack))?;
+        for spec in change.networks.iter().map(|network| &network.spec) {
+            // A deploy does not change a network that exists.
+            let existing = state.find_network(&spec.name).ok().filter(|network| network.spec.name == spec.name);
+            if !existing.is_some_and(|network| self.sees_network(state, network)) {
+                self.check_new("network", &spec.name, &spec.labels)?;
+            }
+        }
+        for spec in change.payloads.iter().map(|payload| &payload.spec) {
+            self.check_new(&spec.kind.to_string(), &spec.name, &spec.labels)?;
+        }
+        match change.volumes.iter().find(|policy| !has_prefix(&policy.name, stack)) {
+            Some(policy) => Err(refuse(Refusal::Denied(format!(
+                "volume {} does not start with {stack}_, so only admins can change its settings",
+                policy.name
+            )))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl ControlService {
+    /// Checks and completes the spec of a new service. `auth` is the caller's own login.
+    pub(super) async fn confine_new(
+        &self,
+        permit: &Permit,
+        spec: &mut ServiceSpec,
+        auth: &RegistryAuth,
+    ) -> Result<(), Status> {
+        if permit.rights.is_admin() {
+            return Ok(());
+        }
+        let state = self.read().await?.state;
+        self.confine(permit, &state, spec, auth, &StackChange::default()).await
+    }
+
+    /// Checks an update or rollback, and completes its spec.
+    pub(super) async fn confine_update(
+        &self,
+        permit: &Permit,
+        message: &mut pb::UpdateServiceRequest,
+    ) -> Result<(), Status> {
+        if permit.rights.is_admin() {
+            return Ok(());
+        }
+        let state = self.read().await?.state;
+        let service = permit.service(&state, &message.name)?;
+        permit.require("service.update", AccessRole::Deployer, rules::stack_of_service(service))?;
+        if !message.rollback {
+            let mut spec = spec_from(message.spec.take())?;
+            // The service's stored login may be an admin's, which opens more images than the caller's.
+            let auth = RegistryAuth(message.registry_auth.clone().unwrap_or_default());
+            self.confine(permit, &state, &mut spec, &auth, &StackChange::default()).await?;
+            message.spec = Some(spec.to_pb());
+        }
+        Ok(())
+    }
+
+    /// Checks a deploy, and completes the specs of its services.
+    pub(super) async fn confine_stack(&self, permit: &Permit, change: &mut StackChange) -> Result<(), Status> {
+        if permit.rights.is_admin() {
+            return Ok(());
+        }
+        let state = self.read().await?.state;
+        permit.check_parts(&state, change)?;
+        let mut services = std::mem::take(&mut change.services);
+        for service in &mut services {
+            self.confine(permit, &state, Arc::make_mut(&mut service.spec), &service.auth, change).await?;
+        }
+        change.services = services;
+        Ok(())
+    }
+
+    async fn confine(
+        &self,
+        permit: &Permit,
+        state: &State,
+        spec: &mut ServiceSpec,
+        auth: &RegistryAuth,
+        change: &StackChange,
+    ) -> Result<(), Status> {
+        permit.check_new("service", &spec.name, &spec.labels)?;
+        let stack = spec.labels.get(STACK_LABEL).cloned().unwrap_or_default();
+        permit.check_references(state, &stack, spec, change)?;
+        rules::prepare(state, &stack, spec);
+        self.check_image(state, &stack, spec, auth).await
+    }
+}
+
+/// Returns warnings if a change takes a stack away from its deployers.
+pub(super) fn lock_warnings(before: &State, after: &State, stack: Option<&str>) -> Vec<String> {
+    let Some(stack) = stack.filter(|stack| has_deployers(after, stack)) else { return Vec::new() };
+    let known = rules::locked(before, stack);
+    let new = rules::locked(after, stack).into_iter().filter(|why| !known.contains(why));
+    new.map(|why| format!("only admins can change or enter stack {stack} after this change: {why}")).collect()
+}
+
+fn has_deployers(state: &State, stack: &str) -> bool {
+    let deploys = |grants: &[Grant]| {
+        let applies = |grant: &Grant| grant.stack.as_deref().is_none_or(|own| own == stack);
+        grants.iter().any(|grant| grant.role == AccessRole::Deployer && applies(grant))
+    };
+    state.subjects().any(|subject| deploys(&subject.grants))
+        || state.tokens().any(|token| matches!(&token.holder, Holder::Itself(grants) if deploys(grants)))
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::spec::NetworkSpec;
+    use tonic::Code;
+
+    use super::*;
+    use crate::control::visible::tests::web_of;
+    use crate::orchestrate::harness::{Lab, join_network};
+
+    #[test]
+    fn a_new_object_needs_the_label_and_the_prefix_of_the_callers_stack() {
+        let check = |name: &str, stack: Option<&str>| {
+            let labels = stack.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())).into_iter().collect();
+            Permit::with(&["deployer:shop", "viewer:blog"]).check_new("service", name, &labels).is_ok()
+        };
+        assert!(check("shop_web", Some("shop")));
+        for (name, stack) in
+            [("shop_web", None), ("shopping", Some("shop")), ("blog_web", Some("shop")), ("blog_web", Some("blog"))]
+        {
+            assert!(!check(name, stack), "{name} {stack:?}");
+        }
+    }
+
+    #[test]
+    fn the_refusal_of_another_stacks_network_does_not_show_whether_it_exists() {
+        let (mut lab, mut spec) = (Lab::new(0), web_of("shop"));
+        join_network(&mut spec, "blog_back");
+        let refusal = |lab: &Lab| {
+            let permit = Permit::with(&["deployer:shop"]);
+            let status = permit.check_references(&lab.state, "shop", &spec, &StackChange::default()).unwrap_err();
+            (status.code(), status.message().to_owned())
+        };
+        let (code, text) = refusal(&lab);
+        assert!(code == Code::PermissionDenied && text.ends_with("stack allow --network blog_back shop"), "{text}");
+        lab.network(
+            70,
+            NetworkSpec { name: "blog_back".into(), labels: web_of("blog").labels, ..NetworkSpec::default() },
+        );
+        assert_eq!(refusal(&lab), (code, text));
+    }
+}
