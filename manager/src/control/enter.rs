@@ -122,8 +122,8 @@ fn find_seen(permit: &Permit, state: &State, text: &str, needs_run: bool) -> Res
         return find(state, text, needs_run).map_err(refuse);
     }
     let unknown = || refuse(Refusal::not_found("container, task or service", text));
-    let id =
-        permit.task(state, text).map_err(|error| if error.code() == Code::NotFound { unknown() } else { error })?.id;
+    let named = |error: Status| if error.code() == Code::NotFound { unknown() } else { error };
+    let id = permit.task(state, text).map_err(named)?.id;
     // Another stack's service or container may have this id as its name.
     Some(find(state, &id.to_string(), needs_run).map_err(refuse)?).filter(|task| task.id == id).ok_or_else(unknown)
 }

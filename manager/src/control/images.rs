@@ -1,6 +1,7 @@
 //! API call that finds images on the cluster's nodes.
 
 use rswarm_api::{Wire, pb};
+use rswarm_store::rules;
 use rswarm_types::Refusal;
 use rswarm_types::parse::ImageName;
 use tonic::{Request, Status};
@@ -15,13 +16,8 @@ impl ControlService {
         let wanted = ImageName::of(&request.get_ref().name);
         let state = self.read().await?.state;
         // Nodes also hold the private images of other stacks.
-        let covers = |allowed: &str| {
-            wanted
-                .name
-                .strip_prefix(allowed)
-                .is_some_and(|rest| allowed.ends_with('/') || rest.starts_with(':') && !rest.contains('/'))
-        };
-        if !permit.rights.is_admin() && !permit.has_allowance(&state, "image", &covers) {
+        let is_allowed = |stack: &str| permit.sees(Some(stack)) && rules::allows_copies(&state, stack, &wanted.name);
+        if !permit.rights.is_admin() && !state.allowances().any(|allowance| is_allowed(&allowance.stack)) {
             return Err(refuse(Refusal::not_found("image", &wanted.name)));
         }
         let holdings = Holdings::survey(&self.core, &self.peers, &state, &wanted).await;

@@ -119,7 +119,7 @@ impl ControlService {
         if !is_denied {
             return for_caller(&permit, status);
         }
-        // Many commands on a worker ask the cluster first, and then continue without it. Sign-ins write their own notes.
+        // Many commands on a worker ask the cluster first, and continue without it. Sign-ins write their own notes.
         let is_routine = need.control < Control::Full && Reason::of(&status) == Some(Reason::WorkerDenied);
         if !is_noted && !is_routine && need.who != calls::Who::Anybody {
             let short = |text: &str| text.lines().next().unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect();

@@ -58,8 +58,8 @@ impl ControlService {
         permit.check_plan(&before, &after, wall, &body)?;
         warnings.extend(lock_warnings(&before, &after, Some(&name)));
         // A new version of a secret or config also changes the services of other stacks that may use it.
-        let stack_of =
-            |id: ServiceId| after.service(id).or(before.service(id)).and_then(|it| rules::stack_of_service(it));
+        let service_of = |id: ServiceId| after.service(id).or(before.service(id));
+        let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));
         applied.changed.services.retain(|id| permit.sees_values(stack_of(*id)));
         let shown = |state: &State, id| {
             let service = state.service(id).filter(|service| !service.removing)?;

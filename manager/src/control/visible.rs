@@ -57,23 +57,23 @@ impl Permit {
         self.sees(rules::stack_of_network(network))
             || spec.ingress
             || matches!(spec.driver, NetworkDriver::Host | NetworkDriver::Null)
-            || self.has_allowance(state, "network", &|name| name == spec.name)
+            || self.has_allowance(state, "network", &spec.name)
     }
 
     /// Everybody also sees the secrets and configs that an admin has allowed for one of their stacks.
     pub fn sees_payload(&self, state: &State, payload: &Payload) -> bool {
         self.sees(rules::stack_of_payload(payload))
-            || self.has_allowance(state, &payload.spec.kind.to_string(), &|name| name == payload.spec.name)
+            || self.has_allowance(state, &payload.spec.kind.to_string(), &payload.spec.name)
     }
 
     pub fn sees_volume(&self, state: &State, name: &str) -> bool {
         self.sees(None) || self.sees(rules::stack_of_volume(state, name))
     }
 
-    /// Returns whether `stack allow` has added a matching value of this kind to one of the caller's stacks.
-    pub(super) fn has_allowance(&self, state: &State, kind: &str, matches: &dyn Fn(&str) -> bool) -> bool {
+    /// Returns whether `stack allow` has added this object to one of the caller's stacks.
+    fn has_allowance(&self, state: &State, kind: &str, name: &str) -> bool {
         let own = state.allowances().filter(|allowance| self.sees(Some(&allowance.stack)));
-        own.flat_map(|allowance| &allowance.allowed).any(|allowed| allowed.kind() == kind && matches(&allowed.value()))
+        own.flat_map(|allowance| &allowance.allowed).any(|allowed| allowed.kind() == kind && allowed.value() == name)
     }
 
     /// Returns a service without the values that the caller may not see.

@@ -32,7 +32,7 @@ fn shown(permit: &Permit, state: &State, mut view: pb::VolumeView) -> pb::Volume
         view.users
             .retain(|name| state.find_service(name).is_ok_and(|it| it.spec.name == *name && permit.sees_service(it)));
     }
-    if !permit.sees_values(rules::stack_of_volume(state, &view.name)) {
+    if !permit.rights.is_admin() && !permit.sees_values(rules::stack_of_volume(state, &view.name)) {
         let backups = view.settings.iter_mut().chain(&mut view.own_settings).filter_map(|it| it.backup.as_mut());
         for hook in backups.flat_map(|backup| backup.before.iter_mut().chain(&mut backup.after)) {
             hook.command = vec![HIDDEN.to_owned()];
