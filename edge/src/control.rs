@@ -11,6 +11,7 @@ use rswarm_types::edge::table::EdgeTable;
 use serde::{Deserialize, Serialize};
 
 use crate::access_log::{Page, Query};
+use crate::counts::Counts;
 use crate::endpoints::Endpoints;
 use crate::proxy::Port;
 
@@ -28,6 +29,8 @@ pub enum Request {
     Metrics,
     /// Asks for lines of the access log. The edge of version 0.3.0 closes the connection instead.
     Log(Query),
+    /// Asks for the requests of each service and task. The edge of version 0.3.0 closes the connection instead.
+    Counts,
     /// Makes the process stop accepting connections, and end after its last one.
     Retire,
 }
@@ -44,6 +47,7 @@ pub enum Response {
     Sockets(usize),
     Metrics(String),
     Log(Page),
+    Counts(Counts),
     Done,
     Refused(String),
 }

@@ -12,6 +12,7 @@ pub mod limits;
 
 mod access_log;
 mod body;
+mod counts;
 mod headers;
 mod matcher;
 mod memory;
@@ -32,10 +33,11 @@ mod sys;
 
 pub use access_log::{Page, Query};
 pub use control::{decode_table, encode_table};
+pub use counts::{Counts, ServiceCounts, TaskCounts};
 pub use ports::Published;
 pub use process::main;
 pub use proxy::{Port, Proxy};
-pub use supervisor::{Launch, LogReader, Supervisor, Wanted};
+pub use supervisor::{CountReader, Launch, LogReader, Supervisor, Wanted};
 
 /// Locks a mutex. The data stays usable after a panic, because no holder leaves it half changed.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -62,6 +62,8 @@ pub const RETIRED_MAX: Duration = Duration::from_secs(24 * 3_600);
 pub const THREADS_MAX: usize = 16;
 /// Maximum time for the edge to start, or to answer the daemon.
 pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time for the edge to report its numbers of requests. The node's sample of its load waits for them.
+pub const COUNTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a port of another program must be free before the edge takes it. The program may only be restarting.
 pub const PORT_REST: Duration = Duration::from_secs(10);
 

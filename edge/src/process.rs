@@ -135,6 +135,7 @@ impl Edge {
                 }
                 Request::Metrics => Response::Metrics(self.proxy.metrics()),
                 Request::Log(query) => Response::Log(self.proxy.log(&query)),
+                Request::Counts => Response::Counts(self.proxy.counts()),
                 Request::Retire => {
                     self.retire();
                     Response::Done

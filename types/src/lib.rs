@@ -37,6 +37,7 @@ pub mod host_access;
 pub mod host_network;
 pub mod ipam;
 pub mod level;
+pub mod load;
 pub mod log;
 pub mod parse;
 pub mod refusal;
@@ -46,7 +47,9 @@ pub mod standalone;
 pub mod template;
 pub mod validate;
 
-pub use id::{ClusterId, GroupId, KeptId, MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TokenId};
+pub use id::{
+    ClusterId, GroupId, KeptId, MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TokenId,
+};
 pub use refusal::Refusal;
 pub use table::Table;
 pub use tunnel::TunnelKey;

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::access_log::{AccessLog, Page, Query};
+use crate::counts::Counts;
 use crate::endpoints::Endpoints;
 use crate::limits::{ACCEPT_PAUSE, Timeouts};
 use crate::memory::Memory;
@@ -104,6 +105,11 @@ impl Proxy {
     /// Returns the metrics in Prometheus' text format.
     pub fn metrics(&self) -> String {
         self.metrics.page(&self.certificates.load())
+    }
+
+    /// Returns the requests of each service and task so far.
+    pub fn counts(&self) -> Counts {
+        self.upstreams.counts()
     }
 
     /// Returns lines of the access log.

@@ -285,7 +285,9 @@ async fn follow(
             }
             let began = Instant::now();
             let response = signals.correct(forward(client, backend, spec.drain, request, visit.owner).await);
-            backend.requests.count(response.status(), kind, began.elapsed());
+            let duration = began.elapsed();
+            backend.requests.count(response.status(), kind, duration);
+            backend.upstream.answers.count(response.status(), duration);
             response
         }
     };
@@ -440,7 +442,8 @@ async fn forward(
         let Some(charge) = client.account.charge(CONNECTION_BYTES) else {
             return Unanswered::Upload(StatusCode::TOO_MANY_REQUESTS).response();
         };
-        let all_open = [open, client.activity.switch(), client.proxy.metrics.of_port(client.port).open.open()];
+        let of_port = client.proxy.metrics.of_port(client.port).open.open();
+        let all_open = [open, target.counters.open.open(), client.activity.switch(), of_port];
         let (of_task, linger) = (hyper::upgrade::on(&mut response), client.proxy.timeouts.body);
         client.proxy.clients.spawn(tunnel(of_client, of_task, end(target), linger, (all_open, charge)));
         return response.map(|_| Download::default());
@@ -460,7 +463,7 @@ async fn tunnel(
     task: OnUpgrade,
     end: impl Future<Output = ()>,
     linger: Duration,
-    _held: ([Open; 3], Charge),
+    _held: ([Open; 4], Charge),
 ) {
     let Ok((client, task)) = tokio::try_join!(client, task) else { return };
     let (from_client, to_client) = tokio::io::split(TokioIo::new(client));

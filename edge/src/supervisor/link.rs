@@ -148,6 +148,21 @@ impl Link {
     }
 }
 
+/// Sends a request on a connection of its own. Returns `None` if the process has ended, or if it is too old for the
+/// request and therefore closes the connection.
+pub async fn ask_once(socket: &Path, request: &Request) -> io::Result<Option<Response>> {
+    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound};
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        write_frame(&mut stream, request).await?;
+        read_frame::<Response, _>(&mut stream).await
+    };
+    match exchange.await {
+        Err(error) if [BrokenPipe, ConnectionRefused, ConnectionReset, NotFound].contains(&error.kind()) => Ok(None),
+        answer => answer,
+    }
+}
+
 fn unexpected(response: Response) -> io::Error {
     io::Error::other(format!("unexpected response: {response:?}"))
 }

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rswarm_netd::protocol::{read_frame, write_frame};
 use rswarm_types::sort::SortExt;
-use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::link::ask_once;
 use crate::access_log::{Page, Query};
 use crate::control::{self, Request, Response};
 use crate::limits::CONTROL_TIMEOUT;
@@ -57,15 +56,6 @@ impl LogReader {
 
 /// Returns `None` if the process has ended, or if it is too old to have a log and therefore closes the connection.
 async fn ask(socket: &Path, query: Query) -> io::Result<Option<Page>> {
-    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound};
-    let exchange = async {
-        let mut stream = UnixStream::connect(socket).await?;
-        write_frame(&mut stream, &Request::Log(query)).await?;
-        read_frame(&mut stream).await
-    };
-    match exchange.await {
-        Ok(Some(Response::Log(page))) => Ok(Some(page)),
-        Err(error) if ![BrokenPipe, ConnectionRefused, ConnectionReset, NotFound].contains(&error.kind()) => Err(error),
-        _ => Ok(None),
-    }
+    let Some(Response::Log(page)) = ask_once(socket, &Request::Log(query)).await? else { return Ok(None) };
+    Ok(Some(page))
 }

@@ -1,5 +1,6 @@
 //! The daemon's side: opens the ports, and finds, starts and replaces the edge process.
 
+mod counts;
 mod link;
 mod log;
 
@@ -12,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use counts::CountReader;
 use link::Link;
 pub use log::LogReader;
 use rswarm_netd::edge_sockets;

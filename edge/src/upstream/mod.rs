@@ -20,6 +20,7 @@ pub use target::{Connector, Lease, Target};
 use target::{Failure, Location};
 
 use crate::body::{Download, Upload, failure, text};
+use crate::counts::{Counts, ServiceCounters};
 use crate::endpoints::{Endpoint, Endpoints};
 use crate::limits::HOLD_PAUSE;
 use crate::lock;
@@ -44,6 +45,7 @@ pub struct Upstream {
     turn: AtomicUsize,
     /// Time at which the tasks last changed. Soon after that, requests wait for a task instead of failing.
     changed_at: Mutex<Option<Instant>>,
+    pub answers: ServiceCounters,
 }
 
 /// Visitor to whom a connection belongs after a login with NTLM or Negotiate.
@@ -119,6 +121,7 @@ impl Upstreams {
             targets: ArcSwap::from_pointee(targets),
             turn: AtomicUsize::new(0),
             changed_at: Mutex::new(None),
+            answers: ServiceCounters::default(),
         })
     }
 
@@ -132,6 +135,18 @@ impl Upstreams {
             }
         }
         known.endpoints = endpoints;
+    }
+
+    /// Returns the requests of each service and task so far.
+    pub fn counts(&self) -> Counts {
+        let mut counts = Counts::new();
+        for ((service, ..), upstream) in &lock(&self.known).of_services {
+            let Some(upstream) = upstream.upgrade() else { continue };
+            let sum = counts.entry(service.to_string()).or_default();
+            upstream.answers.add_to(sum);
+            upstream.targets.load().iter().for_each(|target| sum.add_task(&target.task, target.counters.read()));
+        }
+        counts
     }
 
     /// Closes connections that have been idle for too long.
@@ -207,12 +222,16 @@ impl Upstream {
             request = match target.send(&self.connector, request, idle_max, owner).await {
                 Ok(answer) => return Ok(answer),
                 Err(Failure::Unsent(request, cause)) => {
+                    target.counters.count_unanswered();
                     tried.push(target.mark);
                     problem = Unanswered::Unreachable(cause);
                     *request
                 }
                 Err(Failure::Upload(status)) => return Err(Unanswered::Upload(status)),
-                Err(Failure::Unanswered(cause)) => spare.take().ok_or(Unanswered::Broken(cause))?,
+                Err(Failure::Unanswered(cause)) => {
+                    target.counters.count_unanswered();
+                    spare.take().ok_or(Unanswered::Broken(cause))?
+                }
             };
             if !tried.is_empty() && began.elapsed() >= hold {
                 return Err(problem);

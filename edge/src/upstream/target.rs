@@ -29,6 +29,7 @@ use tokio_util::task::TaskTracker;
 use super::socket::Socket;
 use super::{Answer, Owner};
 use crate::body::{Upload, UploadError};
+use crate::counts::TaskCounters;
 use crate::endpoints::Readiness;
 use crate::limits::{
     AVOID_PERIOD, IDLE_CONNECTIONS_MAX, KEEPALIVE, STREAM_WINDOW_BYTES, STREAMS_MAX, TASK_BUFFER_BYTES, Timeouts,
@@ -54,6 +55,7 @@ pub struct Target {
     pub task: String,
     /// Number that stands for the task in cookies. It is the same on all nodes, and does not reveal the task's id.
     pub mark: u64,
+    pub counters: TaskCounters,
     location: Location,
     scheme: Scheme,
     is_ready: AtomicBool,
@@ -95,6 +97,7 @@ pub struct Lease {
     pub target: Arc<Target>,
     sender: Option<Sender>,
     terms: Terms,
+    _open: Open,
 }
 
 pub enum Failure {
@@ -120,6 +123,7 @@ impl Target {
         Self {
             task: task.to_owned(),
             mark: hash.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes),
+            counters: TaskCounters::default(),
             is_ready: AtomicBool::new(matches!(location, Location::Named(..))),
             location,
             scheme,
@@ -179,6 +183,7 @@ impl Target {
         // Only HTTP/1 can log in a connection, and all visitors share those with HTTP/2.
         let needs_http1 = request.headers().contains_key(UPGRADE) || owner.is_some() && self.scheme != Scheme::H2c;
         let has_host = request.headers().contains_key(HOST);
+        let open = self.counters.open.open();
         loop {
             let pooled = self.pooled(needs_http1, idle_max, owner);
             let is_new = pooled.is_none();
@@ -200,7 +205,7 @@ impl Target {
                 () = self.removed.cancelled() => return Err(Failure::Unanswered(format!("{} has ended, or its node is down", self.name()))),
             };
             let mut error = match sent {
-                Ok(response) => return self.answer(response, sender, owner),
+                Ok(response) => return self.answer(response, sender, owner, open),
                 Err(error) => error,
             };
             let Some(unsent) = error.take_message() else { return Err(self.failure(&error.into_error())) };
@@ -219,6 +224,7 @@ impl Target {
         mut response: Response<Incoming>,
         sender: Sender,
         owner: Option<Owner>,
+        open: Open,
     ) -> Result<Answer, Failure> {
         let headers = response.headers_mut();
         let mut sender = Some(sender);
@@ -235,7 +241,8 @@ impl Target {
             }
         }
         let terms = Terms { owner, idle_max: announced_idle(headers).map_or(Duration::MAX, |idle| idle / 2) };
-        Ok(Answer { response, lease: Lease { target: Arc::clone(self), sender, terms } })
+        self.counters.count(response.status());
+        Ok(Answer { response, lease: Lease { target: Arc::clone(self), sender, terms, _open: open } })
     }
 
     /// Names the server for the access log.

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use rswarm_edge::TaskCounts;
 use rswarm_edge::endpoints::Readiness::{Draining, Ready, Waiting};
 use rswarm_edge::limits::Timeouts;
 use rswarm_types::edge::table::*;
 
-use crate::bench::{Bench, LONG, patient, until};
+use crate::bench::{Bench, LONG, SERVICE, patient, until};
 use crate::client::{get, next_part, post};
 
 async fn task_of(bench: &Bench, headers: &[(&str, &str)]) -> String {
@@ -63,6 +64,23 @@ async fn a_request_is_only_repeated_if_that_is_safe() {
         assert_eq!(response.unwrap().status(), status);
     }
     assert_eq!(bench.get("shop.test/die", &[]).await.status(), 502);
+}
+
+#[tokio::test]
+async fn requests_are_counted_for_their_service_and_their_task() {
+    let bench = Bench::with(patient(), |_| {}).await;
+    let counts = || bench.proxy.counts().remove(&SERVICE.to_string()).unwrap();
+    assert_eq!(task_of(&bench, &[]).await, "2");
+    // The edge sends this request twice.
+    assert_eq!(bench.get("shop.test/die", &[]).await.status(), 502);
+    let mut client = bench.plain().await;
+    let stream = client.send(get("shop.test/events", &[])).await.unwrap();
+    until("only the event stream is open", async || counts().tasks["2"].open == 1).await;
+    let found = counts();
+    assert_eq!((found.buckets.iter().sum::<u64>(), found.errors), (3, 1));
+    assert_eq!(found.tasks["2"], TaskCounts { requests: 2, errors: 0, unanswered: 2, open: 1 });
+    drop((stream, client));
+    until("no request is open", async || counts().tasks["2"].open == 0).await;
 }
 
 #[tokio::test]
