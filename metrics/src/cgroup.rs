@@ -17,7 +17,7 @@ pub struct Folders {
 }
 
 impl Folders {
-    fn v1(&self, controller: &str) -> Option<&Path> {
+    pub(crate) fn v1(&self, controller: &str) -> Option<&Path> {
         let has = |all: &str| all.split(',').any(|one| one == controller);
         self.v1.iter().find(|(all, _)| has(all)).map(|(_, folder)| folder.as_path())
     }
@@ -127,12 +127,12 @@ impl Usage {
     }
 }
 
-fn text(folder: &Path, file: &str) -> Option<String> {
+pub fn text(folder: &Path, file: &str) -> Option<String> {
     fs::read_to_string(folder.join(file)).ok()
 }
 
 /// Parses a file that only contains a number.
-fn number(text: &str) -> Option<f64> {
+pub fn number(text: &str) -> Option<f64> {
     text.trim().parse::<u64>().ok().map(|number| number as f64)
 }
 

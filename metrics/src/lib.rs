@@ -14,9 +14,11 @@ mod histogram;
 pub mod recorded;
 
 mod cgroup;
+mod consumption;
 mod container;
 mod network;
 pub use cgroup::{Folders, Usage};
+pub use consumption::Consumption;
 pub use container::{Container, write_containers};
 pub use network::{Traffic, container_traffic, host_traffic};
 

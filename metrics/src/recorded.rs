@@ -12,6 +12,8 @@ pub static CONTAINER_START: Histogram = Histogram::new();
 pub static CONTAINER_DELETE: Histogram = Histogram::new();
 /// Time to bring the networks of all containers into the desired state.
 pub static NETWORK_CONVERGE: Histogram = Histogram::new();
+/// Time to take one sample of the node's load.
+pub static LOAD_SAMPLE: Histogram = Histogram::new();
 /// Time from a proposal of this manager, as the leader, until a majority has stored it.
 pub static RAFT_TRANSACTION: Histogram = Histogram::new();
 /// Time from the creation of a task until it runs.
@@ -71,6 +73,8 @@ pub(crate) fn write_actions(text: &mut Text) {
     text.histogram("engine_daemon_container_actions_seconds", help, &containers);
     let help = "Duration of each successful change of the container networks";
     text.histogram("engine_daemon_network_actions_seconds", help, &[of("converge", &NETWORK_CONVERGE)]);
+    let help = "Duration of each sample for the dashboard's charts";
+    text.histogram("rswarm_load_sample_seconds", help, &[(Labels::default(), LOAD_SAMPLE.counts())]);
     let (all, readers) = (EVENTS.all.load(Ordering::Relaxed), EVENTS.readers.load(Ordering::Relaxed));
     text.counter("engine_daemon_events_total", "Number of events on this node").set(all as f64);
     let help = "Number of clients that are reading the events of this node";

@@ -9,6 +9,7 @@ use crate::cluster::GossipKeys;
 use crate::delta::Delta;
 use crate::examination::ExamineRequest;
 use crate::id::{MemberId, NetworkId, NodeId, TaskId};
+use crate::load::LoadQuestion;
 use crate::node::{NodeDescription, Roots};
 use crate::spec::{Control, Role};
 use crate::task::TaskStatus;
@@ -110,6 +111,11 @@ pub enum Down {
     Stream(StreamRequest),
     /// Asks the worker to run the checks of `rswarm doctor`, and to send the results in a separate call.
     Examine(Box<ExamineRequest>),
+    /// Asks the worker for samples of its load. It sends them in a separate call with the same `run`.
+    AskLoad {
+        run: u128,
+        question: LoadQuestion,
+    },
     /// The reports with this number are stored in the replicated state, whose cluster time is `at`.
     VolumesReported {
         number: u64,

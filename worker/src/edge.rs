@@ -103,6 +103,10 @@ impl Edge {
         }
     }
 
+    pub fn table(&self) -> Arc<EdgeTable> {
+        Arc::clone(&self.table.borrow())
+    }
+
     pub fn is_serving(&self) -> bool {
         !self.table.borrow().is_empty()
     }

@@ -17,6 +17,7 @@ use rswarm_types::cluster::GossipKeys;
 use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::{GenericResource, PortProblem};
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{PortConfig, Resources};
@@ -293,6 +294,11 @@ pub trait Host: Send + Sync + 'static {
     /// Measures this node and its connections to others. Takes no longer than `EXAMINE_TIMEOUT`, and
     /// changes nothing.
     async fn examine(&self, request: &ExamineRequest) -> Examination;
+
+    /// Returns samples of this node's load, and the space on its disk.
+    async fn samples(&self, _question: &LoadQuestion) -> pb::NodeSamples {
+        pb::NodeSamples::default()
+    }
 
     /// Returns the part of the host that handles managed volumes, if it has one and is in a cluster.
     fn volumes(self: Arc<Self>) -> Option<Arc<dyn crate::volumes::VolumeHost>> {

@@ -33,6 +33,7 @@ mod host_network;
 mod ledger;
 mod limits;
 mod links;
+mod load;
 mod look;
 mod lookout;
 mod neighbours;

@@ -80,6 +80,10 @@ pub const EXAMINE_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const EXAMINE_SYNCS: usize = 5;
 /// Maximum number of parallel examinations per session.
 pub const EXAMINATIONS_AT_ONCE: usize = 2;
+/// Timeout for a part of a sample that can hang. Managers wait twice as long for a node's samples.
+pub const SAMPLE_PART_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of questions about the load that a session answers at once: eight from each of eight managers.
+pub const LOAD_QUESTIONS_AT_ONCE: usize = 64;
 /// Maximum number of open log streams of a node. Each one has its own connection.
 pub const STREAMS_MAX: usize = 256;
 /// Maximum number of batches of log lines (about 64 KiB each) that were sent, but not yet received by the reader.

@@ -70,6 +70,11 @@ pub trait Link: Send + Sync + 'static {
     /// Sends the results of an examination to a manager.
     async fn examined(&self, manager: SocketAddr, run: u128, examination: Examination) -> Result<(), String>;
 
+    /// Sends a manager the samples that it has asked for.
+    async fn report_load(&self, _manager: SocketAddr, _run: u128, _samples: pb::NodeSamples) -> Result<(), String> {
+        Err("this node cannot report its load".to_owned())
+    }
+
     /// Attaches a standalone container to networks of the cluster or detaches it, and returns these networks. Repeated
     /// calls with the same request id take effect only once.
     async fn set_place(
@@ -243,6 +248,12 @@ impl Link for GrpcLink {
         let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
         let request = pb::ExaminedRequest { run: run.to_pb(), examination: Some(examination.to_pb()) };
         client.examined(request).await.map(drop).map_err(|status| words(&status))
+    }
+
+    async fn report_load(&self, manager: SocketAddr, run: u128, samples: pb::NodeSamples) -> Result<(), String> {
+        let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
+        let request = pb::ReportLoadRequest { run: run.to_pb(), samples: Some(samples) };
+        client.report_load(request).await.map(drop).map_err(|status| words(&status))
     }
 
     async fn set_place(

@@ -31,6 +31,7 @@ use crate::host_network::tell_host_network;
 use crate::ledger::{Ledger, LedgerError, LedgerPlace, Remembered};
 use crate::limits::{EVENTS_QUEUE, INBOX_QUEUE};
 use crate::link::{GrpcLink, Link, Nowhere, ShutOut};
+use crate::load::Samples;
 use crate::local::containers::Records;
 use crate::local::network_requests::Placing;
 use crate::local::networks::LocalNetworks;
@@ -186,6 +187,7 @@ impl WorkerConfig {
             edge: Arc::new(Edge::new(launch, overlay.clone(), payloads.clone())),
             overlay,
             disk: Disk::new(self.data_dir.clone()),
+            samples: Arc::new(Samples::new(self.data_dir.clone())),
             events: self.events.clone(),
             credentials: self.place.as_ref().map(|place| place.credentials.clone()),
             own_cgroups,
@@ -249,6 +251,7 @@ impl Worker {
         }
         let (link, managers, raft_lost) = config.link();
         let (edge, hooks) = (Arc::clone(&host.edge), host.managed.keep_hooks());
+        let samples = Arc::clone(&host.samples);
         let parts = Parts {
             node,
             host: Arc::new(host),
@@ -265,6 +268,11 @@ impl Worker {
         let records = name_volumes(records, config.images.clone()).await?;
         let (worker, events) = Self::begin(parts, opened, remembered, records);
         worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(hooks).boxed());
+        if config.place.is_some() {
+            let sampling =
+                samples.keep(worker.clone(), config.runtime.clone(), Arc::clone(&edge), config.run_dir.clone());
+            worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sampling).boxed());
+        }
         worker.follow_surroundings(config, keeper, overlay, edge);
         Ok((worker, events))
     }

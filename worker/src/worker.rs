@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ipnet::IpNet;
-use rswarm_types::assignment::{AssignedNetwork, LogId};
+use rswarm_types::assignment::{AssignedNetwork, AssignedTask, LogId};
 use rswarm_types::examination::FastPathState;
 use rswarm_types::node::Roots;
 use rswarm_types::{NodeId, Table};
@@ -166,6 +166,15 @@ impl Worker {
     pub async fn table_networks(&self) -> Table<AssignedNetwork> {
         let (sender, receiver) = oneshot::channel();
         if self.inner.agent.send(Event::Table(sender)).await.is_err() {
+            return Table::default();
+        }
+        receiver.await.unwrap_or_default()
+    }
+
+    /// Returns the tasks in this node's current orders.
+    pub(crate) async fn table_tasks(&self) -> Table<AssignedTask> {
+        let (sender, receiver) = oneshot::channel();
+        if self.inner.agent.send(Event::Tasks(sender)).await.is_err() {
             return Table::default();
         }
         receiver.await.unwrap_or_default()

@@ -2,6 +2,7 @@
 
 use rswarm_types::NetworkId;
 use rswarm_types::examination::*;
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::*;
 use rswarm_types::volume::Lease;
 
@@ -23,6 +24,7 @@ wire_enum!(KernelKind {
     Namespace = 7,
     Netd = 8
 });
+wire_struct!(LoadQuestion => pb::LoadQuestion { steps, is_long, is_of_host, is_of_all, services, has_tasks });
 wire_struct!(ExamineRequest => pb::ExamineRequest { run, node, peers, managers });
 wire_struct!(ExaminePeer => pb::ExaminePeer { node, address, ingress });
 wire_struct!(Examination => pb::Examination {
@@ -159,7 +161,9 @@ impl Wire for Up {
 impl Wire for Down {
     type Pb = pb::DownMessage;
     fn to_pb(&self) -> pb::DownMessage {
-        use pb::down_message::{Behind, Closed, Down as Pb, Leases, NodeChange, Opened, Reported, VolumesReported};
+        use pb::down_message::{
+            AskLoad, Behind, Closed, Down as Pb, Leases, NodeChange, Opened, Reported, VolumesReported,
+        };
         let down = match self {
             Self::Opened { epoch } => Pb::Opened(Opened { epoch: *epoch }),
             Self::Behind { at } => Pb::Behind(Behind { at: Some(at.to_pb()) }),
@@ -179,6 +183,9 @@ impl Wire for Down {
             Self::Reported { number } => Pb::Reported(Reported { number: *number }),
             Self::Stream(request) => Pb::Stream(request.to_pb()),
             Self::Examine(request) => Pb::Examine(request.to_pb()),
+            Self::AskLoad { run, question } => {
+                Pb::AskLoad(AskLoad { run: run.to_pb(), question: Some(question.to_pb()) })
+            }
             Self::VolumesReported { number, at } => {
                 Pb::VolumesReported(VolumesReported { number: *number, at: at.to_pb() })
             }
@@ -207,6 +214,10 @@ impl Wire for Down {
             Pb::Reported(reported) => Self::Reported { number: reported.number },
             Pb::Stream(request) => Self::Stream(Wire::from_pb(request)?),
             Pb::Examine(request) => Self::Examine(Wire::from_pb(request)?),
+            Pb::AskLoad(asked) => Self::AskLoad {
+                run: Wire::from_pb(asked.run)?,
+                question: required(asked.question, "AskLoad.question")?,
+            },
             Pb::VolumesReported(stored) => {
                 Self::VolumesReported { number: stored.number, at: Wire::from_pb(stored.at)? }
             }

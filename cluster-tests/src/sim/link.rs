@@ -259,6 +259,7 @@ fn name_of_down(down: &Down) -> &'static str {
         Down::Reported { .. } => "reported",
         Down::Stream(_) => "stream",
         Down::Examine(_) => "examine",
+        Down::AskLoad { .. } => "ask load",
         Down::VolumesReported { .. } => "volumes-reported",
         Down::Leases { .. } => "leases",
     }

@@ -80,6 +80,8 @@ pub enum Event {
     View(oneshot::Sender<Vec<ContainerView>>),
     /// Asks for all networks that this node knows: its own, and those in the managers' orders.
     Table(oneshot::Sender<Table<AssignedNetwork>>),
+    /// Asks for all tasks in the current orders.
+    Tasks(oneshot::Sender<Table<AssignedTask>>),
     Call(Call, Answer),
     /// Asks for the state of a service's container.
     Standing(TaskId, oneshot::Sender<Option<Standing>>),
@@ -516,6 +518,9 @@ impl Agent {
             }
             Event::Table(answer) => {
                 let _ = answer.send(self.merged.as_ref().map(|table| table.networks.clone()).unwrap_or_default());
+            }
+            Event::Tasks(answer) => {
+                let _ = answer.send(self.merged.as_ref().map(|table| table.tasks.clone()).unwrap_or_default());
             }
             Event::Call(call, answer) => {
                 // Take note of containers that have exited since the last check.

@@ -31,6 +31,7 @@ use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::errors::chain;
 use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::log::{Labelled, driver_of};
 use rswarm_types::node::GenericResource;
 use rswarm_types::session::{LogBatch, StreamRequest};
@@ -49,6 +50,7 @@ use crate::files;
 use crate::health::{Check, ProbeResult, check_of};
 use crate::host::{Containers, Host, Networks, PrepareError, StartFailure, StopSignal, VolumeRemoval};
 use crate::links;
+use crate::load::Samples;
 use crate::look;
 use crate::neighbours::{self};
 use crate::payload_files::{NodeFacts, PayloadFiles, subject};
@@ -89,6 +91,7 @@ pub struct RealHost {
     pub overlay: Overlay,
     pub edge: Arc<Edge>,
     pub disk: Disk,
+    pub samples: Arc<Samples>,
     pub events: EventLog,
     /// `None` if this node is in no cluster.
     pub credentials: Option<Credentials>,
@@ -560,6 +563,10 @@ impl Host for RealHost {
         // Only managers send this request, so the node is in a cluster.
         let Some(credentials) = &self.credentials else { return Examination::default() };
         examine::node(request, self.wall(), &self.overlay, &self.disk, credentials).await
+    }
+
+    async fn samples(&self, question: &LoadQuestion) -> pb::NodeSamples {
+        self.samples.answer(question).await
     }
 
     fn tell(&self, kind: &str, action: String, id: String, attributes: BTreeMap<String, String>) {

@@ -11,6 +11,7 @@ use rswarm_api::pb::EnterFailure;
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::examination::ExamineRequest;
 use rswarm_types::limits::HEARTBEAT_PERIOD_MS;
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::NodeDescription;
 use rswarm_types::session::{CloseReason, Down, Leaving, LogBatch, Open, StreamRequest, Up};
 use tokio::sync::{mpsc, watch};
@@ -23,8 +24,8 @@ use crate::agent::Event;
 use crate::host::Host;
 use crate::ledger::may_follow;
 use crate::limits::{
-    CONNECT_TIMEOUT, EXAMINATIONS_AT_ONCE, GOODBYE_TIMEOUT, NEXT_TRY_AFTER, OPENED_TIMEOUT, RESEND_AFTER,
-    RETRY_PAUSE_MAX, STREAMS_MAX,
+    CONNECT_TIMEOUT, EXAMINATIONS_AT_ONCE, GOODBYE_TIMEOUT, LOAD_QUESTIONS_AT_ONCE, NEXT_TRY_AFTER, OPENED_TIMEOUT,
+    RESEND_AFTER, RETRY_PAUSE_MAX, STREAMS_MAX,
 };
 use crate::link::{Connection, Link};
 use crate::shared::Shared;
@@ -185,6 +186,7 @@ struct Session<'a> {
     resend_at: Instant,
     table: Table,
     examinations: JoinSet<()>,
+    load_reports: JoinSet<()>,
     /// Streams of logs and of containers, which outlive the session.
     streams: &'a mut JoinSet<()>,
 }
@@ -215,6 +217,7 @@ impl<'a> Session<'a> {
             resend_at: now + RESEND_AFTER,
             table: Table::default(),
             examinations: JoinSet::new(),
+            load_reports: JoinSet::new(),
             streams,
         }
     }
@@ -287,6 +290,7 @@ impl<'a> Session<'a> {
             }
             Some(_) = self.streams.join_next() => Ok(()),
             Some(_) = self.examinations.join_next() => Ok(()),
+            Some(_) = self.load_reports.join_next() => Ok(()),
             _ = self.heartbeat.tick(), if self.is_open => {
                 self.send(Up::Heartbeat)?;
                 self.report_volumes()?;
@@ -360,6 +364,7 @@ impl<'a> Session<'a> {
                 shared.volumes.leases.send_replace((uptime, leases));
             }
             Down::Examine(request) => self.examine(*request),
+            Down::AskLoad { run, question } => self.report_load(run, question),
             Down::Stream(request) if request.is_entry => self.connect_client(request),
             Down::Stream(request) => self.send_logs(request),
         }
@@ -421,6 +426,22 @@ impl<'a> Session<'a> {
             }
         };
         self.examinations.spawn(examination.boxed());
+    }
+
+    /// Starts to send samples of the load. They use a call of their own, so that they never delay a heartbeat.
+    fn report_load(&mut self, run: u128, question: LoadQuestion) {
+        // The manager lists a node that does not answer as missing.
+        if self.load_reports.len() >= LOAD_QUESTIONS_AT_ONCE {
+            return;
+        }
+        let (link, host, manager) = (Arc::clone(&self.client.link), Arc::clone(&self.client.host), self.manager);
+        let report = async move {
+            let samples = host.samples(&question).await;
+            if let Err(error) = link.report_load(manager, run, samples).await {
+                tracing::debug!(error, "the manager no longer waits for the samples");
+            }
+        };
+        self.load_reports.spawn(report.boxed());
     }
 
     /// Connects a client to a container of this node.

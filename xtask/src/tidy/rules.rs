@@ -38,6 +38,8 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("node/src/life", &[]),
     ("worker/src/plan", &[]),
     ("worker/src/volumes/plan", &[]),
+    ("worker/src/load/history", &[]),
+    ("worker/src/load/sample", &[]),
     ("manager/src/volumes/backups", &[]),
     ("manager/src/volumes/steps", &[]),
     ("worker/src/local/merge", &[]),
