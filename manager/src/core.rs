@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use crate::announce::Announcements;
 use crate::autolock::Autolock;
 use crate::consensus::Consensus;
+use crate::control::Mirrors;
 use crate::disconnect::{Tied, Ties, cut_removed};
 use crate::dispatcher::{Arrival, Entries, Examinations, Givers, Sessions, Streams, relay, serve};
 use crate::engine::Engine;
@@ -21,6 +22,7 @@ use crate::environment::Environment;
 use crate::feed::Feed;
 use crate::leader::lead;
 use crate::liveness::Liveness;
+use crate::load::Loads;
 use crate::machine::Snapshot;
 use crate::peers::Peers;
 use crate::standings::Standings;
@@ -40,6 +42,8 @@ pub struct Core {
     pub entries: Entries,
     pub givers: Givers,
     pub examinations: Examinations,
+    pub(crate) loads: Loads,
+    pub(crate) mirrors: Mirrors,
     /// How far each manager's log is behind the leader's.
     pub standings: Standings,
     /// Managers of other eras that this manager has heard from.
@@ -73,6 +77,8 @@ impl Core {
             entries: Entries::default(),
             givers: Givers::default(),
             examinations: Examinations::default(),
+            loads: Loads::default(),
+            mirrors: Mirrors::default(),
             standings: Standings::default(),
             announcements: Announcements::default(),
             autolock: Autolock::default(),

@@ -193,6 +193,19 @@ impl GrpcPeers {
         client.open_logs(message).await.map(tonic::Response::into_inner)
     }
 
+    /// Asks another manager for the samples of the nodes whose sessions are with it. The caller limits the wait.
+    ///
+    /// # Errors
+    /// Returns that manager's error. Version 0.3.0 does not know the call.
+    pub async fn collect_load(
+        &self,
+        to: SocketAddr,
+        request: pb::CollectLoadRequest,
+    ) -> Result<tonic::Streaming<pb::NodeSamples>, tonic::Status> {
+        let mut client = self.client_on(to, Lane::Long);
+        client.collect_load(request).await.map(tonic::Response::into_inner)
+    }
+
     /// Examines a node whose session is with another manager.
     ///
     /// # Errors

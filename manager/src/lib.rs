@@ -27,6 +27,7 @@ mod images;
 mod leader;
 mod leader_exit;
 pub mod liveness;
+pub mod load;
 mod log_streams;
 mod lost_peers;
 pub mod machine;

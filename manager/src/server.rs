@@ -9,6 +9,7 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_types::NodeId;
 use rswarm_types::command::{self, Body, Caller};
 use rswarm_types::limits::CONTROL_PORT;
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{Down, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
 use tokio::sync::mpsc;
@@ -19,7 +20,7 @@ use crate::access::{self, Denied};
 use crate::admission::{AdmissionError, Applicant, Gate, issue};
 use crate::consensus::ProposeError;
 use crate::core::Core;
-use crate::dispatcher::{Arrival, DOWN_QUEUE, Entry, ExamineError};
+use crate::dispatcher::{Arrival, DOWN_QUEUE, Entry, NoReply};
 use crate::grpc_peers::{GrpcPeers, fact_from_pb, relayed_to_pb};
 use crate::images::{self, PartStream};
 use crate::log_streams;
@@ -252,11 +253,20 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
         let run = Wire::from_pb(message.run).map_err(status::from_wire)?;
         let examination = message.examination.ok_or_else(|| Status::invalid_argument("no examination"))?;
         let examination = Wire::from_pb(examination).map_err(status::from_wire)?;
-        if self.core.examinations.answer(run, identity.node, examination) {
+        if self.core.examinations.replies.answer(run, identity.node, examination) {
             Ok(Response::new(pb::ExaminedReply {}))
         } else {
             Err(Status::not_found("this examination was not requested"))
         }
+    }
+
+    async fn report_load(&self, request: Request<pb::ReportLoadRequest>) -> Answer<pb::ReportLoadReply> {
+        let identity = node_of(&self.core, &request)?;
+        let pb::ReportLoadRequest { run, samples } = request.into_inner();
+        let run = Wire::from_pb(run).map_err(status::from_wire)?;
+        let samples = samples.ok_or_else(|| Status::invalid_argument("no samples"))?;
+        self.core.loads.deliver(run, identity.node, samples)?;
+        Ok(Response::new(pb::ReportLoadReply {}))
     }
 
     async fn set_place(&self, request: Request<pb::SetPlaceRequest>) -> Answer<pb::SetPlaceReply> {
@@ -368,6 +378,7 @@ async fn hear(core: &Core, caller: &Identity, address: Option<IpAddr>, message: 
 impl pb::managers_server::Managers for ManagersService {
     type RaftStreamStream = futures::stream::BoxStream<'static, Result<pb::RaftTurn, Status>>;
     type OpenLogsStream = futures::stream::BoxStream<'static, Result<pb::StreamData, Status>>;
+    type CollectLoadStream = futures::stream::BoxStream<'static, Result<pb::NodeSamples, Status>>;
 
     async fn raft(&self, request: Request<pb::RaftMessage>) -> Answer<pb::RaftMessage> {
         let (caller, address) = (bearer_of(&request)?, source(&request));
@@ -443,9 +454,17 @@ impl pb::managers_server::Managers for ManagersService {
         let wanted = Wire::from_pb(request.into_inner()).map_err(status::from_wire)?;
         match self.core.examinations.ask(&self.core.sessions, wanted).await {
             Ok(examination) => Ok(Response::new(examination.to_pb())),
-            Err(error @ ExamineError::NotHere(_)) => Err(Status::not_found(error.to_string())),
-            Err(error @ ExamineError::Silent) => Err(Status::deadline_exceeded(error.to_string())),
+            Err(error @ NoReply::NotHere(_)) => Err(Status::not_found(error.to_string())),
+            Err(error @ NoReply::Silent(_)) => Err(Status::deadline_exceeded(error.to_string())),
         }
+    }
+
+    async fn collect_load(&self, request: Request<pb::CollectLoadRequest>) -> Answer<Self::CollectLoadStream> {
+        manager_of(&self.core, &request)?;
+        let pb::CollectLoadRequest { question, nodes } = request.into_inner();
+        let question = LoadQuestion::from_pb(question.unwrap_or_default()).map_err(status::from_wire)?;
+        let nodes = Vec::<NodeId>::from_pb(nodes).map_err(status::from_wire)?;
+        Ok(Response::new(crate::load::ask_here(&self.core, &question, &nodes).map(Ok).boxed()))
     }
 
     async fn give_way(&self, request: Request<pb::GiveWayRequest>) -> Answer<pb::GiveWayReply> {

@@ -16,7 +16,7 @@ use tonic::{Request, Status};
 use super::ControlService;
 use super::authorize::Need;
 use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
-use crate::dispatcher::ExamineError;
+use crate::dispatcher::NoReply;
 use crate::machine::Snapshot;
 use crate::{troubles, volumes};
 
@@ -146,7 +146,7 @@ impl ControlService {
     /// Examines one node, over its session with this manager or through the manager that has the session.
     async fn examine(&self, request: ExamineRequest) -> Result<Examination, String> {
         match self.core.examinations.ask(&self.core.sessions, request.clone()).await {
-            Err(ExamineError::NotHere(_)) => {}
+            Err(NoReply::NotHere(_)) => {}
             answer => return answer.map_err(|error| error.to_string()),
         }
         let status = self.core.consensus.engine().status();

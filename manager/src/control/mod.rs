@@ -12,6 +12,7 @@ mod events;
 mod explain;
 mod grpc;
 mod images;
+mod load;
 mod logs;
 mod named;
 mod networks;
@@ -24,6 +25,7 @@ mod stack_volumes;
 mod stacks;
 mod volumes;
 mod watch;
+mod watch_cluster;
 
 use rswarm_api::{Reason, status};
 use rswarm_store::State;
@@ -39,6 +41,7 @@ use crate::machine::Snapshot;
 pub(crate) use authorize::request_id;
 use authorize::{Ask, Permit};
 use named::found;
+pub(crate) use watch_cluster::Mirrors;
 
 /// Serves `ControlApi`. Clones share the same state.
 #[derive(Clone)]

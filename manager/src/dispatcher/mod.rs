@@ -7,6 +7,7 @@ mod examinations;
 mod forward;
 mod givers;
 mod relay;
+mod replies;
 mod session;
 mod streams;
 
@@ -23,10 +24,11 @@ use crate::peers::SessionFact;
 
 pub use call::call;
 pub use entries::{Entries, Entry};
-pub use examinations::{EXAMINE_TIMEOUT, Examinations, ExamineError};
+pub use examinations::{EXAMINE_TIMEOUT, Examinations};
 pub use forward::forward;
 pub use givers::{Givers, Turn};
 pub use relay::relay;
+pub use replies::{NoReply, Replies};
 pub use session::{Arrival, copied, serve};
 pub use streams::{Expected, Streams};
 
