@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
+use rswarm_api::pb;
 use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, rswarm, start};
+use rswarm_cluster_tests::lab::load::get_load;
 use rswarm_cluster_tests::lab::page::{blocks, type_lines};
 use rswarm_cluster_tests::lab::{Host, Lab, until};
 
@@ -181,8 +183,15 @@ fn removing_images_frees_a_full_disk_and_a_restart_on_it_loses_nothing() {
     must(w1, "image tag nginx:1.22 nginx:second");
     let containers = w1.container_processes("httpd");
     let fill = || w1.exec(&["sh", "-c", "cat /dev/zero >> /var/lib/rswarm/filler; true"]).unwrap();
+    let reported = |span_ms| {
+        let load = get_load(m1, pb::LoadRequest { node: "w1".into(), span_ms, ..pb::LoadRequest::default() }).unwrap();
+        load.nodes.first().map(|node| (node.disk_size, node.disk_free))
+    };
+    assert!(reported(0).is_some_and(|(_, free)| free > 0));
     fill();
     assert_eq!(free(w1), 0);
+    // Another span avoids the manager's cache. The node must not wait for its next sample.
+    assert_eq!(reported(60_000), Some((400 << 20, 0)));
 
     // Restart the daemon first, as many users would.
     w1.restart().unwrap();

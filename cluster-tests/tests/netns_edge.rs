@@ -15,7 +15,9 @@ use std::time::Duration;
 use client::{Client, get, next_part, post};
 use http_body_util::BodyExt as _;
 use nix::sys::signal::Signal;
+use rswarm_api::pb;
 use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster, HTTPD, refused, rswarm};
+use rswarm_cluster_tests::lab::load::{get_load, watch_cluster};
 use rswarm_cluster_tests::lab::{Host, NameServer, OUTSIDE, Process, binary, until, within};
 use tokio::runtime::Runtime;
 
@@ -123,6 +125,8 @@ fn the_edge_serves_through_updates_and_replacements() {
     a_login_server_outside_is_found_by_its_name(&cluster);
     assert!(under_load(&cluster, Duration::from_millis(10), |_| (0..2).for_each(|round| update(&cluster, round))) > 0);
     a_task_stops_after_its_last_request(&cluster);
+    the_load_has_the_requests_and_tasks_of_all_nodes(&cluster);
+    a_watcher_gets_all_rows_and_then_the_changes(&cluster);
     streams_outlive_each_process(&cluster);
     cluster.until("w1 takes the free port", || curl(&cluster, &w1.address(), "https://secure.test/").is_some());
 
@@ -175,6 +179,47 @@ fn the_log_has_the_requests_of_all_nodes(cluster: &Cluster) {
     assert_eq!(log.lines().map(|line| line.split(' ').nth(1).unwrap()).collect::<Vec<_>>(), NODES, "{log}");
     assert!(log.lines().all(|line| line.contains("\" 502 ") && line.contains("sent no valid response")), "{log}");
     assert!(!followed().contains("secure.test"));
+}
+
+/// Earlier steps have sent requests through both nodes, and two of them have failed.
+fn the_load_has_the_requests_and_tasks_of_all_nodes(cluster: &Cluster) {
+    let ask = |service: &str, node: &str| {
+        let request = pb::LoadRequest { service: service.into(), node: node.into(), ..pb::LoadRequest::default() };
+        get_load(cluster.manager(), request)
+    };
+    let errors = |load: &pb::Load| load.points.iter().map(|point| point.errors).sum::<u64>();
+    let mut web = pb::Load::default();
+    cluster.until("the samples have the failed requests and both tasks", || {
+        web = ask("web", "").unwrap();
+        let has_two_tasks = |it: &pb::ServiceLoad| it.point.as_ref().unwrap().memory > it.task_memory_max;
+        errors(&web) >= 2 && web.services.iter().any(has_two_tasks)
+    });
+    assert_eq!((web.points.len(), web.step_ms, web.services.len()), (360, 10_000, 1));
+    assert!(web.missing.is_empty() && web.partial == NODES, "{web:?}");
+    assert!(web.points.iter().any(|point| point.cpus > 0.0), "{web:?}");
+    assert!(web.points.iter().all(|it| it.requests == it.buckets.iter().copied().map(u64::from).sum::<u64>()));
+    for node in NODES {
+        let load = ask("", node).unwrap();
+        assert!(errors(&load) >= 1 && load.nodes.len() == 1 && load.nodes[0].memory > 0, "{load:?}");
+    }
+    assert!(ask("nothing", "").unwrap_err().to_string().contains("not found"));
+}
+
+fn a_watcher_gets_all_rows_and_then_the_changes(cluster: &Cluster) {
+    let has_label = |row: &pb::NodeRow| {
+        let node = row.view.as_ref().unwrap().node.as_ref().unwrap();
+        node.spec.as_ref().unwrap().labels.contains_key("watched")
+    };
+    let watched = watch_cluster(cluster.manager(), |rows| {
+        if rows.is_whole {
+            assert!(rows.nodes.len() == 2 && rows.tasks.iter().any(|task| task.name == "web.2"), "{rows:?}");
+            assert!(rows.domains.unwrap().domains.iter().any(|domain| domain.name.contains("web.test")));
+            assert!(rows.cluster.is_some() && rows.caller.is_some() && rows.no_leader.is_empty());
+            cluster.run("node update --label-add watched=yes w1");
+        }
+        rows.nodes.iter().any(has_label)
+    });
+    watched.unwrap();
 }
 
 fn the_process_has_no_rights(host: &Host) {

@@ -11,6 +11,7 @@ mod command;
 pub mod docker;
 mod files;
 mod host;
+pub mod load;
 mod outside;
 pub mod page;
 pub mod postgres;

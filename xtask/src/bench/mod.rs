@@ -27,6 +27,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("node", &["docker"]),
     ("writes", &["etcd"]),
     ("idle", &[]),
+    ("samples", &[]),
     ("dns", &["dnsmasq"]),
     ("edge", &["nginx", "haproxy", "traefik"]),
     // rsync and restic need the same data as rswarm, so one program measures all three.

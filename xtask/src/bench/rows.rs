@@ -86,6 +86,7 @@ pub const ROWS: &[Row] = &[
     row("idle-leader", "3 idle managers: CPU time of the leader", "<= 0.5 % of a core", &[]),
     row("idle-follower", "the same of the others", "", &[]),
     row("idle-memory", "the same, memory of each", "<= 49 MB", &[]),
+    row("samples", "samples for charts, 100 containers", "<= 0.3 % of a core", &[]),
     row("dns-known-1", "dns: a service's name, 1 client", "", &[]),
     row("dns-known-1-rate", "dns: a service's name, 1 client", "", &[]),
     row("dns-known-8", "dns: a service's name, 8 clients", "", &[]),

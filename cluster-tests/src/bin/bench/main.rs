@@ -20,6 +20,7 @@ mod http;
 mod idle;
 mod lists;
 mod rswarm;
+mod samples;
 mod stack;
 mod swarm;
 mod update;
@@ -45,7 +46,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, containers, dns, edge, volumes or disk
+    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, volumes or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -99,6 +100,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("writes", "rswarm") => Rswarm::new(3, 0)?.writes(),
         ("writes", "etcd") => Etcd::new()?.writes(),
         ("idle", "rswarm") => idle::run(&Rswarm::new(3, 0)?),
+        ("samples", "rswarm") => samples::run(),
         ("containers", "rswarm") => containers::ours(),
         ("containers", "runc" | "crun") => containers::theirs(who),
         ("dns", "rswarm") => dns::ours(),
