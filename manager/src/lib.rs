@@ -28,6 +28,7 @@ mod journal;
 mod leader;
 mod leader_exit;
 pub mod liveness;
+pub mod load;
 mod log_streams;
 mod lost_peers;
 pub mod machine;

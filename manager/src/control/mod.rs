@@ -18,6 +18,7 @@ mod events;
 mod explain;
 mod grpc;
 mod images;
+mod load;
 mod logs;
 mod named;
 mod networks;
@@ -32,6 +33,7 @@ mod stacks;
 mod visible;
 mod volumes;
 mod watch;
+mod watch_cluster;
 
 use rswarm_api::{Reason, status};
 use rswarm_store::State;
@@ -47,6 +49,7 @@ use crate::machine::Snapshot;
 use authorize::{Ask, Permit};
 pub(crate) use claim::{check_own_call, request_id};
 use named::found;
+pub(crate) use watch_cluster::Mirrors;
 
 /// Serves `ControlApi`. Clones share the same state.
 #[derive(Clone)]
