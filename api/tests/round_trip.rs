@@ -384,6 +384,7 @@ fn commands_survive() {
             payloads: vec![new_payload()],
             services: vec![StackService { id: ServiceId(2), spec, auth }],
             prune: true,
+            basis: "0f".into(),
             volumes: vec![Default::default()],
         })),
         Body::CreatePayload(Box::new(new_payload())),

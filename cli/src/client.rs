@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
 use rswarm_api::pb;
-use rswarm_client::{Attempts, Control, Daemon, Next, Node, channel};
+use rswarm_client::{Attempts, Control, Daemon, Next, Node, STALE_TRIES, channel};
 use rswarm_types::limits::CONTROL_PORT;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -36,8 +36,6 @@ const NO_CERTIFICATE: &str = "CertificateRequired";
 /// After a call to the cluster has timed out, further calls fail immediately for this long. Otherwise, a command with
 /// several calls would wait for the full timeout each time.
 const JUST_NOW: Duration = Duration::from_secs(1);
-/// Maximum number of attempts for a change if other clients change the object at the same time.
-const STALE_TRIES: usize = 5;
 
 /// A connection to the daemon. Cheap to clone.
 #[derive(Clone)]

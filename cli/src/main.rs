@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use args::Command;
+use rswarm_client::visible;
 use rswarm_docker_api::{docker_json, json, trust, view};
 
 mod args;
@@ -34,7 +35,6 @@ mod secret;
 mod specs;
 mod table;
 mod template;
-mod visible;
 mod volume_wait;
 mod wait;
 

@@ -137,3 +137,8 @@ impl Daemon {
 pub fn reference(name: &str) -> pb::Ref {
     pb::Ref { name: name.to_owned() }
 }
+
+/// Returns the error for an answer that this version does not understand.
+pub(crate) fn unreadable(error: rswarm_api::WireError) -> Status {
+    Status::internal(format!("the daemon's answer cannot be read: {error}"))
+}

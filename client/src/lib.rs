@@ -1,6 +1,7 @@
 //! A client for the daemon's own API. The command line and the Docker API both use it.
 //!
-//! [`Daemon`] calls the node or the cluster, and [`ContainerStream`] connects to a container.
+//! [`Daemon`] calls the node or the cluster, and [`ContainerStream`] connects to a container. The public modules
+//! contain the words and decisions that commands and the dashboard's pages share.
 
 mod build_cache;
 mod connection;
@@ -13,6 +14,21 @@ mod retry;
 mod slot;
 mod subnets;
 
+pub mod deploy;
+pub mod diff;
+pub mod drain;
+pub mod human;
+pub mod left_data;
+pub mod plan;
+pub mod resolve;
+pub mod service;
+pub mod shell;
+pub mod status;
+pub mod upload;
+pub mod view;
+pub mod visible;
+pub mod volume;
+
 pub use build_cache::{add_cache_export, add_cache_import};
 pub use connection::{channel, socket_channel};
 pub use container::{ContainerStream, INPUT_BYTES, message};
@@ -20,4 +36,4 @@ pub use daemon::{Control, Daemon, Node, reference};
 pub use events::{EventStream, Scope, now_ns};
 pub use id::{new_request_id, new_service_name};
 pub use keys::{Keys, NoKeys};
-pub use retry::{Attempts, Next};
+pub use retry::{Attempts, Next, STALE_TRIES};

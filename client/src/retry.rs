@@ -11,6 +11,8 @@ use tonic::{Code, Request, Status};
 
 use crate::id::new_request_id;
 
+/// Maximum number of attempts for a change if other clients change the object at the same time.
+pub const STALE_TRIES: usize = 5;
 /// Metadata key of the request id, which stays the same when a call is repeated.
 const REQUEST_KEY: &str = "rswarm-request";
 /// First and longest pause between two attempts.

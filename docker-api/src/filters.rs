@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::answer::ApiError;
+use crate::view::ServiceView;
 
 /// The filters of one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,6 +87,16 @@ impl Filters {
     /// Returns whether none of the labels exists. Used for keys that exclude objects.
     pub fn no_labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values(key).all(|text| !has_label(text, labels))
+    }
+
+    /// Returns whether a service matches the filters.
+    pub fn service(&self, view: &ServiceView) -> bool {
+        let service = &view.service;
+        self.prefix("id", &service.id.to_string())
+            && self.prefix("name", &service.spec.name)
+            && self.labels("label", &service.spec.labels)
+            && self.equals("mode", &service.spec.mode.to_string())
+            && self.equals("runtime", "container")
     }
 
     /// Returns the value of a boolean filter.

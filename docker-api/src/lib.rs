@@ -25,7 +25,7 @@ mod sys;
 pub mod tcp_listener;
 pub mod time;
 pub mod trust;
-pub mod view;
 
 pub use request::VERSION_MAX;
+pub use rswarm_client::view;
 pub use server::{Engine, serve};

@@ -7,6 +7,8 @@ mod state;
 
 mod find;
 
+mod basis;
+
 mod home;
 
 mod volumes;

@@ -180,6 +180,7 @@ fn body(state: &State, step: &Step) -> Body {
             volumes: vec![],
             payloads: vec![],
             name: "st".into(),
+            basis: String::new(),
             networks: vec![],
             services: [a, b]
                 .map(|n| {

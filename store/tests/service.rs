@@ -256,6 +256,7 @@ fn stack(services: &[(u128, ServiceSpec)], prune: bool) -> Body {
         volumes: vec![],
         payloads: vec![],
         name: "shop".into(),
+        basis: String::new(),
         networks: vec![NetworkSpecWithId { id: NetworkId(30), spec: network }],
         services: services
             .iter()
@@ -263,6 +264,32 @@ fn stack(services: &[(u128, ServiceSpec)], prune: bool) -> Body {
             .collect(),
         prune,
     }))
+}
+
+#[test]
+fn a_deploy_is_refused_if_its_stack_has_changed_since_the_plan_but_not_if_only_tasks_have() {
+    let based = |basis: &str, id| {
+        let Body::DeployStack(mut change) = stack(&[(id, spec(&format!("shop_{id}")))], false) else { unreachable!() };
+        change.basis = basis.to_owned();
+        Body::DeployStack(change)
+    };
+    let mut cell = Cell::new();
+    let empty = cell.state.stack_basis("shop");
+    assert_eq!(based(&empty, 60).needs_level(), rswarm_types::level::BASIS_LEVEL);
+    cell.run(based(&empty, 60)).expect("the stack is still empty");
+    assert!(cell.refused(based(&empty, 61)).contains("has changed since this plan was made"));
+
+    let basis = cell.state.stack_basis("shop");
+    let (web, node) = (ServiceId(60), cell.worker(9));
+    cell.assigned(100, web, 1, node);
+    cell.service(70, spec("other"));
+    let (version, status) = (get(&cell, web).meta.version, UpdateStatus::default());
+    cell.reconcile(vec![Change::SetUpdateStatus { service: web, version, status }]);
+    cell.run(based(&basis, 61)).expect("only tasks and other services have changed");
+
+    let basis = cell.state.stack_basis("shop");
+    cell.update(web, |spec| spec.mode = ServiceMode::Replicated { replicas: 5 }).expect("scaled");
+    assert!(cell.refused(based(&basis, 62)).contains("has changed since this plan was made"));
 }
 
 #[test]

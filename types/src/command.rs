@@ -240,6 +240,9 @@ pub struct StackChange {
     pub prune: bool,
     /// Settings of the stack's volumes. They replace those of its last deploy.
     pub volumes: Vec<VolumePolicy>,
+    /// Checksum of the stack when the user saw the plan. The deploy is refused if the stack has changed since. Empty:
+    /// no check.
+    pub basis: String,
 }
 
 /// Service in a [`StackChange`].

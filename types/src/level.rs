@@ -97,6 +97,9 @@ pub const HEALING_LEVEL: u32 = 4;
 /// Level from which volumes can be managed, and a drain takes them along.
 pub const VOLUMES_LEVEL: u32 = 4;
 
+/// Level from which a deploy can depend on the state that its plan saw.
+pub const BASIS_LEVEL: u32 = 4;
+
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];
@@ -213,6 +216,7 @@ impl StackChange {
     #[must_use]
     pub fn needs_level(&self) -> u32 {
         let of_others = match self.payloads.is_empty() {
+            _ if !self.basis.is_empty() => BASIS_LEVEL,
             _ if !self.volumes.is_empty() => VOLUMES_LEVEL,
             _ if self.networks.iter().any(|network| !network.spec.ipam.options.is_empty()) => 4,
             _ if self.networks.iter().any(|network| network.spec.is_clusterwide) => 3,

@@ -16,7 +16,7 @@ wire_struct!(Caller => pb::Caller { node, role });
 wire_struct!(Command => pb::Command { at, wall, request, needs_level, asked; caller, body });
 wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
-wire_struct!(StackChange => pb::StackChange { name, networks, payloads, services, prune, volumes });
+wire_struct!(StackChange => pb::StackChange { name, networks, payloads, services, prune, volumes, basis });
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of; slot
 });

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rswarm_api::pb::drained_volumes::Fate;
 use rswarm_api::{Wire, pb};
+use rswarm_client::drain::{is_bound, moves, sentence};
 use rswarm_types::ServiceId;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Availability;
@@ -22,7 +23,6 @@ use crate::output::{note, out};
 use crate::patience::waits_for;
 use crate::progress::volume::{Goal, Stage, stage};
 use crate::render;
-use crate::render::drain::{moves, sentence};
 use crate::volume_wait::{Meter, patiently, until, volume_named};
 
 const LOOK: Duration = Duration::from_millis(200);
@@ -36,8 +36,9 @@ pub struct Outlook {
     pub moving: BTreeSet<String>,
 }
 
-async fn plan(client: &Client, node: &str, measures: bool) -> Result<pb::DrainPlan> {
-    let request = pb::DrainRequest { node: node.to_owned(), measures };
+/// Asks what a drain would do. `is_full`: also measure the volumes and place the tasks, which takes longer.
+async fn plan(client: &Client, node: &str, is_full: bool) -> Result<pb::DrainPlan> {
+    let request = pb::DrainRequest { node: node.to_owned(), measures: is_full, places_tasks: is_full };
     let asked = client.read(request, async |mut c, r| match c.plan_drain(r).await {
         // Managers of earlier releases move no volumes.
         Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(pb::DrainPlan::default())),
@@ -48,15 +49,6 @@ async fn plan(client: &Client, node: &str, measures: bool) -> Result<pb::DrainPl
 
 fn moving_in(plan: &pb::DrainPlan) -> impl Iterator<Item = &String> {
     plan.groups.iter().filter(|group| moves(group)).filter_map(|group| group.volumes.first())
-}
-
-/// Returns whether the plan decides about the volumes' tasks. Otherwise, the settings of their services do.
-fn is_bound(group: &pb::DrainedVolumes) -> bool {
-    match group.fate() {
-        Fate::Leaves => false,
-        Fate::Waits => group.is_managed,
-        Fate::Moves | Fate::Moving | Fate::Impossible => true,
-    }
 }
 
 fn impossible(plan: &pb::DrainPlan) -> impl Iterator<Item = &pb::DrainedVolumes> {
@@ -71,6 +63,7 @@ pub async fn preview(client: &Client, name: &str) -> Result<()> {
     let plan = plan(client, name, true).await?;
     let (node, left) = left_data(client, name, &plan).await?;
     plan.warnings.iter().chain(&left).for_each(|warning| note(&format!("warning: {warning}\n")));
+    note(&render::drain::tasks(&plan.tasks));
     out(&render::drain::preview(&plan.groups, &node))?;
     Error::gather(impossible(&plan).map(|group| Error::Failed(sentence(group, &node))).collect())
 }
@@ -103,7 +96,7 @@ async fn left_data(client: &Client, name: &str, plan: &pb::DrainPlan) -> Result<
         };
         let mut tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
         tasks.retain(|task| !task.data_on(&node).iter().any(|volume| bound.contains(volume)));
-        warnings.extend(render::left_data::warnings(&node, &all, &view.service, &tasks));
+        warnings.extend(rswarm_client::left_data::warnings(&node, &all, &view.service, &tasks));
     }
     Ok((node.display_name(), warnings))
 }

@@ -114,6 +114,7 @@ mod tests {
             summary: "waits for a node: none of 2 can run it".into(),
             details: vec!["2 nodes are drained: a, b".into()],
             advice: vec!["let them take tasks".into()],
+            ..Default::default()
         };
         let expected = "web.1 waits for a node: none of 2 can run it\n    2 nodes are drained: a, b\n  help: let them take tasks\n";
         assert_eq!(explanation(&one), expected);

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
 use rswarm_client::new_service_name;
+use rswarm_client::service::Action;
 use rswarm_types::ServiceId;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::domain::{self, Domain};
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::parse::parse_network;
-use rswarm_types::spec::{PublishMode, ServiceMode, ServiceSpec};
+use rswarm_types::spec::{PublishMode, ServiceSpec};
 
 use super::image::credentials;
 use super::{check_level, edge, names, networks, resolve, service_named};
@@ -214,22 +215,20 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
     wait(client, &[awaited], relabelled.as_slice(), &args.flags.wait).await
 }
 
-pub async fn rollback(client: &Client, service: &str, to: Option<u64>, flags: &WaitFlags) -> Result<()> {
-    let (id, version) = retry_stale(async || {
+/// Applies an action to the latest version of a service. Returns the service's id and its new version.
+async fn act(client: &Client, service: &str, action: Action) -> Result<(ServiceId, u64)> {
+    retry_stale(async || {
         let view = service_named(client, service).await?;
-        let request = pb::UpdateServiceRequest {
-            name: view.service.id.to_string(),
-            version: view.service.meta.version,
-            spec: Some(view.service.spec.to_pb()),
-            registry_auth: None,
-            rollback: true,
-            revision: to.unwrap_or_default(),
-        };
+        let request = action.request(&view.service).map_err(Error::Usage)?;
         let answer = client.change(request, async |mut c, r| c.update_service(r).await).await?;
         warn(&answer.warnings);
         Ok((view.service.id, answer.version))
     })
-    .await?;
+    .await
+}
+
+pub async fn rollback(client: &Client, service: &str, to: Option<u64>, flags: &WaitFlags) -> Result<()> {
+    let (id, version) = act(client, service, Action::Rollback(to.unwrap_or_default())).await?;
     line(service)?;
     wait(client, &[Awaited { id: id.to_string(), name: service.to_owned(), version: Some(version) }], &[], flags).await
 }
@@ -264,21 +263,7 @@ pub async fn scale(client: &Client, args: Scale) -> Result<()> {
     Error::gather(failed)?;
     let (mut awaited, mut failed) = (Vec::new(), Vec::new());
     for (name, replicas) in all {
-        let scaled = retry_stale(async || {
-            let view = service_named(client, &name).await?;
-            let mut spec = view.service.spec.as_ref().clone();
-            match &mut spec.mode {
-                ServiceMode::Replicated { replicas: present }
-                | ServiceMode::ReplicatedJob { completions: present, .. } => *present = replicas,
-                ServiceMode::Global | ServiceMode::GlobalJob => {
-                    let why = "a global service has one task on each node";
-                    return Err(Error::Usage(format!("service \"{name}\" cannot be scaled: {why}")));
-                }
-            }
-            let version = send(client, &view, &spec, None).await?;
-            Ok((view.service.id, version))
-        });
-        match scaled.await {
+        match act(client, &name, Action::Scale(replicas)).await {
             Ok((id, version)) => {
                 line(&format!("{name} scaled to {replicas}"))?;
                 awaited.push(Awaited { id: id.to_string(), name, version: Some(version) });

@@ -7,22 +7,20 @@ use std::time::Duration;
 
 use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::{Wire, pb};
-use rswarm_stack::{ComposeFile, IMAGE_LABEL, Input, StackError, StackNetwork};
+use rswarm_client::deploy::{Lookup, Options};
+use rswarm_stack::{ComposeFile, Input, StackError};
+use rswarm_types::ServiceId;
 use rswarm_types::command::Fate;
-use rswarm_types::level::VOLUMES_LEVEL;
-use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::node::Node;
-use rswarm_types::parse::with_tag;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
-use rswarm_types::{NetworkId, ServiceId};
+use tonic::Status;
 
 use super::image::credentials;
-use super::resolve::{self, Resolution};
 use super::stack_build::{self, Building};
-use super::{check_level, check_nodes, edge, names, names_for, nodes, payload, placement, services, stack_diff};
+use super::{edge, names, names_for, nodes, placement, services, stack_diff};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::builder::Style;
 use crate::client::{Client, reference};
@@ -127,76 +125,31 @@ pub fn config(args: &Config) -> Result<()> {
 async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result<pb::StackChange> {
     let mut loaded = with_files(&args.stack, &args.files, rswarm_stack::load)?;
     loaded.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
-    let mut own = Vec::new();
-    let mut missing = Vec::new();
-    for network in &loaded.networks {
-        match network {
-            StackNetwork::Own(spec) => {
-                own.push(pb::NetworkSpecWithId { id: NetworkId::default().to_pb(), spec: Some(spec.to_pb()) });
-            }
-            // No lookup is needed, because every node has the default bridge network.
-            StackNetwork::External { name } if name == DEFAULT_BRIDGE => {}
-            StackNetwork::External { name } => {
-                match client.read(reference(name), async |mut c, r| c.get_network(r).await).await {
-                    Ok(_) => {}
-                    Err(Error::NotFound(_)) => missing.push(Error::NotFound(format!(
-                        "network \"{name}\" is declared as external, but could not be found\n       create it with: rswarm network create --driver overlay {name}"
-                    ))),
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-    }
-    Error::gather(missing)?;
     let present: Vec<ServiceView> = services(client).await?;
-    check_level(client, loaded.services.iter()).await?;
-    if !loaded.payloads.is_empty() {
-        payload::check_level(client).await?;
-    }
-    if !loaded.volumes.is_empty() {
-        check_nodes(client, VOLUMES_LEVEL).await?;
-    }
-    let old_of = |spec: &ServiceSpec| {
-        let old = present.iter().find(|view| view.service.spec.name == spec.name);
-        old.map(|view| view.service.spec.as_ref())
+    let problems = client.daemon().check_stack(&loaded).await;
+    Error::gather(problems.into_iter().map(|status| client.explain(status)).collect())?;
+    let built = match args.no_build {
+        true => None,
+        false => Some(stack_build::images(client, &mut loaded, &present, building).await?),
     };
-    let is_asked = |spec: &&ServiceSpec| match args.resolve_image.as_str() {
-        "always" => true,
-        "changed" => same_image(spec, old_of(spec)).is_none(),
-        _ => false,
+    let login = |image: &str| {
+        credentials(image).map_err(|error| match error {
+            Error::Usage(why) => Status::invalid_argument(why),
+            other => Status::unknown(other.to_string()),
+        })
     };
-    let mut answers = stack_build::images(client, &mut loaded, &present, args, building).await?;
-    let asked = loaded.services.iter().filter(is_asked).map(|spec| spec.task.container.image.clone());
-    let asked = asked.filter(|image| !answers.contains_key(image)).collect();
-    answers.extend(resolve::resolve_all(client, asked).await?);
-    let mut unknown = BTreeSet::new();
-    let mut sent = Vec::new();
-    for mut spec in loaded.services {
-        let image = spec.task.container.image.clone();
-        let auth = match args.with_registry_auth {
-            true => credentials(&image)?,
-            false => String::new(),
-        };
-        let old = old_of(&spec);
-        if !settle_image(&mut spec, old, &answers) {
-            unknown.insert(image);
-        }
-        sent.push(pb::StackService { id: ServiceId::default().to_pb(), spec: Some(spec.to_pb()), auth });
-    }
-    for image in &unknown {
-        if let Some(Resolution::Unknown(why)) = answers.get(image) {
-            resolve::warn(image, why);
-        }
-    }
-    let (payloads, volumes) = (loaded.payloads.to_pb(), loaded.volumes.to_pb());
-    Ok(pb::StackChange {
-        name: args.stack.clone(),
-        networks: own,
-        services: sent,
-        prune: args.prune,
-        payloads,
-        volumes,
-    })
+    let lookup = match args.resolve_image.as_str() {
+        "always" => Lookup::Always,
+        "changed" => Lookup::Changed,
+        _ => Lookup::Never,
+    };
+    let options = Options { prune: args.prune, lookup, built, login: &login, sends_logins: args.with_registry_auth };
+    let before = waits_for("the registries of the images have not answered yet");
+    let answer = client.daemon().stack_change(loaded, &present, options).await;
+    let (change, notes) = answer.map_err(|status| client.explain(status))?;
+    waits_for(before);
+    notes.iter().for_each(|text| note(&format!("{text}\n")));
+    Ok(change)
 }
 
 async fn deploy(client: &Client, args: Deploy) -> Result<()> {
@@ -222,37 +175,6 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
     }
     let nodes = names(client).await.unwrap_or_else(|_| NodeNames::new());
     edge::converge(client, &awaited, &specs, &nodes, &args.wait).await
-}
-
-/// Returns the service's current spec if it was deployed with the same image name.
-fn same_image<'a>(spec: &ServiceSpec, old: Option<&'a ServiceSpec>) -> Option<&'a ServiceSpec> {
-    old.filter(|old| old.labels.get(IMAGE_LABEL) == Some(&spec.task.container.image))
-}
-
-/// Sets the image of a service to the one that the lookup found, or else to the one that the service already uses.
-/// Returns `false` if the lookup failed and the service does not use this image yet.
-fn settle_image(spec: &mut ServiceSpec, old: Option<&ServiceSpec>, answers: &BTreeMap<String, Resolution>) -> bool {
-    if let Some(old) = old {
-        // Keep the counter of `service update --force`, because any change to it replaces all tasks.
-        spec.task.force_update = old.task.force_update;
-    }
-    match (answers.get(&spec.task.container.image), same_image(spec, old)) {
-        (
-            Some(
-                Resolution::Known { reference, platforms } | Resolution::Held { reference, platforms, is_local: true },
-            ),
-            _,
-        )
-        | (Some(Resolution::Held { reference, platforms, .. }), None) => resolve::put(spec, reference, platforms),
-        // The service already runs this image, so keep its exact version. A change would replace the tasks.
-        (_, Some(old)) => resolve::put(spec, &old.task.container.image, &old.task.placement.platforms),
-        (answer, None) => {
-            let image = &mut spec.task.container.image;
-            *image = with_tag(image);
-            return answer.is_none();
-        }
-    }
-    true
 }
 
 fn id_of(named: &Named) -> Result<String> {
@@ -411,37 +333,11 @@ mod tests {
 
     use super::*;
 
-    fn service(image: &str, named: &str) -> ServiceSpec {
-        let mut spec = ServiceSpec { name: "app_web".into(), ..ServiceSpec::default() };
-        spec.task.container.image = image.into();
-        spec.labels.insert(IMAGE_LABEL.into(), named.into());
-        spec
-    }
-
     #[test]
     fn a_file_that_is_too_large_is_refused_with_its_own_size() {
         assert_eq!(read_all(std::io::repeat(b' ').take(FILE_BYTES_MAX)).unwrap().len() as u64, FILE_BYTES_MAX);
         let error = read_all(std::io::repeat(b' ').take(40_000_000)).unwrap_err();
         assert_eq!(error.to_string(), "it has 40000000 bytes; the limit is 4194304");
-    }
-
-    #[test]
-    fn an_image_gets_a_tag_unless_it_runs_already_without_one() {
-        let silent = BTreeMap::from([("nginx".to_owned(), Resolution::Unknown("no answer".into()))]);
-        let settled = |old: Option<ServiceSpec>, answers| {
-            let mut spec = service("nginx", "nginx");
-            let is_known = settle_image(&mut spec, old.as_ref(), answers);
-            (spec.task.container.image, is_known)
-        };
-        for (answers, is_known) in [(&silent, false), (&BTreeMap::new(), true)] {
-            assert_eq!(settled(None, answers), ("nginx:latest".into(), is_known));
-            assert_eq!(
-                settled(Some(service("nginx", "nginx")), answers),
-                ("nginx".into(), true),
-                "as an older version stored it"
-            );
-            assert_eq!(settled(Some(service("nginx:1", "nginx:1")), answers), ("nginx:latest".into(), is_known));
-        }
     }
 
     #[test]

@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use rswarm_api::{Wire, pb};
-use rswarm_stack::{Build, IMAGE_LABEL, Stack};
+use rswarm_api::pb;
+use rswarm_client::deploy::{BUILT_LABEL, deployed};
+use rswarm_client::resolve::Resolution;
+use rswarm_stack::{Build, Stack};
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::Platform;
 
-use super::resolve::Resolution;
-use crate::args::stack::Wanted;
 use crate::builder::{Built, Style, build_services};
-use crate::client::{Client, reference};
-use crate::errors::{Error, Result};
-use crate::output::note;
+use crate::client::Client;
+use crate::errors::Result;
 use crate::view::ServiceView;
-
-/// Label of a service whose image `stack deploy` has built.
-const BUILT_LABEL: &str = "rswarm.stack.built";
 
 /// How a stack's images are built.
 #[derive(Clone, Copy)]
@@ -30,28 +26,16 @@ pub struct Building {
 /// in the files.
 ///
 /// # Errors
-/// Returns an error if a build fails, or if a service has no image without its build.
+/// Returns an error if a build fails.
 pub async fn images(
     client: &Client,
     stack: &mut Stack,
     present: &[ServiceView],
-    args: &Wanted,
     building: Building,
 ) -> Result<BTreeMap<String, Resolution>> {
-    let deployed = |build: &Build| {
-        let mut specs = present.iter().map(|view| &view.service.spec);
-        specs.find(|spec| spec.name == build.service && spec.labels.get(IMAGE_LABEL) == Some(&build.image))
-    };
-    let is_deployed = |build: &Build| deployed(build).is_some();
-    let was_built = |build: &Build| deployed(build).is_some_and(|spec| spec.labels.contains_key(BUILT_LABEL));
-    let runs_unbuilt = |build: &Build| is_deployed(build) && !was_built(build);
-    let built = match args.no_build {
-        true => Built::new(),
-        false => build_services(client, &stack.builds, runs_unbuilt, !building.is_trial, building.style).await?,
-    };
-    for build in
-        stack.builds.iter().filter(|build| built.contains_key(&ImageName::of(&build.image)) || was_built(build))
-    {
+    let runs_unbuilt = |build: &Build| deployed(build, present).is_some_and(|spec| !spec.labels.contains_key(BUILT_LABEL));
+    let built = build_services(client, &stack.builds, runs_unbuilt, !building.is_trial, building.style).await?;
+    for build in stack.builds.iter().filter(|build| built.contains_key(&ImageName::of(&build.image))) {
         if let Some(spec) = stack.services.iter_mut().find(|spec| spec.name == build.service) {
             spec.labels.insert(BUILT_LABEL.into(), "true".into());
         }
@@ -68,25 +52,6 @@ pub async fn images(
             Platform { os: parts.next().unwrap_or_default(), architecture: parts.next().unwrap_or_default() };
         images.insert(image.clone(), Resolution::Held { reference: pinned, platforms: vec![platform], is_local: true });
     }
-    // The name STACK_SERVICE must never be looked up on Docker Hub, where anyone could own it.
-    for build in stack.builds.iter().filter(|build| args.no_build && !build.has_own_image) {
-        let keeps_version = is_deployed(build) && args.resolve_image != "always";
-        let resolution = match find(client, &build.image).await?.filter(|_| !keeps_version) {
-            Some(found) => Resolution::Held {
-                reference: found.reference,
-                platforms: Wire::from_pb(found.platforms)?,
-                is_local: true,
-            },
-            None if is_deployed(build) => Resolution::Unknown(String::new()),
-            None => {
-                let Build { service, image, .. } = build;
-                return Err(Error::NotFound(format!(
-                    "no node has the image {image} of service {service}: leave out --no-build"
-                )));
-            }
-        };
-        images.insert(build.image.clone(), resolution);
-    }
     Ok(images)
 }
 
@@ -95,17 +60,6 @@ fn built_as<'a>(name: &ImageName, builds: &[Build], built: &'a Built) -> Option<
     let has_tag = |build: &&Build| build.tags.iter().any(|tag| ImageName::of(tag) == *name);
     let by_tag = || builds.iter().filter(has_tag).find_map(|build| built.get(&ImageName::of(&build.image)));
     built.get(name).or_else(by_tag)
-}
-
-async fn find(client: &Client, image: &str) -> Result<Option<pb::FoundImage>> {
-    match client.read(reference(image), async |mut c, r| c.find_image(r).await).await {
-        Err(Error::NotFound(_)) => Ok(None),
-        Ok(found) => {
-            found.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
-            Ok(Some(found))
-        }
-        Err(error) => Err(error),
-    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,15 @@
 //! The commands `stack diff` and `stack deploy --dry-run`.
 
+use std::io::IsTerminal as _;
 use std::sync::Arc;
 
 use rswarm_api::pb::stack_outcome::Outcome;
 use rswarm_api::{Wire, pb};
-use rswarm_types::command::Fate;
+use rswarm_client::diff::NetworkNames;
+use rswarm_client::plan;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::Service;
-use rswarm_types::sort::SortExt;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::volume::VolumeSettings;
 
 use super::networks;
@@ -16,7 +18,7 @@ use crate::docker_json;
 use crate::errors::Result;
 use crate::output::{line, note, out};
 use crate::render::cluster_volume::difference;
-use crate::render::stack_diff::{new_names, service_lines};
+use crate::render::stack_diff::{effects, new_names, service_lines, words};
 use crate::visible::visible;
 
 /// Prints what a deploy would change, and says whether it would change anything.
@@ -30,6 +32,7 @@ pub async fn show(client: &Client, change: pb::StackChange) -> Result<bool> {
     let networks = networks(client).await?;
     let mut names: Vec<(String, String)> =
         networks.values().map(|network| (network.id.to_string(), network.spec.name.clone())).collect();
+    let entries = plan::entries(&plan, &names.iter().cloned().collect_tree::<NetworkNames>())?;
     let mut text = String::new();
     for outcome in plan.outcomes.iter().filter_map(|outcome| outcome.outcome.as_ref()) {
         match outcome {
@@ -39,11 +42,7 @@ pub async fn show(client: &Client, change: pb::StackChange) -> Result<bool> {
                 text.push_str(&format!("+ network {}\n", named.name));
             }
             Outcome::Payload(payload) => {
-                let sign = match Wire::from_pb(payload.fate)? {
-                    Fate::Created => '+',
-                    Fate::Updated => '~',
-                    Fate::Removed => '-',
-                };
+                let sign = plan::sign(Wire::from_pb(payload.fate)?);
                 let kind: PayloadKind = Wire::from_pb(payload.kind)?;
                 text.push_str(&format!("{sign} {kind} {}\n", payload.name));
             }
@@ -83,6 +82,12 @@ pub async fn show(client: &Client, change: pb::StackChange) -> Result<bool> {
         line("Nothing would change")?;
         return Ok(false);
     }
-    out(&text)?;
+    if std::io::stdout().is_terminal() && !entries.is_empty() {
+        out(&words(&entries))?;
+    } else {
+        // Scripts read the keys, so the effects on tasks must not come between them.
+        out(&text)?;
+        note(&effects(&entries));
+    }
     Ok(true)
 }

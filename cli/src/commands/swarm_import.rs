@@ -148,6 +148,7 @@ fn change_of(plan: &Plan) -> pb::StackChange {
             })
             .collect(),
         prune: false,
+        basis: String::new(),
         volumes: Vec::new(),
     }
 }

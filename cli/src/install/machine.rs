@@ -1,11 +1,12 @@
 //! A machine with a root shell, and the steps that install rswarm there.
 
 use futures::{StreamExt as _, stream};
+use rswarm_client::shell::quoted;
 use rswarm_node::{CONFIG_FILE, DATA_DIR};
 
 use super::facts::Facts;
 use super::program::Program;
-use super::shell::{Shell, quoted};
+use super::shell::Shell;
 use super::{Destination, Passwords, Programs};
 use crate::client::Client;
 use crate::errors::{Error, Result};

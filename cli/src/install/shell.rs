@@ -6,6 +6,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use rswarm_client::shell::quoted;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
@@ -253,11 +254,6 @@ impl Shell {
 
 fn lost(answer: &Answer) -> Error {
     Error::Failed(format!("the connection was lost{}\n       run the command again", quoted_lines(&answer.text)))
-}
-
-/// Returns a text as one word for the shell.
-pub fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Returns the last lines of a machine's output, for the end of an error message.

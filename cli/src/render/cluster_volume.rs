@@ -1,120 +1,20 @@
 //! The output of `volume ls --cluster`, and what `volume inspect` adds for a managed volume.
 
-use rswarm_api::{Wire, WireError, pb};
+pub use rswarm_client::volume::ClusterVolume;
+use rswarm_client::volume::{joined, measured};
+use rswarm_types::TimestampMs;
 use rswarm_types::parse::{fits_name, format_duration};
 use rswarm_types::volume::{
-    BackupResult, BackupSettings, Hook, KeptCopy, Phase, Purpose, Replica, Retention, VolumeGroup, VolumeSettings,
+    BackupResult, BackupSettings, Hook, KeptCopy, Purpose, Replica, Retention, VolumeGroup, VolumeSettings,
 };
-use rswarm_types::{NodeId, TimestampMs};
 
 use crate::filter::Filters;
-use crate::human::{ago, rfc3339, size};
+use crate::human::rfc3339;
 use crate::json::{Json, Object, list};
 use crate::listing::Listing;
 
 /// Keys of `--filter`.
 pub const FILTERS: [&str; 2] = ["name", "node"];
-
-/// A volume as the managers see it.
-#[derive(Clone, Debug, Default)]
-pub struct ClusterVolume {
-    /// The managers' message, without the fields below.
-    pub view: pb::VolumeView,
-    /// `None` = the volume is not managed.
-    pub group: Option<VolumeGroup>,
-    /// Settings of the group, and of this volume alone.
-    pub settings: VolumeSettings,
-    pub own_settings: VolumeSettings,
-}
-
-impl ClusterVolume {
-    /// # Errors
-    /// Returns an error if the message has a value that this version does not know.
-    pub fn read(mut view: pb::VolumeView) -> Result<Self, WireError> {
-        let group = Option::<VolumeGroup>::from_pb(view.group.take())?;
-        let settings = Option::<VolumeSettings>::from_pb(view.settings.take())?.unwrap_or_default();
-        let own_settings = Option::<VolumeSettings>::from_pb(view.own_settings.take())?.unwrap_or_default();
-        Ok(Self { view, group, settings, own_settings })
-    }
-
-    /// Returns the name of a node in the volume's record.
-    pub fn node(&self, id: NodeId) -> String {
-        self.view.node_names.get(&id.to_string()).cloned().unwrap_or_else(|| id.short())
-    }
-
-    /// Returns the volume's state in a few words.
-    fn state(&self) -> String {
-        let Some(group) = &self.group else { return "unmanaged".into() };
-        match &group.phase {
-            Phase::Copying(moving) | Phase::Stopping(moving) => format!("moving to {}", self.node(moving.to)),
-            Phase::Restoring(restore) => format!("restoring on {}", self.node(restore.to)),
-            Phase::Fencing { to } => format!("failing over to {}", self.node(*to)),
-            Phase::Releasing { removes_data: true } => "removing".into(),
-            Phase::Releasing { removes_data: false } => "releasing".into(),
-            _ if group.owner.is_none() => "missing".into(),
-            Phase::Unconfirmed { .. } => "unconfirmed".into(),
-            Phase::Ready if self.view.is_node_down => "node down".into(),
-            Phase::Ready if !group.problem.is_empty() => "error".into(),
-            Phase::Ready => "ready".into(),
-        }
-    }
-
-    /// Returns the age of the last backup, and whether something is wrong with the backups.
-    fn backup(&self) -> String {
-        let status = self.group.as_ref().map(|group| group.backup.clone()).unwrap_or_default();
-        let age = match &status.last_success {
-            Some(last) => ago(last.wall, TimestampMs(self.view.wall)),
-            None if self.settings.backup.is_some() => "none yet".into(),
-            None => return "-".into(),
-        };
-        let remark = match status.last {
-            _ if status.running.is_some() => " (running)",
-            _ if self.settings.backup.is_none() => " (off)",
-            Some(last) if !last.error.is_empty() => " (failed)",
-            _ if !self.view.overdue.is_empty() => " (overdue)",
-            _ => "",
-        };
-        format!("{age}{remark}")
-    }
-
-    fn replicas(&self) -> impl Iterator<Item = &Replica> {
-        self.group.iter().flat_map(|group| &group.replicas)
-    }
-
-    /// Returns the nodes with standby copies, each with the age of its copy.
-    fn standbys(&self) -> String {
-        let shown = |replica: &Replica| {
-            let copy = self.group.as_ref().and_then(|group| group.usable_copy(replica.node));
-            let age = copy.map_or_else(|| "no copy yet".into(), |copy| ago(copy.at, TimestampMs(self.view.now)));
-            let remark = if replica.problem.is_empty() { "" } else { ", failing" };
-            format!("{} ({age}{remark})", self.node(replica.node))
-        };
-        let all: Vec<String> =
-            self.replicas().filter(|replica| replica.purpose == Purpose::Standby).map(shown).collect();
-        if all.is_empty() && self.settings.standby.is_some() { "no node".into() } else { joined(&all) }
-    }
-
-    /// Returns the copies that no task uses and that receive no changes.
-    fn leftovers(&self) -> String {
-        let kept = self.group.iter().flat_map(|group| &group.kept);
-        let kept =
-            kept.map(|kept| format!("kept {} on {} ({})", kept.id.short(), self.node(kept.node), size(kept.size.0)));
-        let former = self.replicas().filter(|replica| matches!(replica.purpose, Purpose::Former { .. }));
-        let former = former.map(|replica| format!("copy on {}", self.node(replica.node)));
-        let folders =
-            self.view.leftovers.iter().map(|left| format!("folder on {} ({})", left.node, measured(left.size)));
-        joined(&kept.chain(former).chain(folders).collect::<Vec<_>>())
-    }
-}
-
-fn joined(texts: &[String]) -> String {
-    if texts.is_empty() { "-".into() } else { texts.join(", ") }
-}
-
-/// Formats a size that may be unknown.
-pub fn measured(bytes: Option<u64>) -> String {
-    bytes.map_or_else(|| "N/A".into(), size)
-}
 
 /// Returns the volumes that pass the filters, in the order of the managers' answer.
 pub fn listing(volumes: &[ClusterVolume], filters: &Filters) -> Listing {
@@ -257,6 +157,8 @@ pub fn difference(name: &str, before: Option<&VolumeSettings>, after: Option<&Vo
 
 #[cfg(test)]
 mod tests {
+    use rswarm_api::pb;
+    use rswarm_types::NodeId;
     use rswarm_types::volume::{CopyLabel, StandbySettings};
 
     use super::*;

@@ -1,31 +1,12 @@
-//! Describes what a drain does with the volumes on a node.
+//! Describes what a drain does with the volumes and tasks on a node.
 
 use rswarm_api::pb;
-use rswarm_api::pb::drained_volumes::Fate;
+use rswarm_client::drain::{fate, moves, result, summary};
+use rswarm_client::volume::measured;
 
-use super::cluster_volume::measured;
 use crate::human::size;
 use crate::table;
 use crate::visible::one_line;
-
-/// Returns whether the volumes leave the node together with their tasks.
-pub fn moves(group: &pb::DrainedVolumes) -> bool {
-    matches!(group.fate(), Fate::Moves | Fate::Moving)
-}
-
-/// Returns a sentence about a group of volumes on this node.
-pub fn sentence(group: &pb::DrainedVolumes, node: &str) -> String {
-    let (names, services) = (group.volumes.join(", "), group.services.join(", "));
-    let (subject, s) = if group.volumes.len() == 1 { ("volume", "s") } else { ("volumes", "") };
-    one_line(&match group.fate() {
-        Fate::Moves | Fate::Moving => format!("{subject} {names} move{s} to {}", group.to),
-        Fate::Waits if services.is_empty() => format!("{subject} {names} stay{s} on {node}"),
-        Fate::Waits => format!("{subject} {names} stay{s} on {node}: the task of {services} waits for the node"),
-        Fate::Leaves => format!("{subject} {names} stay{s} on {node}: {}", group.why),
-        Fate::Impossible if services.is_empty() => format!("{subject} {names} cannot move: {}", group.why),
-        Fate::Impossible => format!("{subject} {names} cannot move, so {services} stays on {node}: {}", group.why),
-    })
-}
 
 /// Returns the output of `--dry-run`.
 pub fn preview(groups: &[pb::DrainedVolumes], node: &str) -> String {
@@ -33,14 +14,7 @@ pub fn preview(groups: &[pb::DrainedVolumes], node: &str) -> String {
         return format!("No volume would move from {node}\n");
     }
     let row = |group: &pb::DrainedVolumes| {
-        let result = match group.fate() {
-            Fate::Moves => format!("moves to {}", group.to),
-            Fate::Moving => format!("is moving to {}", group.to),
-            Fate::Waits => "stays; its task waits".to_owned(),
-            Fate::Leaves => format!("stays: {}", group.why),
-            Fate::Impossible => format!("cannot move: {}", group.why),
-        };
-        let cells = [group.volumes.join(", "), measured(group.size), group.services.join(", "), result];
+        let cells = [group.volumes.join(", "), measured(group.size), group.services.join(", "), result(group)];
         cells.map(|cell| one_line(&cell)).join("\t")
     };
     let header = "VOLUME\tSIZE\tUSED BY\tRESULT".to_owned();
@@ -50,8 +24,20 @@ pub fn preview(groups: &[pb::DrainedVolumes], node: &str) -> String {
     format!("{}Data to move: {at_least}{}\n", table::align(&lines), size(moved().filter_map(|group| group.size).sum()))
 }
 
+/// Returns what becomes of each task. The text is empty if the plan has no tasks, as with older managers.
+pub fn tasks(tasks: &[pb::DrainedTask]) -> String {
+    if tasks.is_empty() {
+        return String::new();
+    }
+    let lines = tasks.iter().map(|task| format!("    {}\n", one_line(&format!("{} {}", task.task, fate(task)))));
+    format!("{}\n{}", summary(tasks), lines.collect::<String>())
+}
+
 #[cfg(test)]
 mod tests {
+    use rswarm_api::pb::drained_volumes::Fate;
+    use rswarm_client::drain::sentence;
+
     use super::*;
 
     #[test]

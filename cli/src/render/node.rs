@@ -1,7 +1,7 @@
 //! The output of `node ls`.
 
+pub use rswarm_client::status::manager_status;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::Role;
 
 use crate::errors::Result;
 use crate::filter::Filters;
@@ -66,14 +66,4 @@ fn record(view: &NodeView) -> Object {
         .with("Control", node.spec.control.to_string())
         .with("Labels", labels_text(&node.spec.labels))
         .with(LABELS, &node.spec.labels)
-}
-
-/// Returns `Leader`, `Reachable` or `Unreachable`, or an empty text for a worker.
-pub fn manager_status(view: &NodeView) -> &'static str {
-    match (view.node.membership.role, view.is_leader, view.is_reachable) {
-        (Role::Worker, ..) => "",
-        (Role::Manager, true, _) => "Leader",
-        (Role::Manager, false, true) => "Reachable",
-        (Role::Manager, false, false) => "Unreachable",
-    }
 }

@@ -1,8 +1,9 @@
 //! The output of `service ls` and `stack services`.
 
+pub use rswarm_client::status::{mode, replicas};
 use rswarm_types::id::SHORT_ID_LENGTH;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::{PublishMode, ServiceMode};
+use rswarm_types::spec::PublishMode;
 
 use super::{ports, service_image};
 use crate::errors::Result;
@@ -18,7 +19,7 @@ use crate::view::ServiceView;
 /// Returns an error if a filter has an invalid value.
 pub fn listing(mut services: Vec<ServiceView>, filters: &Filters) -> Result<Listing> {
     filters.check("mode", &["replicated", "global", "replicated-job", "global-job"])?;
-    services.retain(|view| view.passes(filters));
+    services.retain(|view| filters.service(view));
     services.order_by(|a, b| a.service.spec.name.cmp(&b.service.spec.name));
     Ok(Listing {
         headers: &[
@@ -48,28 +49,4 @@ fn record(view: &ServiceView) -> Object {
         .with("Ports", ports(&service.ports, Some(PublishMode::Ingress)))
         .with("Labels", labels_text(&service.spec.labels))
         .with(LABELS, &service.spec.labels)
-}
-
-pub fn mode(view: &ServiceView) -> &'static str {
-    match view.service.spec.mode {
-        ServiceMode::Replicated { .. } => "replicated",
-        ServiceMode::Global => "global",
-        ServiceMode::ReplicatedJob { .. } => "replicated job",
-        ServiceMode::GlobalJob => "global job",
-    }
-}
-
-/// Formats the number of running and desired tasks: `2/3`, with the maximum per node if there is one. For jobs, adds
-/// the number of completed tasks: `1/2 (5/10 completed)`.
-pub fn replicas(view: &ServiceView) -> String {
-    let counts = format!("{}/{}", view.running, view.desired);
-    let completed = view.completed;
-    match (view.service.spec.mode, view.service.spec.task.placement.max_replicas_per_node) {
-        (ServiceMode::ReplicatedJob { completions, .. }, _) => {
-            format!("{counts} ({completed}/{completions} completed)")
-        }
-        (ServiceMode::GlobalJob, _) => format!("{counts} ({completed}/{} completed)", completed + view.desired),
-        (_, 0) => counts,
-        (_, max) => format!("{counts} (max {max} per node)"),
-    }
 }

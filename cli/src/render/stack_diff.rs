@@ -1,5 +1,8 @@
-//! Compares two specs key by key. The keys have the same names as in `service inspect`.
+//! Shows the plan of a deploy: in words for people, and key by key for scripts. The keys have the same names as in
+//! `service inspect`.
 
+use rswarm_client::diff::Difference;
+use rswarm_client::plan::{Entry, sign};
 use rswarm_types::sort::SortExt;
 use serde_json::Value;
 
@@ -7,6 +10,37 @@ use crate::visible::visible;
 
 /// Lists that are shown as a whole, because their items mean nothing on their own.
 const WHOLE: [&str; 3] = ["Args", "Command", "Test"];
+
+/// Describes a plan in the words of the dashboard.
+pub fn words(entries: &[Entry]) -> String {
+    let mut lines = Vec::new();
+    for entry in entries {
+        let effect = if entry.effect.is_empty() { String::new() } else { format!(": {}", entry.effect) };
+        lines.push(format!("{} {} {}{effect}", sign(entry.fate), entry.kind, entry.name));
+        for Difference { field, before, after } in &entry.differences {
+            match (&before[..], &after[..]) {
+                ([old], [new]) => lines.push(format!("    {field}: {old} -> {new}")),
+                ([], _) => lines.extend(after.iter().map(|new| format!("    {field}: {new}"))),
+                _ => {
+                    lines.extend(before.iter().map(|old| format!("    {field}: - {old}")));
+                    lines.extend(after.iter().map(|new| format!("    {field}: + {new}")));
+                }
+            }
+        }
+        lines.extend(entry.warnings.iter().map(|warning| format!("    warning: {warning}")));
+    }
+    lines.iter().map(|line| format!("{}\n", visible(line))).collect()
+}
+
+/// Describes only what a plan does with tasks.
+pub fn effects(entries: &[Entry]) -> String {
+    let mut lines = Vec::new();
+    for Entry { name, effect, warnings, .. } in entries.iter().filter(|entry| !entry.effect.is_empty()) {
+        lines.push(format!("{name}: {effect}"));
+        lines.extend(warnings.iter().map(|warning| format!("warning: {name}: {warning}")));
+    }
+    lines.iter().map(|line| format!("{}\n", visible(line))).collect()
+}
 
 /// Replaces ids with names.
 pub fn new_names(value: Value, names: &[(String, String)]) -> Value {
@@ -96,6 +130,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_plan_in_words_has_effects_and_escapes_the_values() {
+        let (before, after) = (vec!["A=1".to_owned()], vec!["A=\n".to_owned()]);
+        let entries = [Entry {
+            fate: rswarm_types::command::Fate::Updated,
+            kind: "service",
+            name: "web".into(),
+            effect: "Replaces 1 task".into(),
+            differences: vec![Difference { field: "Variables".into(), before, after }],
+            warnings: vec!["it waits".into()],
+        }];
+        let expected = "~ service web: Replaces 1 task\n    Variables: A=1 -> A=\\n\n    warning: it waits\n";
+        assert_eq!(words(&entries), expected);
+        assert_eq!(effects(&entries), "web: Replaces 1 task\nwarning: web: it waits\n");
+    }
 
     #[test]
     fn a_diff_shows_only_the_changed_keys() {

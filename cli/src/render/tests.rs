@@ -1,6 +1,6 @@
 use rswarm_api::{Wire, pb};
 use rswarm_types::TimestampMs;
-use rswarm_types::spec::{Protocol, RestartCondition};
+use rswarm_types::spec::{PortConfig, Protocol, PublishMode, RestartCondition};
 use rswarm_types::task::Task;
 
 use super::*;

@@ -3,18 +3,12 @@
 use std::collections::BTreeMap;
 
 use rswarm_api::pb;
+pub use rswarm_client::human::image_name;
 use rswarm_types::TimestampMs;
 
 use super::standalone::graph_driver;
 use crate::json::{Json, Object, list};
 use crate::time::rfc3339;
-
-/// Returns an image name in Docker's short form, without `docker.io/`, `library/` and the digest.
-pub fn image_name(image: &str) -> String {
-    let name = image.split('@').next().unwrap_or(image);
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    name.strip_prefix("library/").unwrap_or(name).to_owned()
-}
 
 /// Returns whether a name of the form `REPOSITORY:TAG` matches a pattern. `*` matches any text except slashes, and the
 /// tag is optional.

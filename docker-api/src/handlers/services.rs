@@ -41,7 +41,7 @@ fn defaults(asked: &Request) -> Defaults {
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &ServiceView::FILTERS)?;
     let (services, networks) = (all(engine).await?, networks(engine).await?);
-    let shown = services.iter().filter(|view| view.passes(&filters)).map(|view| {
+    let shown = services.iter().filter(|view| filters.service(view)).map(|view| {
         let shown = service_with(&view.service, &networks, defaults(asked));
         if !asked.is("status") {
             return shown;

@@ -21,6 +21,12 @@ fn is_of_stack(labels: &BTreeMap<String, String>, stack: &str) -> bool {
 
 impl Draft {
     pub(super) fn deploy_stack(&mut self, stack: &StackChange) -> Result<Answer, Refusal> {
+        if !stack.basis.is_empty() && stack.basis != self.state.stack_basis(&stack.name) {
+            return Err(Refusal::Conflict(format!(
+                "stack \"{}\" has changed since this plan was made\n       look at the new plan, and deploy again",
+                stack.name,
+            )));
+        }
         let changes = stack.networks.len() + stack.services.len() + stack.payloads.len();
         if changes > BATCH_CHANGES_MAX {
             return Err(Refusal::Exhausted(format!(

@@ -8,8 +8,6 @@ use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
 
-use crate::filters::Filters;
-
 /// A node with the information that only managers have.
 #[derive(Clone, Debug, Default)]
 pub struct NodeView {
@@ -63,16 +61,6 @@ impl NodeView {
 impl ServiceView {
     /// Filter keys for services.
     pub const FILTERS: [&str; 5] = ["id", "label", "mode", "name", "runtime"];
-
-    /// Returns whether the service matches the filters.
-    pub fn passes(&self, filters: &Filters) -> bool {
-        let service = &self.service;
-        filters.prefix("id", &service.id.to_string())
-            && filters.prefix("name", &service.spec.name)
-            && filters.labels("label", &service.spec.labels)
-            && filters.equals("mode", &service.spec.mode.to_string())
-            && filters.equals("runtime", "container")
-    }
 
     /// # Errors
     /// If this version does not understand the response.

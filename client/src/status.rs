@@ -1,0 +1,143 @@
+//! Describes the state and the problems of nodes and services.
+
+use rswarm_api::pb;
+use rswarm_types::node::NodeState;
+use rswarm_types::service::UpdateState;
+use rswarm_types::spec::{Availability, Role, ServiceMode};
+use rswarm_types::task::{ON_LOST_NODE, Task, WAITS_FOR_DATA, WAITS_FOR_SERVICES};
+use rswarm_types::task_state::TaskState;
+
+use crate::view::{NodeView, ServiceView};
+
+/// A cluster with two managers fails more easily than a cluster with one.
+pub const OF_TWO_MANAGERS: &str =
+    "if one of the 2 managers fails, the cluster cannot be changed: add a third with rswarm node promote NODE";
+
+/// Returns whether a service has fewer tasks than it should.
+pub fn is_short(view: &ServiceView) -> bool {
+    let spec = &view.service.spec;
+    // A task that has completed and should not restart, or only much later, is not missing.
+    let done = if spec.runs_to_an_end() { view.completed } else { 0 };
+    !spec.mode.is_job() && view.running + done < view.desired
+}
+
+/// Returns why a service lacks tasks: what a task waits for, why it cannot be placed, or the state of the next task. If
+/// there is no next task, returns the error of the last one.
+pub fn reason(tasks: &[Task]) -> Option<String> {
+    let waits = |remark: &str| {
+        remark.starts_with(ON_LOST_NODE) || remark.starts_with(WAITS_FOR_SERVICES) || remark.ends_with(WAITS_FOR_DATA)
+    };
+    let live = || tasks.iter().filter(|task| task.is_live());
+    if let Some(held) = live().find(|task| waits(&task.desired_reason)) {
+        return Some(held.desired_reason.clone());
+    }
+    let is_unplaced = |task: &&Task| task.status.state <= TaskState::Pending && !task.status.error.is_empty();
+    if let Some(unplaced) = live().find(is_unplaced) {
+        return Some(unplaced.status.error.clone());
+    }
+    let Some(next) = live().filter(|task| task.status.state != TaskState::Running).max_by_key(|task| task.created)
+    else {
+        let is_empty = |task: &&Task| live().all(|other| other.slot != task.slot);
+        let failed = tasks.iter().filter(|task| !task.status.error.is_empty()).filter(is_empty);
+        return failed.max_by_key(|task| task.created).map(|last| last.status.error.clone());
+    };
+    let is_before =
+        |task: &&Task| (task.slot, task.spec_version) == (next.slot, next.spec_version) && task.id != next.id;
+    let before = tasks.iter().filter(is_before).max_by_key(|task| task.created);
+    let failed = before.filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
+    let (name, state) = (next.short_name(), next.status.state);
+    Some(match failed {
+        Some(failed) => format!("{name} failed and starts again: {}", failed.status.error),
+        None => format!("{name} is {state}"),
+    })
+}
+
+/// Returns the problems of the managers among these nodes.
+pub fn of_managers(nodes: &[NodeView]) -> Vec<String> {
+    let managers = || nodes.iter().filter(|view| view.node.membership.role == Role::Manager);
+    let mut problems: Vec<String> = managers().filter_map(of_manager).collect();
+    // Two managers are worse than one, because the cluster needs both. Managers without a vote do not count yet.
+    if managers().filter(|view| view.node.membership.is_voter).count() == 2 {
+        problems.push(OF_TWO_MANAGERS.into());
+    }
+    problems
+}
+
+/// Returns the problem of one manager.
+pub fn of_manager(view: &NodeView) -> Option<String> {
+    let name = view.node.display_name();
+    match manager_status(view) {
+        "Unreachable" => Some(format!("{name} does not answer the others")),
+        _ if !view.manager_note.is_empty() => Some(format!("{name}: {}", view.manager_note)),
+        _ => None,
+    }
+}
+
+/// Returns the problems of a node.
+pub fn of_node(view: &NodeView) -> Vec<String> {
+    let (name, status) = (view.node.display_name(), &view.node.status);
+    let state = match (status.state, view.node.spec.availability) {
+        (NodeState::Ready, Availability::Active) => None,
+        (NodeState::Ready, availability) => {
+            Some(format!("{name} accepts no new tasks: its availability is {availability}"))
+        }
+        (state, _) if status.message.is_empty() => Some(format!("{name} is {state}")),
+        (state, _) => Some(format!("{name} is {state}: {}", status.message)),
+    };
+    let problems = view.node.description.port_problems.iter().filter(|_| status.state == NodeState::Ready);
+    let ports = problems.map(|problem| format!("{name} does not answer for a service: {}", problem.reason));
+    state.into_iter().chain(ports).collect()
+}
+
+/// Returns the problem of a service. `known` is the [`reason`] for its missing tasks.
+pub fn of_service(view: &ServiceView, known: Option<&str>) -> Option<String> {
+    let name = &view.service.spec.name;
+    let halted = view.service.update.as_ref().filter(|update| {
+        matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused | UpdateState::RollbackStarted)
+    });
+    let reason = halted.map(|update| update.message.as_str()).or(known);
+    match reason {
+        Some(reason) => Some(format!("{name} {}: {reason}", replicas(view))),
+        None => is_short(view).then(|| format!("{name} {}", replicas(view))),
+    }
+}
+
+/// Returns whether [`of_service`] already reports a finding, together with the number of tasks.
+pub fn is_told_by_service(finding: &pb::Finding) -> bool {
+    ["update-paused", "task-given-up"].contains(&finding.code.as_str())
+}
+
+/// Returns `Leader`, `Reachable` or `Unreachable`, or an empty text for a worker.
+pub fn manager_status(view: &NodeView) -> &'static str {
+    match (view.node.membership.role, view.is_leader, view.is_reachable) {
+        (Role::Worker, ..) => "",
+        (Role::Manager, true, _) => "Leader",
+        (Role::Manager, false, true) => "Reachable",
+        (Role::Manager, false, false) => "Unreachable",
+    }
+}
+
+/// Returns the mode of a service in Docker's words.
+pub fn mode(view: &ServiceView) -> &'static str {
+    match view.service.spec.mode {
+        ServiceMode::Replicated { .. } => "replicated",
+        ServiceMode::Global => "global",
+        ServiceMode::ReplicatedJob { .. } => "replicated job",
+        ServiceMode::GlobalJob => "global job",
+    }
+}
+
+/// Formats the number of running and desired tasks: `2/3`, with the maximum per node if there is one. For jobs, adds
+/// the number of completed tasks: `1/2 (5/10 completed)`.
+pub fn replicas(view: &ServiceView) -> String {
+    let counts = format!("{}/{}", view.running, view.desired);
+    let completed = view.completed;
+    match (view.service.spec.mode, view.service.spec.task.placement.max_replicas_per_node) {
+        (ServiceMode::ReplicatedJob { completions, .. }, _) => {
+            format!("{counts} ({completed}/{completions} completed)")
+        }
+        (ServiceMode::GlobalJob, _) => format!("{counts} ({completed}/{} completed)", completed + view.desired),
+        (_, 0) => counts,
+        (_, max) => format!("{counts} (max {max} per node)"),
+    }
+}
