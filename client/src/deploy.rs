@@ -168,7 +168,8 @@ fn change(
 ) -> Result<pb::StackChange, Status> {
     let (mut services, mut unknown) = (Vec::new(), BTreeSet::new());
     for mut spec in stack.services {
-        let old = stack.builds.iter().find(|build| build.service == spec.name).and_then(|build| deployed(build, present));
+        let old =
+            stack.builds.iter().find(|build| build.service == spec.name).and_then(|build| deployed(build, present));
         if old.is_some_and(|old| old.labels.contains_key(BUILT_LABEL)) {
             spec.labels.insert(BUILT_LABEL.into(), "true".into());
         }
@@ -269,7 +270,8 @@ mod tests {
     fn a_deploy_without_a_build_keeps_the_built_image_and_sends_logins_only_on_request() {
         let mut old = service("app_web@sha256:1", "app_web");
         old.labels.insert(BUILT_LABEL.into(), "true".into());
-        let present = [ServiceView { service: Service { spec: old.clone().into(), ..Service::default() }, ..Default::default() }];
+        let present =
+            [ServiceView { service: Service { spec: old.clone().into(), ..Service::default() }, ..Default::default() }];
         let build = Build { service: "app_web".into(), image: "app_web".into(), ..Build::default() };
         let stack = Stack { services: vec![service("app_web", "app_web")], builds: vec![build], ..Stack::default() };
         for (sends_logins, expected) in [(false, ""), (true, "login")] {

@@ -84,8 +84,16 @@ impl Settings {
             name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given: _,
             shows_uname: _,
         } = spec;
-        let TaskSpec { container, resources, generic_resources, restart, placement, networks, log_driver, force_update } =
-            task;
+        let TaskSpec {
+            container,
+            resources,
+            generic_resources,
+            restart,
+            placement,
+            networks,
+            log_driver,
+            force_update,
+        } = task;
         let mut all = Self::default();
         all.container(container);
         let (replicas, at_once) = match *mode {
@@ -97,11 +105,17 @@ impl Settings {
         all.one("Replicas", &replicas);
         all.when("Concurrent tasks", at_once > 0, &at_once);
         all.flag("Stateful", *is_stateful);
-        all.list("Schedule", schedule.iter().map(|s| format!("{} {}", s.cron, s.time_zone).trim().to_owned()).collect());
+        all.list(
+            "Schedule",
+            schedule.iter().map(|s| format!("{} {}", s.cron, s.time_zone).trim().to_owned()).collect(),
+        );
         all.one("Overlapping runs", &schedule.as_ref().map(|schedule| schedule.overlap).unwrap_or_default());
         all.list("Depends on", depends_on.iter().map(|on| format!("{} ({})", on.service, on.condition)).collect());
         all.resources(resources);
-        all.list("Generic resources", generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect());
+        all.list(
+            "Generic resources",
+            generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect(),
+        );
         all.placement(placement);
         all.list("Networks", networks.iter().map(|one| network(one, name, names)).collect());
 
@@ -182,7 +196,10 @@ impl Settings {
         self.list("Dropped capabilities", cap_drop.clone());
         self.list("Devices", devices.clone());
         self.list("Sysctls", pairs(sysctls));
-        self.list("Ulimits", ulimits.iter().map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard)).collect());
+        self.list(
+            "Ulimits",
+            ulimits.iter().map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard)).collect(),
+        );
         self.when("OOM score", *oom_score_adj != 0, oom_score_adj);
     }
 
@@ -193,7 +210,8 @@ impl Settings {
         self.when("Reserved memory", *reserve_memory > Bytes(0), reserve_memory);
         self.when("CPU limit", *limit_cpu > NanoCpus(0), limit_cpu);
         self.when("Memory limit", *limit_memory > Bytes(0), limit_memory);
-        let swap = |bytes: i64| u64::try_from(bytes).map_or_else(|_| "unlimited".into(), |bytes| Bytes(bytes).to_string());
+        let swap =
+            |bytes: i64| u64::try_from(bytes).map_or_else(|_| "unlimited".into(), |bytes| Bytes(bytes).to_string());
         self.one("Swap limit", &limit_swap.map(swap).unwrap_or_default());
         self.when("Swappiness", swappiness.is_some(), &swappiness.unwrap_or_default());
         self.when("Process limit", *limit_pids > 0, limit_pids);

@@ -141,7 +141,10 @@ fn warnings(effects: &pb::TaskEffects) -> Vec<String> {
         all.push(format!("{} would keep the old version, because the update cannot continue", tasks(effects.outdated)));
     }
     if !effects.empty_volumes.is_empty() {
-        all.push(format!("new tasks would start on other nodes, without the data in {}", effects.empty_volumes.join(", ")));
+        all.push(format!(
+            "new tasks would start on other nodes, without the data in {}",
+            effects.empty_volumes.join(", ")
+        ));
     }
     if effects.is_estimate {
         all.push("the preview could not place all tasks, so some of them may not fit".to_owned());
@@ -159,7 +162,8 @@ mod tests {
     #[test]
     fn an_effect_has_the_pace_of_the_update_or_of_the_rollback() {
         let rollback = Some(UpdateConfig { parallelism: 2, ..UpdateConfig::default() });
-        let mut service = Service { spec: ServiceSpec { rollback, ..ServiceSpec::default() }.into(), ..Service::default() };
+        let mut service =
+            Service { spec: ServiceSpec { rollback, ..ServiceSpec::default() }.into(), ..Service::default() };
         let effects = |started, replaced, kept| pb::TaskEffects { started, replaced, kept, ..Default::default() };
         assert_eq!(effect(&effects(0, 6, 0), &service), "Replaces 6 tasks, one at a time");
         assert_eq!(effect(&effects(1, 0, 4), &service), "Starts 1 task; keeps 4");

@@ -9,7 +9,11 @@ pub fn quoted(text: &str) -> String {
 pub fn word(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.,:/@=+".contains(c);
     // zsh replaces a word that starts with `=` with the path of a program.
-    if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) { text.to_owned() } else { quoted(text) }
+    if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        quoted(text)
+    }
 }
 
 /// Returns the command line that runs `rswarm` with these arguments.

@@ -31,7 +31,8 @@ pub struct Upload {
 /// path, because no node has the upload's folder.
 pub fn load(name: &str, upload: &Upload) -> Result<Stack, Vec<StackError>> {
     let error = |message| StackError { location: None, message };
-    let files: BTreeMap<PathBuf, &Vec<u8>> = upload.files.iter().map(|(name, bytes)| (full(name), bytes)).collect_tree();
+    let files: BTreeMap<PathBuf, &Vec<u8>> =
+        upload.files.iter().map(|(name, bytes)| (full(name), bytes)).collect_tree();
     let read = |path: &Path| {
         let bytes = files.get(&full(path)).map(|bytes| bytes.to_vec());
         bytes.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it is not among the uploaded files"))

@@ -33,7 +33,8 @@ impl State {
         }
         // Settings from `volume update` name no stack, but a deploy replaces them too.
         let prefix = format!("{stack}_");
-        for policy in self.volume_policies().filter(|policy| policy.stack == stack || policy.name.starts_with(&prefix)) {
+        for policy in self.volume_policies().filter(|policy| policy.stack == stack || policy.name.starts_with(&prefix))
+        {
             policy.write(&mut bytes);
         }
         Sha256::digest(&bytes).iter().take(16).fold(String::new(), |text, byte| format!("{text}{byte:02x}"))

@@ -33,7 +33,8 @@ pub async fn images(
     present: &[ServiceView],
     building: Building,
 ) -> Result<BTreeMap<String, Resolution>> {
-    let runs_unbuilt = |build: &Build| deployed(build, present).is_some_and(|spec| !spec.labels.contains_key(BUILT_LABEL));
+    let runs_unbuilt =
+        |build: &Build| deployed(build, present).is_some_and(|spec| !spec.labels.contains_key(BUILT_LABEL));
     let built = build_services(client, &stack.builds, runs_unbuilt, !building.is_trial, building.style).await?;
     for build in stack.builds.iter().filter(|build| built.contains_key(&ImageName::of(&build.image))) {
         if let Some(spec) = stack.services.iter_mut().find(|spec| spec.name == build.service) {

@@ -43,7 +43,8 @@ pub fn text(
     let summary = format!("{}, {running} of {desired} tasks run", services.len());
     let others = found.iter().filter(|finding| !is_told_by_service(finding));
     let others = others.map(|finding| finding.problem.strip_prefix("service ").unwrap_or(&finding.problem).to_owned());
-    let own = services.iter().filter_map(|view| of_service(view, reasons.get(&view.service.spec.name).map(String::as_str)));
+    let own =
+        services.iter().filter_map(|view| of_service(view, reasons.get(&view.service.spec.name).map(String::as_str)));
     part("Services", summary, own.chain(others).collect());
     out
 }
