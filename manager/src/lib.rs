@@ -34,6 +34,7 @@ pub mod manager;
 pub mod orchestrate;
 mod peer_calls;
 pub mod peers;
+mod preview;
 mod raft_stream;
 mod records;
 pub mod recover;

@@ -412,6 +412,47 @@ async fn a_repeated_call_gets_the_first_answer_through_any_manager() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_changes_nothing_and_its_basis_expires_with_the_next_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let (manager, _, credentials) = start_with_credentials(folder.path()).await;
+    let tasks = TaskTracker::new();
+    let address = listen(&manager, &credentials, &tasks).await;
+    let consensus = &manager.core().consensus;
+    consensus.propose_own(Body::DescribeNode { node: NODE, description: Box::new(described(4)) }).await.unwrap();
+    consensus.watch().wait_for(|snapshot| snapshot.state.level() == 4).await.unwrap();
+    let mut control = pb::control_api_client::ControlApiClient::new(credentials.channel(address));
+    let web = |replicas| {
+        let mode = rswarm_types::spec::ServiceMode::Replicated { replicas };
+        let mut spec = ServiceSpec { name: "shop_web".into(), mode, ..ServiceSpec::default() };
+        spec.task.container.image = "busybox".into();
+        spec.labels.insert(rswarm_types::spec::STACK_LABEL.into(), "shop".into());
+        spec
+    };
+    let deploy = |replicas, basis: &str| {
+        let service = StackService { id: ServiceId(0), spec: web(replicas).into(), auth: RegistryAuth::default() };
+        StackChange { name: "shop".into(), services: vec![service], basis: basis.into(), ..StackChange::default() }
+            .to_pb()
+    };
+    let plan = control.plan_stack(deploy(0, "")).await.unwrap().into_inner();
+    control.deploy_stack(deploy(0, &plan.basis)).await.unwrap();
+    let refused = control.deploy_stack(deploy(1, &plan.basis)).await.unwrap_err();
+    assert!(refused.message().contains("has changed since this plan was made"), "{refused}");
+
+    let plan = control.plan_stack(deploy(2, "")).await.unwrap().into_inner();
+    assert_eq!(plan.services[0].effects.as_ref().unwrap().started, 2);
+    let version = consensus.local().state.find_service("shop_web").unwrap().meta.version;
+    let scale =
+        pb::UpdateServiceRequest { name: "shop_web".into(), version, spec: Some(web(3).to_pb()), ..Default::default() };
+    let planned = control.plan_service(scale.clone()).await.unwrap().into_inner();
+    assert_eq!(planned.effects.unwrap().started, 3);
+    let refused = control.plan_service(pb::UpdateServiceRequest { rollback: true, ..scale }).await.unwrap_err();
+    assert!(refused.message().contains("does not have a previous spec"), "{refused}");
+    assert_eq!(consensus.local().state.task_count(), 0);
+    control.deploy_stack(deploy(2, &plan.basis)).await.unwrap();
+    manager.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_node_holds_back_the_feature_level_and_is_refused_after_it_rises() {
     let folder = tempfile::tempdir().unwrap();
     let (manager, tokens) = start(folder.path()).await;

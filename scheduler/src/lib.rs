@@ -20,6 +20,6 @@ mod judge;
 mod explain;
 
 mod refusals;
-pub use refusals::Refusal;
+pub use refusals::{Refusal, Shortage};
 
 mod pending;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::device::is_class;
 use rswarm_types::node::Node;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Availability, ServiceSpec};
 use rswarm_types::{Bytes, NanoCpus, NodeId, ServiceId};
 
@@ -23,7 +24,43 @@ pub struct Refusal {
     pub advice: String,
 }
 
+/// A node that has too little of a resource for a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    pub node: String,
+    /// `memory` (in bytes), `cpus` (in billionths), or the name of a generic resource.
+    pub resource: String,
+    pub total: u64,
+    pub free: u64,
+    pub needed: u64,
+}
+
 impl Cluster {
+    /// Returns the numbers for the nodes that [`Self::refusals`] rejects for lack of a resource. For each resource, the
+    /// nodes that lack least come first.
+    pub fn shortages(&self, service: ServiceId, spec: &Arc<ServiceSpec>, only: Option<NodeId>) -> Vec<Shortage> {
+        let (wants, resources) = (Wants::new(spec), &spec.task.resources);
+        let mut all = Vec::new();
+        for (at, slot) in (0..).zip(&self.slots) {
+            let Some(node) = slot.node.as_deref().filter(|node| only.is_none_or(|id| id == node.id)) else { continue };
+            let (cpus, memory) = (node.description.cpus.0, node.description.memory.0);
+            let (resource, total, free, needed) = match wants.refused_by(slot, self.tasks_of(service, at)) {
+                Some(Reason::Cpu) => ("cpus", cpus, cpus.saturating_sub(slot.reserved_cpu), resources.reserve_cpu.0),
+                Some(Reason::Memory) => {
+                    ("memory", memory, memory.saturating_sub(slot.reserved_memory), resources.reserve_memory.0)
+                }
+                Some(Reason::Generic) => {
+                    let (kind, needed, free) = wants.missing_generic(slot, node).unwrap_or_default();
+                    (kind, node.description.generic(kind), free, needed)
+                }
+                _ => continue,
+            };
+            all.push(Shortage { node: node.display_name(), resource: resource.to_owned(), total, free, needed });
+        }
+        all.order_by(|a, b| (&a.resource, b.free, &a.node).cmp(&(&b.resource, a.free, &b.node)));
+        all
+    }
+
     /// Returns why nodes cannot take another task of the service. Checks only the node `only` if given, and leaves out
     /// nodes that could take the task.
     pub fn refusals(&self, service: ServiceId, spec: &Arc<ServiceSpec>, only: Option<NodeId>) -> Vec<Refusal> {

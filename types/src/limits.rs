@@ -190,6 +190,13 @@ pub const EDGE_RULES_MAX: usize = 100;
 const _: () = assert!(EDGE_RULES_MAX * DOMAIN_TEXT_BYTES_MAX + ACME_ROOTS_BYTES_MAX < BATCH_BYTES_MAX);
 /// Maximum size of the root certificates of a private ACME authority, in bytes.
 pub const ACME_ROOTS_BYTES_MAX: usize = 64 * 1_024;
+/// Maximum work of a preview, counted in tasks that the reconcilers look at. It is enough to start 20,000 tasks, or to
+/// replace about 500 tasks one at a time. Beyond it, a preview gives an estimate.
+pub const PREVIEW_WORK_MAX: usize = 2_000_000;
+/// Maximum number of full previews that a manager computes at the same time. Each one keeps a processor busy.
+pub const PREVIEWS_MAX: usize = 2;
+/// Maximum time that a preview waits for its turn, in milliseconds. It then runs with much less work.
+pub const PREVIEW_WAIT_MS: u64 = 3_000;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.

@@ -1,13 +1,13 @@
 //! Explains in plain words why tasks are pending, failed or were moved, and what the user can do.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_api::pb;
-use rswarm_scheduler::{Cluster, Refusal};
+use rswarm_scheduler::{Cluster, Refusal, Shortage};
 use rswarm_store::State;
 use rswarm_types::node::{Node, NodeState, PortProblem};
 use rswarm_types::parse::format_duration;
@@ -25,6 +25,10 @@ use super::services::selected;
 use crate::orchestrate::home::{self, Bond};
 use crate::orchestrate::{depend, drain, restart, volumes};
 use crate::troubles;
+
+/// Maximum number of tasks with shortages in one answer, and of nodes for each. Thousands of tasks may wait.
+const SHORT_TASKS_MAX: usize = 100;
+const SHORT_NODES_MAX: usize = 50;
 
 /// Pairs of a text in a task's error message and the matching advice.
 const REMEDIES: [(&str, &str); 8] = [
@@ -84,7 +88,7 @@ impl ControlService {
 fn explanations(state: &State, tasks: &[&Arc<Task>], now: TimestampMs) -> Vec<pb::Explanation> {
     let mut tasks = tasks.to_vec();
     tasks.order_by_key(|task| (task.spec.name.clone(), task.slot, Reverse((task.created, task.id))));
-    let about = About { state, now, cluster: OnceCell::new() };
+    let about = About { state, now, cluster: OnceCell::new(), short_tasks: Cell::new(0) };
     let ends_alike = |one: &&Arc<Task>, next: &&Arc<Task>| {
         let of = |task: &Task| (task.service, task.slot, task.node, task.status.state);
         of(one) == of(next) && !one.is_live() && one.status.error == next.status.error && has_failed(next)
@@ -125,6 +129,7 @@ fn unanswered(state: &State, service: &Service) -> Vec<pb::Explanation> {
         summary: format!("does not answer on {}: {}", node.display_name(), problem.reason),
         details: Vec::new(),
         advice: vec!["stop the program that uses the port, or publish another port".into()],
+        shortages: Vec::new(),
     };
     problems.map(explanation).collect()
 }
@@ -136,6 +141,7 @@ fn stalled(state: &State, service: &Service, now: TimestampMs) -> Option<pb::Exp
         summary: format!("makes no progress with its update: {}", troubles::stall(state, service, now)?),
         details: Vec::new(),
         advice: Vec::new(),
+        shortages: Vec::new(),
     })
 }
 
@@ -143,7 +149,7 @@ fn stalled(state: &State, service: &Service, now: TimestampMs) -> Option<pb::Exp
 fn not_replaced(state: &State, service: &Service) -> Option<pb::Explanation> {
     let (task, summary) = troubles::stopped_for_good(state, service)?;
     let advice = format!("start it again: rswarm service update --force {}", service.spec.name);
-    Some(pb::Explanation { task: task.short_name(), summary, details: Vec::new(), advice: vec![advice] })
+    Some(pb::Explanation { task: task.short_name(), summary, advice: vec![advice], ..Default::default() })
 }
 
 /// Explains why the next replica of a stateful service has no task yet: replicas start one after another.
@@ -157,6 +163,7 @@ fn unopened(state: &State, service: &Service) -> Option<pb::Explanation> {
         summary: "waits for the replicas before it: a stateful service starts them one after another".into(),
         details: Vec::new(),
         advice: Vec::new(),
+        shortages: Vec::new(),
     })
 }
 
@@ -165,6 +172,8 @@ struct About<'a> {
     now: TimestampMs,
     /// The scheduler's view of the cluster. Computed when the first task needs it.
     cluster: OnceCell<Cluster>,
+    /// Number of tasks whose shortages were computed.
+    short_tasks: Cell<usize>,
 }
 
 /// A summary, details and advice.
@@ -181,7 +190,29 @@ impl About<'_> {
             summary,
             details,
             advice: advice.iter().map(|text| text.replace("SERVICE", name)).collect(),
+            shortages: self.shortages(task),
         })
+    }
+
+    fn cluster(&self) -> &Cluster {
+        self.cluster.get_or_init(|| Cluster::from_scratch(self.state.nodes(), self.state.tasks()))
+    }
+
+    /// Returns what the nodes lack for a task that waits for one.
+    fn shortages(&self, task: &Task) -> Vec<pb::Shortage> {
+        if !task.is_live() || task.status.state != TaskState::Pending || self.short_tasks.get() >= SHORT_TASKS_MAX {
+            return Vec::new();
+        }
+        self.short_tasks.set(self.short_tasks.get() + 1);
+        let owner =
+            self.state.groups_of(task.service, task.slot, &task.spec).first().and_then(|(_, group)| group.owner);
+        let only = match home::bond(self.state, self.now, task.service, task.slot, task.created) {
+            Bond::Waits { home, .. } => Some(home),
+            _ => task.node.or(owner),
+        };
+        let all = self.cluster().shortages(task.service, &task.spec, only).into_iter().take(SHORT_NODES_MAX);
+        all.map(|Shortage { node, resource, total, free, needed }| pb::Shortage { node, resource, total, free, needed })
+            .collect()
     }
 
     fn node(&self, id: Option<NodeId>) -> String {
@@ -285,8 +316,7 @@ impl About<'_> {
             }
             _ => (task.node, Vec::new()),
         };
-        let cluster = self.cluster.get_or_init(|| Cluster::from_scratch(self.state.nodes(), self.state.tasks()));
-        let refusals = cluster.refusals(task.service, &task.spec, only);
+        let refusals = self.cluster().refusals(task.service, &task.spec, only);
         let refused: usize = refusals.iter().map(|refusal| refusal.nodes.len()).sum();
         let nodes = if only.is_some() { 1 } else { self.state.nodes().count() };
         let details = refusals.iter().map(|Refusal { why, nodes, .. }| match &nodes[..] {
@@ -387,6 +417,28 @@ mod tests {
             lines.iter().any(|line| line.starts_with("> label a node: rswarm node update --label-add zone=b NODE"))
         );
         assert!(lines.iter().any(|line| line.ends_with("--constraint-rm 'node.labels.zone==b' web")), "{told:?}");
+    }
+
+    #[test]
+    fn a_waiting_task_has_the_numbers_of_the_nodes_that_are_short() {
+        let mut lab = Lab::new(3);
+        lab.avail(NodeId(4), Availability::Drain);
+        for (id, name, gibibytes) in [(50, "a", 5), (51, "b", 4), (52, "c", 6)] {
+            let mut spec = replicated(name, 1);
+            spec.task.resources.reserve_memory = rswarm_types::Bytes(gibibytes << 30);
+            lab.create(id, spec);
+            lab.settle();
+        }
+        let tasks: Vec<_> = lab.state.tasks().collect();
+        let all = explanations(&lab.state, &tasks, TimestampMs(lab.now));
+        let short = |node: &str, free: u64| pb::Shortage {
+            node: node.into(),
+            resource: "memory".into(),
+            total: 8 << 30,
+            free: free << 30,
+            needed: 6 << 30,
+        };
+        assert_eq!(all[0].shortages, [short("n3", 4), short("n2", 3)], "{all:?}");
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod named;
 mod networks;
 mod nodes;
 mod payloads;
+mod plan_service;
 mod port_capacity;
 mod rebalance;
 mod services;

@@ -43,6 +43,7 @@ impl ControlService {
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
         resolve(&before, &mut change, self.core.consensus.environment())?;
+        let basis = before.stack_basis(&change.name);
         let mut after = before.clone();
         let applied = try_out(&mut after, Body::DeployStack(Box::new(change)), self.core.consensus.wall());
         let Answer::Stack(outcomes) = applied.result.map_err(refuse)? else {
@@ -52,13 +53,15 @@ impl ControlService {
             let service = state.service(id).filter(|service| !service.removing)?;
             Some(pb::Service { registry_auth: String::new(), ..service.to_pb() })
         };
-        let services = applied
-            .changed
-            .services
-            .iter()
-            .map(|id| pb::PlannedService { before: shown(&before, *id), after: shown(&after, *id) });
+        let services = applied.changed.services.iter().map(|id| pb::PlannedService {
+            before: shown(&before, *id),
+            after: shown(&after, *id),
+            effects: None,
+        });
+        let services =
+            crate::preview::with_effects(services.collect(), &before, &after, self.core.consensus.now()).await?;
         let volumes = stack_volumes::planned(&before, &after);
-        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services: services.collect(), warnings, volumes })
+        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services, warnings, volumes, basis })
     }
 
     pub(super) async fn drop_stack(&self, request: Request<pb::Ref>) -> Result<pb::StackAnswer, Status> {

@@ -99,7 +99,11 @@ impl ControlService {
             seen = self.ask_nodes(&state, Some(node), names, true).await;
         }
         let groups = outlook.into_iter().map(|one| views::drained(&state, one, node, &seen)).collect();
-        Ok(pb::DrainPlan { groups, warnings: seen.warnings(&state) })
+        let plan = pb::DrainPlan { groups, warnings: seen.warnings(&state), tasks: Vec::new() };
+        match request.places_tasks {
+            true => crate::preview::with_tasks(plan, &state, node, self.core.consensus.now()).await,
+            false => Ok(plan),
+        }
     }
 
     pub(super) async fn alter_volume(

@@ -93,8 +93,14 @@ pub(crate) fn question(state: &State, request: &pb::ChangeVolumeRequest) -> Opti
 
 /// Applies a command to a copy of the state, as the next log entry would.
 pub(crate) fn try_out(state: &mut State, body: Body, wall: TimestampMs) -> Applied {
+    let at = state.now();
+    try_out_at(state, body, at, wall)
+}
+
+/// Like [`try_out`], at a later cluster time.
+pub(crate) fn try_out_at(state: &mut State, body: Body, at: TimestampMs, wall: TimestampMs) -> Applied {
     let command = Command {
-        at: state.now(),
+        at,
         wall,
         request: RequestId::default(),
         caller: Caller::default(),

@@ -35,6 +35,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("domains/src/status", &[]),
     ("domains/src/certificates/plan", &[]),
     ("manager/src/orchestrate", &[]),
+    ("manager/src/preview", &[]),
     ("node/src/life", &[]),
     ("worker/src/plan", &[]),
     ("worker/src/volumes/plan", &[]),
