@@ -25,6 +25,7 @@ mod networks;
 mod nodes;
 mod notes;
 mod payloads;
+mod plan_service;
 mod port_capacity;
 mod rebalance;
 mod services;
