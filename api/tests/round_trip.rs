@@ -589,6 +589,7 @@ fn edge_messages_survive_a_round_trip() {
     let acme = AcmeSpec { challenge: Some(Method::Http01), dns: text(), ..AcmeSpec::default() };
     check(&ClusterSpec {
         edge: EdgeSpec { trusted: vec![net("fd00::/8")], acme, ..EdgeSpec::default() },
+        ui: rswarm_types::access::ui::UiSpec { domain: text(), oidc_scopes: vec![text()], ..Default::default() },
         ..Default::default()
     });
     let edge = EdgeStatus { version: 1, http: PortState::Open, https: PortState::Taken(text()), errors: vec![text()] };
@@ -635,7 +636,12 @@ fn edge_messages_survive_a_round_trip() {
             Middleware::Compress(Compression::default()),
             Middleware::LimitBody(5),
         ],
-        backend: Some(Backend { scheme: Scheme::H2c, sticky: Some(StickyCookie::default()), ..Backend::default() }),
+        backend: Some(Backend {
+            scheme: Scheme::H2c,
+            sticky: Some(StickyCookie::default()),
+            socket: text(),
+            ..Backend::default()
+        }),
     };
     let edge = Arc::new(EdgeTable {
         routes: vec![route],

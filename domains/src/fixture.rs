@@ -1,4 +1,4 @@
-//! A replicated state for tests, with two ready nodes.
+//! A replicated state for tests, with a ready manager and a ready worker.
 
 use std::sync::Arc;
 
@@ -46,7 +46,9 @@ impl Fixture {
         let spec = NetworkSpec { name: "ingress".into(), ingress: true, ..NetworkSpec::default() };
         let networks = vec![NetworkSpecWithId { id: NetworkId(1), spec }];
         let mut fixture = Self { state: State::empty() };
-        fixture.must(Body::Init { cluster, node: Box::new(Node { id: NODES[0], ..Node::default() }), networks });
+        let mut node = Box::new(Node { id: NODES[0], ..Node::default() });
+        node.membership.role = Role::Manager;
+        fixture.must(Body::Init { cluster, node, networks });
         let (role, availability) = (Role::Worker, Availability::Active);
         fixture.must(Body::Admit { node: NODES[1], role, key_hash: [2; 32], address: None, availability });
         for node in NODES {
@@ -89,8 +91,12 @@ impl Fixture {
     }
 
     pub fn settings(&mut self, change: impl FnOnce(&mut EdgeSpec)) {
+        self.cluster_settings(|spec| change(&mut spec.edge));
+    }
+
+    pub fn cluster_settings(&mut self, change: impl FnOnce(&mut ClusterSpec)) {
         let Cluster { meta, mut spec, .. } = self.state.cluster().expect("there is a cluster").as_ref().clone();
-        change(&mut spec.edge);
+        change(&mut spec);
         self.must(Body::UpdateCluster { version: meta.version, spec, unlock_key: None });
     }
 

@@ -14,10 +14,11 @@ pub mod probe;
 #[cfg(test)]
 mod fixture;
 
+pub use acme::connection::{cause, client};
 pub use table::Edge;
 
 /// Returns the latest content of the secret with exactly this name, or a message that says how to create it.
-fn secret<'a>(state: &'a rswarm_store::State, name: &str) -> Result<&'a std::sync::Arc<[u8]>, String> {
+pub fn secret<'a>(state: &'a rswarm_store::State, name: &str) -> Result<&'a std::sync::Arc<[u8]>, String> {
     let found = state.find_payload(rswarm_types::payload::PayloadKind::Secret, name).ok();
     let latest = found.filter(|secret| secret.spec.name == name).and_then(|secret| secret.versions.last());
     let missing = || format!("secret \"{name}\" not found; create it with: rswarm secret create {name} FILE");

@@ -10,6 +10,7 @@ use rswarm_types::edge::rule::url_host;
 use rswarm_types::edge::table::{PortState, Route};
 use rswarm_types::node::Node;
 use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::Role;
 
 use crate::Edge;
 use crate::certificates::plan::{self, Facts, Step};
@@ -47,9 +48,9 @@ pub fn domains<'a>(state: &State, edge: &'a Edge, now: TimestampMs) -> Vec<(&'a 
     let has_https = edge_nodes(state).any(|node| is_open(&node.description.edge.https));
     let error = edge_nodes(state).find_map(|node| node.description.edge.errors.first());
     // The errors of a node that still has an earlier table may be solved already.
-    let current =
-        edge_nodes(state).map(|node| &node.description.edge).filter(|status| status.version == edge.table.version);
-    let errors: BTreeSet<&String> = current.flat_map(|status| &status.errors).collect_tree();
+    let current = edge_nodes(state).filter(|node| node.description.edge.version == edge.table_for_role(node).version);
+    let errors: BTreeSet<&String> = current.flat_map(|node| &node.description.edge.errors).collect_tree();
+    let of_managers = port_of_managers(state);
     let status = |entry: &Entry| {
         if let Some(reason) = &entry.refusal {
             return Status { condition: Condition::Refused, detail: reason.clone(), ..Status::default() };
@@ -60,8 +61,11 @@ pub fn domains<'a>(state: &State, edge: &'a Edge, now: TimestampMs) -> Vec<(&'a 
         let worst = all.max_by_key(|status| (status.condition, !status.detail.is_empty()));
         let status = worst
             .unwrap_or_else(|| Status { certificate: if has_tls { "" } else { "off" }.into(), ..Status::default() });
-        let (problem, is_open) =
-            if has_tls { (&facts.https_problem, has_https) } else { (&facts.http_problem, has_http) };
+        let (problem, is_open) = match has_tls {
+            true if entry.is_dashboard() => (&of_managers.0, of_managers.1),
+            true => (&facts.https_problem, has_https),
+            false => (&facts.http_problem, has_http),
+        };
         let prefix = entry.route.as_ref().map(Route::error_prefix).unwrap_or_default();
         if let Some(reason) = errors.iter().find_map(|error| error.strip_prefix(&prefix)) {
             return Status { condition: Condition::Failed, detail: reason.into(), next_attempt: None, ..status };
@@ -75,6 +79,20 @@ pub fn domains<'a>(state: &State, edge: &'a Edge, now: TimestampMs) -> Vec<(&'a 
         Status { condition, detail, next_attempt: None, ..status }
     };
     edge.routing.entries.iter().map(|entry| (entry, status(entry))).collect()
+}
+
+/// Returns why no manager can serve the dashboard, and whether one of them has opened port 443.
+fn port_of_managers(state: &State) -> (Option<String>, bool) {
+    let managers = edge_nodes(state).filter(|node| node.membership.role == Role::Manager);
+    let ports: Vec<&PortState> = managers.map(|node| &node.description.edge.https).collect();
+    let problem = match ports.first() {
+        None => Some("no ready manager satisfies --edge-constraint".to_owned()),
+        Some(PortState::Taken(holder)) if ports.iter().all(|port| matches!(port, PortState::Taken(_))) => {
+            Some(format!("{holder} has port 443"))
+        }
+        Some(_) => None,
+    };
+    (problem, ports.contains(&&PortState::Open))
 }
 
 /// Returns the state of each certificate that a route needs.

@@ -12,46 +12,62 @@ use rswarm_types::edge::table::{
 };
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::Role;
 
 use crate::probe;
-use crate::routes::{Routing, Source, redirects};
+use crate::routes::{Routing, Source, dashboard, redirects};
 
 /// Everything about the edge that follows from the services, secrets, certificates and settings of a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Edge {
     pub routing: Routing,
-    /// All nodes that run an edge get this table.
+    /// The table for the edges of managers.
     pub table: Arc<EdgeTable>,
+    /// The same without the dashboard and its key.
+    of_workers: Arc<EdgeTable>,
 }
 
 impl Edge {
     pub fn of(state: &State) -> Self {
         let routing = Routing::of(state);
         let Some(cluster) = state.cluster().filter(|_| routing.served().next().is_some()) else {
-            return Self { routing, table: Arc::default() };
+            return Self { routing, ..Self::default() };
         };
         let proofs = state.certificates().filter(|record| routing.sources.get(&record.name) == Some(&Source::Acme));
         let probes = probe::names(&routing).into_iter().map(|name| probe::challenge(cluster.id, name));
+        let of_services = routing.entries.iter().filter(|entry| !entry.is_dashboard());
         let mut table = EdgeTable {
             version: 0,
-            routes: routing
-                .entries
-                .iter()
-                .filter_map(|entry| entry.route.clone())
-                .chain(redirects(&routing.entries))
-                .collect(),
+            routes: of_services.filter_map(|entry| entry.route.clone()).chain(redirects(&routing.entries)).collect(),
             certificates: certificates(state, &routing),
             challenges: proofs.filter_map(|record| challenge(record)).chain(probes).collect(),
             trusted: cluster.spec.edge.trusted.clone(),
         };
-        table.version = version(&table);
-        Self { routing, table: Arc::new(table) }
+        let numbered = |table: EdgeTable| Arc::new(EdgeTable { version: version(&table), ..table });
+        let Some(entry) = routing.dashboard() else {
+            let table = numbered(table);
+            return Self { routing, of_workers: Arc::clone(&table), table };
+        };
+        let mut of_workers = Arc::default();
+        if routing.served().any(|entry| !entry.is_dashboard()) {
+            let mut table = table.clone();
+            table.routes.push(dashboard::barrier(entry));
+            table.certificates.retain(|certificate| !certificate.names.contains(&entry.name));
+            of_workers = numbered(table);
+        }
+        table.routes.extend(dashboard::routes(entry));
+        Self { routing, table: numbered(table), of_workers }
     }
 
     /// Returns the table for a node. Nodes that run no edge get no keys.
     pub fn table_of(&self, state: &State, node: &Node) -> Arc<EdgeTable> {
-        let is_edge = self.table.is_empty() || state.cluster().is_some_and(|cluster| cluster.spec.edge.selects(node));
-        if is_edge { Arc::clone(&self.table) } else { Arc::default() }
+        let table = self.table_for_role(node);
+        let is_edge = table.is_empty() || state.cluster().is_some_and(|cluster| cluster.spec.edge.selects(node));
+        if is_edge { Arc::clone(table) } else { Arc::default() }
+    }
+
+    pub(crate) fn table_for_role(&self, node: &Node) -> &Arc<EdgeTable> {
+        if node.membership.role == Role::Manager { &self.table } else { &self.of_workers }
     }
 
     /// Returns the nodes that do not serve the current table yet, although they have the ports.
@@ -59,7 +75,7 @@ impl Edge {
         let is_taken = |port: &PortState| matches!(port, PortState::Taken(_));
         let lags = |node: &&Node| {
             let status = &node.description.edge;
-            status.version != self.table.version && !(is_taken(&status.http) && is_taken(&status.https))
+            status.version != self.table_for_role(node).version && !(is_taken(&status.http) && is_taken(&status.https))
         };
         edge_nodes(state).filter(lags).collect()
     }

@@ -58,3 +58,26 @@ fn the_edge_network_is_removed_with_the_last_domain() {
     cell.run(Body::RemoveService { id: web }).unwrap();
     assert!(edges(&cell).is_empty() && cell.state.network(EDGE_NETWORK).is_none());
 }
+
+fn set_ui_domain(cell: &Cell, name: &str) -> Body {
+    let cluster = cell.state.cluster().expect("there is a cluster");
+    let mut spec = cluster.spec.clone();
+    spec.ui.domain = name.into();
+    Body::UpdateCluster { version: cluster.meta.version, spec, unlock_key: None }
+}
+
+#[test]
+fn the_dashboard_keeps_the_edge_network_and_shares_its_name_with_no_service() {
+    let mut cell = Cell::new();
+    let (web, ui) = (cell.service(20, spec("web")), cell.service(21, spec("ui")));
+    cell.run(set_ui_domain(&cell, "ui.example.org")).unwrap();
+    assert_eq!(edges(&cell), [MANAGER]);
+    assert!(cell.update(ui, add_domain).unwrap_err().to_string().contains("belongs to the dashboard"));
+
+    cell.update(web, add_domain).unwrap();
+    assert!(cell.refused(set_ui_domain(&cell, "web.example.org")).contains("belongs to service \"web\""));
+    cell.run(Body::RemoveService { id: web }).unwrap();
+    assert_eq!(edges(&cell), [MANAGER]);
+    cell.run(set_ui_domain(&cell, "")).unwrap();
+    assert!(cell.state.network(EDGE_NETWORK).is_none());
+}

@@ -313,6 +313,9 @@ impl ClusterSpec {
     /// Returns the lowest feature level that supports all settings in this spec; see [`Body::needs_level`].
     #[must_use]
     pub fn needs_level(&self) -> u32 {
+        if self.ui != Default::default() {
+            return ACCESS_LEVEL;
+        }
         if self.edge.rules.values().any(|text| Rule::parse(text).is_ok_and(|rule| rule.is_extended())) {
             return EXTENDED_LEVEL;
         }

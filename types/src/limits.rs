@@ -190,6 +190,9 @@ pub const EDGE_RULES_MAX: usize = 100;
 const _: () = assert!(EDGE_RULES_MAX * DOMAIN_TEXT_BYTES_MAX + ACME_ROOTS_BYTES_MAX < BATCH_BYTES_MAX);
 /// Maximum size of the root certificates of a private ACME authority, in bytes.
 pub const ACME_ROOTS_BYTES_MAX: usize = 64 * 1_024;
+/// Maximum length of each setting of the OIDC provider, and maximum number of scopes. They must fit into a URL.
+pub const OIDC_SETTING_BYTES_MAX: usize = 512;
+pub const OIDC_SCOPES_MAX: usize = 16;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.

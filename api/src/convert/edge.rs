@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rswarm_types::access::ui::UiSpec;
 use rswarm_types::edge::certificate::*;
 use rswarm_types::edge::settings::{AcmeSpec, EdgeSpec};
 use rswarm_types::edge::table::*;
@@ -31,7 +32,7 @@ wire_struct!(ForwardAuth => pb::middleware::ForwardAuth { address, service, requ
 wire_struct!(AuthOptions => pb::middleware::AuthOptions { headers_pattern, cookies, keeps_method });
 wire_struct!(Rewrite => pb::middleware::Rewrite { pattern, replacement });
 wire_struct!(Compression => pb::middleware::Compression { min_bytes, included, excluded });
-wire_struct!(Backend => pb::EdgeBackend { service, name, port, scheme, replaces_host, sticky, drain });
+wire_struct!(Backend => pb::EdgeBackend { service, name, port, scheme, replaces_host, sticky, drain, socket });
 wire_struct!(StickyCookie => pb::StickyCookie { name, is_secure, is_http_only, same_site });
 wire_struct!(Certificate => pb::EdgeCertificate { names, chain, key });
 wire_struct!(Challenge => pb::EdgeChallenge { kind, name, token, key_authorization });
@@ -54,6 +55,22 @@ impl Wire for EdgeSpec {
         let pb::EdgeSpec { is_off, constraints, reads_traefik_labels, trusted, rules, acme } = pb.unwrap_or_default();
         let (trusted, acme) = (Wire::from_pb(trusted)?, Wire::from_pb(acme.unwrap_or_default())?);
         Ok(Self { is_off, constraints, reads_traefik_labels, trusted, rules, acme })
+    }
+}
+
+/// The default value is omitted from the message.
+impl Wire for UiSpec {
+    type Pb = Option<pb::UiSpec>;
+    fn to_pb(&self) -> Self::Pb {
+        let Self { domain, tls, oidc_issuer, oidc_client_id, oidc_secret, oidc_groups_claim, oidc_scopes } =
+            self.clone();
+        let pb = pb::UiSpec { domain, tls, oidc_issuer, oidc_client_id, oidc_secret, oidc_groups_claim, oidc_scopes };
+        (*self != Self::default()).then_some(pb)
+    }
+    fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
+        let pb::UiSpec { domain, tls, oidc_issuer, oidc_client_id, oidc_secret, oidc_groups_claim, oidc_scopes } =
+            pb.unwrap_or_default();
+        Ok(Self { domain, tls, oidc_issuer, oidc_client_id, oidc_secret, oidc_groups_claim, oidc_scopes })
     }
 }
 

@@ -205,7 +205,7 @@ pub(crate) fn redirects(entries: &[Entry]) -> Vec<Route> {
     hidden.map(|(_, route)| redirect(route, format!("http://{}", route.name))).collect()
 }
 
-fn redirect(route: &Route, name: String) -> Route {
+pub(super) fn redirect(route: &Route, name: String) -> Route {
     let middlewares = vec![Middleware::RedirectToHttps { is_permanent: true }];
     Route {
         name,

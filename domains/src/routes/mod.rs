@@ -1,6 +1,7 @@
 //! Computes the routes that the services of a cluster ask for. Pure.
 
 mod claims;
+pub(crate) mod dashboard;
 mod own;
 mod traefik;
 
@@ -24,11 +25,12 @@ pub use own::check_rule;
 
 /// Traefik's priorities are multiplied by this factor, which leaves room for the paths of wildcards between them.
 const PRIORITY_STEP: i64 = 10_000;
+const EDGE_IS_OFF: &str = "the edge is off: rswarm swarm update --edge on";
 
 /// Routes of a cluster, and the certificates that they need.
 #[derive(Clone, Debug, Default)]
 pub struct Routing {
-    /// Domains first and Traefik's routers second, each with the oldest service first.
+    /// The dashboard, then domains, then Traefik's routers, each with the oldest service first.
     pub entries: Vec<Entry>,
     /// Certificates by name. A name that a wildcard covers has none of its own.
     pub sources: BTreeMap<String, Source>,
@@ -94,7 +96,7 @@ impl Routing {
             entries.extend(traefik::entries(&context, &services));
         }
         if context.settings.is_off {
-            entries.iter_mut().for_each(|entry| entry.refuse("the edge is off: rswarm swarm update --edge on"));
+            entries.iter_mut().for_each(|entry| entry.refuse(EDGE_IS_OFF));
         }
         if state.level() < EXTENDED_LEVEL {
             entries.iter_mut().for_each(refuse_extended);
@@ -102,12 +104,20 @@ impl Routing {
         claims::refuse_conflicts(&mut entries);
         claims::confine_unreadable(&mut entries);
         claims::protect_domains(&mut entries);
+        dashboard::claim(&cluster.spec, &mut entries);
         let sources = sources(&context, &mut entries);
         for entry in entries.iter_mut().filter(|entry| entry.is_tls_default && entry.refusal.is_none()).skip(1) {
             entry.is_tls_default = false;
             entry.notes.push("tls_default is ignored: an earlier domain has it".into());
         }
-        Self { entries, sources }
+        let mut routing = Self { entries, sources };
+        dashboard::note_shared_key(&mut routing);
+        routing
+    }
+
+    /// Returns the entry of the dashboard's domain.
+    pub fn dashboard(&self) -> Option<&Entry> {
+        self.entries.first().filter(|entry| entry.is_dashboard())
     }
 
     /// Checks that a new domain of a service takes nothing from another service. Services of one stack may agree on a
@@ -116,6 +126,9 @@ impl Routing {
     /// # Errors
     /// Returns the problem.
     pub fn check_new(&self, state: &State, spec: &ServiceSpec, domain: &Domain) -> Result<(), String> {
+        if self.dashboard().is_some_and(|entry| entry.name == domain.name) {
+            return Err(format!("{} belongs to the dashboard; use another name", domain.name));
+        }
         let is_other = |entry: &&Entry| entry.service_name != spec.name;
         let (written, normal) = (domain.to_string(), path::normal(&domain.to_string()));
         // The state itself refuses the same spelling, and lets the services of a stack swap domains.
@@ -198,6 +211,10 @@ impl Entry {
         }
     }
 
+    pub fn is_dashboard(&self) -> bool {
+        self.service == ServiceId::NONE
+    }
+
     fn refuse(&mut self, reason: impl Into<String>) {
         self.refusal.get_or_insert(reason.into());
         if let Some(route) = &mut self.route {
@@ -278,7 +295,10 @@ fn sources(context: &Context<'_>, entries: &mut [Entry]) -> BTreeMap<String, Sou
         let wildcard = wildcard_of(name).and_then(|wildcard| sources.get(&wildcard));
         can_get_wildcards && wildcard == Some(&Source::Acme) && sources.get(name) == Some(&Source::Acme)
     };
-    let covered: Vec<String> = sources.keys().filter(|name| is_covered(name)).cloned().collect();
+    // The dashboard keeps its own certificate, because workers have the key of a wildcard.
+    let is_of_dashboard = |name: &str| entries.first().is_some_and(|entry| entry.is_dashboard() && entry.name == name);
+    let covered: Vec<String> =
+        sources.keys().filter(|name| is_covered(name) && !is_of_dashboard(name)).cloned().collect();
     covered.iter().for_each(|name| drop(sources.remove(name)));
     sources
 }

@@ -44,6 +44,7 @@ impl Draft {
             true => Vec::new(),
             false => domain::of_labels(&service.spec.labels),
         };
+        self.check_dashboard_domain()?;
         for service in self.changed.services.iter().filter_map(|id| self.state.service(*id)) {
             let old = before.service(service.id).map(|old| domains(old)).unwrap_or_default();
             let mut new = domains(service);
@@ -64,6 +65,31 @@ impl Draft {
         Ok(())
     }
 
+    /// Refuses an entry after which a service would share the dashboard's name, and with it the cookies of its users.
+    fn check_dashboard_domain(&self) -> Result<(), Refusal> {
+        let Some(name) = self.dashboard_domain() else { return Ok(()) };
+        let taken = |service: &Service| {
+            let mut domains = domain::of_labels(&service.spec.labels).into_iter();
+            Some((domains.find(|domain| domain.name == name && !service.removing)?, service.spec.name.clone()))
+        };
+        if self.changed.cluster
+            && let Some((domain, service)) = self.state.services().find_map(|service| taken(service))
+        {
+            return Err(Refusal::Conflict(format!(
+                "domain {domain} already belongs to service \"{service}\"\n       \
+                 use another name, or remove it: rswarm service update --domain-rm {domain} {service}"
+            )));
+        }
+        match self.changed.services.iter().any(|id| self.state.service(*id).is_some_and(|s| taken(s).is_some())) {
+            true => Err(Refusal::Conflict(format!("domain {name} belongs to the dashboard; use another name"))),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn dashboard_domain(&self) -> Option<&str> {
+        Some(self.state.cluster()?.spec.ui.domain.as_str()).filter(|name| !name.is_empty())
+    }
+
     /// Reports a service as changed when the first task of its spec runs, because its routes may use the image's port.
     pub(super) fn note_image_port(&mut self, task: &Task) {
         let Some((cluster, service)) = self.state.cluster().zip(self.state.service(task.service)) else { return };
@@ -82,8 +108,8 @@ impl Draft {
             return Ok(());
         };
         let edge = &cluster.spec.edge;
-        let settings = [("--acme-eab", &edge.acme.eab), ("--acme-dns", &edge.acme.dns)];
-        let settings = settings.into_iter().filter(|(_, secret)| *secret == name);
+        let settings = [("--acme-eab", edge.acme.eab.as_str()), ("--acme-dns", edge.acme.dns.as_str())];
+        let settings = settings.into_iter().chain(cluster.spec.ui.secrets()).filter(|(_, secret)| *secret == name);
         let rules = edge.rules.iter().filter(|(_, text)| Rule::parse(text).is_ok_and(|rule| rule.auth == name));
         let services = self.state.services().filter(|service| !service.removing).filter_map(|service| {
             let mut domains = domain::of_labels(&service.spec.labels).into_iter();

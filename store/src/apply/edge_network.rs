@@ -40,6 +40,10 @@ impl Draft {
                 self.attach_running_tasks(service);
             }
         }
+        if self.changed.cluster && self.is_dashboard_routed() {
+            // Ignore errors: without a free subnet, the managers report that their edges have no address.
+            let _ = self.create_edge_network();
+        }
         if self.state.network(EDGE_NETWORK).is_none() {
             return;
         }
@@ -60,12 +64,17 @@ impl Draft {
         self.state.level() >= 3 && !service.removing && has_routes(&service.spec, &cluster.spec.edge)
     }
 
+    fn is_dashboard_routed(&self) -> bool {
+        self.dashboard_domain().is_some() && self.state.cluster().is_some_and(|cluster| !cluster.spec.edge.is_off)
+    }
+
     fn is_edge_network_unused(&self) -> bool {
         let is_of_service = |holder: &Holder| match holder {
             Holder::Task(id) => self.state.task(*id).is_some_and(|task| !task.is_attachment()),
             _ => false,
         };
-        !self.state.addresses(EDGE_NETWORK).any(|(_, holder)| is_of_service(&holder))
+        !self.is_dashboard_routed()
+            && !self.state.addresses(EDGE_NETWORK).any(|(_, holder)| is_of_service(&holder))
             && !self.state.services().any(|service| self.is_routed(service.id))
     }
 

@@ -100,6 +100,7 @@ macro_rules! unit_enums {
 }
 
 // The module uses the macros above.
+mod ui;
 mod volumes;
 
 impl Canonical for bool {
@@ -339,7 +340,7 @@ records! {
     JoinTokens { worker, manager }
     ClusterSpec {
         name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit,
-        snapshot_interval, heartbeat, moves_per_hour, autolock, entries_kept, roots_counted, edge,
+        snapshot_interval, heartbeat, moves_per_hour, autolock, entries_kept, roots_counted, edge, ui,
     }
     EdgeSpec { is_off, constraints, reads_traefik_labels, trusted, rules, acme }
     AcmeSpec { email, directory, roots, eab, profile, challenge, dns }

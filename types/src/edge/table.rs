@@ -233,6 +233,8 @@ pub struct Backend {
     pub sticky: Option<StickyCookie>,
     /// Time for which WebSockets and event streams delay the stop of a task. Zero = they do not.
     pub drain: Duration,
+    /// Unix socket in the edge's root folder that answers instead of tasks; empty = none. Only the dashboard has one.
+    pub socket: String,
 }
 
 /// Protocol between the edge and a task.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use crate::access::ui::UiSpec;
 use crate::edge::settings::EdgeSpec;
 use crate::limits;
 use crate::validate::Violation;
@@ -43,6 +44,7 @@ pub struct ClusterSpec {
     /// value.
     pub roots_counted: u64,
     pub edge: EdgeSpec,
+    pub ui: UiSpec,
 }
 
 impl ClusterSpec {
@@ -124,6 +126,7 @@ impl Default for ClusterSpec {
             entries_kept: 0,
             roots_counted: 0,
             edge: EdgeSpec::default(),
+            ui: UiSpec::default(),
         }
     }
 }

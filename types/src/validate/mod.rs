@@ -15,6 +15,7 @@ mod payload;
 mod service;
 mod standalone;
 mod task;
+mod ui;
 mod volume;
 mod volume_settings;
 
