@@ -47,14 +47,17 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let line: Vec<OsString> = std::env::args_os().collect();
-    // The daemon starts this program as `rswarm shim`, `rswarm copier`, `rswarm netd` and `rswarm edge --run-dir`. They
-    // fork or give up rights, so they must start before any other thread exists.
+    // The daemon starts this program as `rswarm shim`, `rswarm copier`, `rswarm netd`, `rswarm edge --run-dir` and
+    // `rswarm dashboard --run-dir`. They fork or give up rights, so they must start before any other thread exists.
     match line.get(1).and_then(|word| word.to_str()) {
         Some("shim") => return rswarm_runtime::shim_main(line.get(2..).unwrap_or_default()),
         Some("copier") if line.len() == 2 => return rswarm_copier::main(),
         Some("netd") => return rswarm_netd::main(line.get(2..).unwrap_or_default()),
         Some("tied") => return rswarm_runtime::tied_main(line.get(2..).unwrap_or_default()),
         Some("edge") if line.get(2).is_some_and(|word| word == "--run-dir") => return rswarm_edge::main(&line[3..]),
+        Some("dashboard") if line.get(2).is_some_and(|word| word == "--run-dir") => {
+            return rswarm_node::run_dashboard(&line[3..]);
+        }
         _ => {}
     }
     complete::answer();

@@ -1,4 +1,4 @@
-//! Takes away everything from the edge process that it does not need to forward requests.
+//! Takes away everything from the processes of the edge and the dashboard that they do not need to answer requests.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -6,14 +6,16 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use libc::sock_filter;
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 use rustix::process::{DumpableBehavior, Resource, Rlimit};
 
 use crate::sys;
 
 /// User and group of the edge. Distributions leave this number unassigned.
-const USER: u32 = 65_532;
+pub const EDGE_USER: u32 = 65_532;
+/// The dashboard has another user, so that neither process can send signals to the other.
+pub const DASHBOARD_USER: u32 = 65_531;
 /// Number of descriptors to ask for. A request needs two.
 const DESCRIPTORS: u64 = 1 << 20;
 /// The edge may use a quarter of the host's memory, but at least this.
@@ -93,18 +95,23 @@ fn host_memory_bytes() -> Option<u64> {
     Some(kibibytes << 10)
 }
 
-/// Enters the network namespace and the root folder, changes the user, and filters system calls.
-pub fn give_up_rights(netns: &Path, root: &Path) -> io::Result<()> {
-    let namespace = File::open(netns).context("cannot open the edge's network namespace")?;
-    setns(namespace, CloneFlags::CLONE_NEWNET).context("cannot enter the edge's network namespace")?;
-    create_root(root).context("cannot create the edge's root folder")?;
+/// Enters the network namespace and the root folder, changes the user, and filters system calls. Without `netns`, the
+/// process has no network.
+pub fn give_up_rights(netns: Option<&Path>, root: &Path, user: u32) -> io::Result<()> {
+    if let Some(netns) = netns {
+        let namespace = File::open(netns).context("cannot open the edge's network namespace")?;
+        setns(namespace, CloneFlags::CLONE_NEWNET).context("cannot enter the edge's network namespace")?;
+    } else {
+        unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
+    }
+    create_root(root).context("cannot create the root folder")?;
     rustix::process::chroot(root)
         .and_then(|()| rustix::process::chdir("/"))
         .context("cannot change the root folder")?;
-    let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
+    let (user, group) = (Uid::from_raw(user), Gid::from_raw(user));
     let changed = setgroups(&[]).and_then(|()| setresgid(group, group, group));
     changed.and_then(|()| setresuid(user, user, user)).context("cannot change the user")?;
-    // The memory contains private keys.
+    // The memory contains private keys or tokens.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).context("cannot forbid core dumps")?;
     rustix::thread::set_no_new_privs(true).context("cannot forbid new privileges")?;
     let architecture = ARCHITECTURE.ok_or_else(|| io::Error::other("the edge only runs on amd64 and arm64"))?;

@@ -53,6 +53,11 @@ pub fn folder(run_dir: &Path) -> PathBuf {
     run_dir.join("edge")
 }
 
+/// Returns the root folder of the edge's processes.
+pub fn root(run_dir: &Path) -> PathBuf {
+    folder(run_dir).join("root")
+}
+
 /// Returns the control socket of a process. Each process has a higher number than those before it.
 pub fn socket(run_dir: &Path, number: u64) -> PathBuf {
     folder(run_dir).join(format!("{number}.sock"))

@@ -7,6 +7,7 @@
 //!
 //! The daemon's [`Supervisor`] opens the ports, starts the process and sends it the table and the endpoints.
 
+pub mod dashboard;
 pub mod endpoints;
 pub mod limits;
 

@@ -55,9 +55,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn run(run_dir: &Path, number: u64, identity: String, netns: &Path, cgroups: &[PathBuf]) -> io::Result<()> {
-    let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    // Ignore errors: the binary may already have set up logging.
-    let _ = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).with_env_filter(level).try_init();
+    start_logging();
     confine::detach(cgroups)?;
     // Read everything that the edge needs from the host's files, before it loses access to them.
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
@@ -67,7 +65,7 @@ fn run(run_dir: &Path, number: u64, identity: String, netns: &Path, cgroups: &[P
     let control = std::os::unix::net::UnixListener::bind(control::socket(run_dir, number));
     let control = control.context("cannot create the control socket")?;
     control.set_nonblocking(true)?;
-    confine::give_up_rights(netns, &control::folder(run_dir).join("root"))?;
+    confine::give_up_rights(Some(netns), &control::root(run_dir), confine::EDGE_USER)?;
     let proxy = Proxy::new(Timeouts::default(), memory_bytes, roots).map_err(io::Error::other)?;
     let edge = Arc::new(Edge { proxy, identity, listeners: Mutex::default() });
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -75,6 +73,12 @@ fn run(run_dir: &Path, number: u64, identity: String, netns: &Path, cgroups: &[P
     let ended = runtime.block_on(async { edge.serve(UnixListener::from_std(control)?).await });
     runtime.shutdown_background();
     ended
+}
+
+pub(crate) fn start_logging() {
+    let level = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
+    // Ignore errors: the binary may already have set up logging.
+    let _ = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).with_env_filter(level).try_init();
 }
 
 impl Edge {

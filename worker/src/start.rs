@@ -167,7 +167,8 @@ impl WorkerConfig {
         let (node, _) = self.identity();
         let payloads = PayloadFiles::new(self.run_dir.join(PAYLOADS));
         let cgroups: Vec<PathBuf> = netd_cgroups.iter().map(|of_netd| of_netd.with_file_name("edge")).collect();
-        let own_cgroups = [&cgroups[..], &netd_cgroups].concat();
+        let of_dashboard: Vec<PathBuf> = cgroups.iter().map(|of_edge| of_edge.with_file_name("dashboard")).collect();
+        let own_cgroups = [&cgroups[..], &of_dashboard, &netd_cgroups].concat();
         let launch = rswarm_edge::Launch { run_dir: self.run_dir.clone(), exe: self.exe.clone(), cgroups };
         RealHost {
             node,

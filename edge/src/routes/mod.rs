@@ -188,7 +188,10 @@ impl Routes {
 impl Route {
     fn new(spec: &table::Route, upstreams: &Upstreams, metrics: &Metrics, errors: &mut Vec<String>) -> Self {
         let backend = spec.backend.as_ref().map(|backend| Backend {
-            upstream: upstreams.of_service(backend.service, backend.port, backend.scheme),
+            upstream: match backend.socket.as_str() {
+                "" => upstreams.of_service(backend.service, backend.port, backend.scheme),
+                socket => upstreams.of_dashboard(socket, backend.scheme),
+            },
             sticky: backend.sticky.as_ref().map(|cookie| Sticky::new(cookie, backend.service)),
             requests: metrics.of_service(&backend.name),
         });

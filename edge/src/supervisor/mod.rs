@@ -1,5 +1,6 @@
 //! The daemon's side: opens the ports, and finds, starts and replaces the edge process.
 
+mod dashboard;
 mod link;
 mod log;
 
@@ -12,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
+use dashboard::{Dashboard, last_line};
 use link::Link;
 pub use log::LogReader;
 use rswarm_netd::edge_sockets;
@@ -40,6 +42,26 @@ pub struct Launch {
     pub cgroups: Vec<PathBuf>,
 }
 
+impl Launch {
+    /// Returns the start of the command `EXE KIND --run-dir DIR`, and the path of its log.
+    fn command(&self, kind: &str) -> io::Result<(Command, PathBuf)> {
+        let folder = control::folder(&self.run_dir);
+        DirBuilder::new().recursive(true).mode(0o700).create(&folder).context("cannot create its folder")?;
+        let path = folder.join(format!("{kind}.log"));
+        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+            fs::rename(&path, path.with_extension("log.1"))?;
+        }
+        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
+        let mut command = Command::new(&self.exe);
+        command.args([kind, "--run-dir"]).arg(&self.run_dir);
+        // The daemon's environment may contain secrets.
+        let passed = ["RUST_LOG", "SSL_CERT_FILE", "SSL_CERT_DIR"];
+        command.env_clear().envs(passed.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        Ok((command, path))
+    }
+}
+
 /// Desired state of the edge.
 pub struct Wanted {
     /// Empty = the edge opens no port, and ends after its last connection.
@@ -66,6 +88,7 @@ pub struct Supervisor {
     last_number: u64,
     /// Connection that ends with netd, and the generation of the sockets that this netd keeps.
     netd: Option<(UnixStream, u64)>,
+    dashboard: Dashboard,
 }
 
 impl Supervisor {
@@ -81,13 +104,15 @@ impl Supervisor {
             started_at: None,
             last_number: 0,
             netd: None,
+            dashboard: Dashboard::default(),
         }
     }
 
     /// Returns whether the edge is known to have no process and no claim to a port.
     pub fn is_idle(&self) -> bool {
         let is_closed = |port| self.ports.state(port) == PortState::Closed;
-        self.has_adopted && self.links.is_empty() && self.children.is_empty() && Port::BOTH.into_iter().all(is_closed)
+        let has_no_process = self.links.is_empty() && self.children.is_empty() && self.dashboard.is_idle();
+        self.has_adopted && has_no_process && Port::BOTH.into_iter().all(is_closed)
     }
 
     /// Frees the ports that services or containers publish. Call this before netd binds them.
@@ -108,6 +133,7 @@ impl Supervisor {
             false => errors = self.ports.open(&wanted.published),
         }
         self.give_netd_the_sockets().await;
+        errors.extend(self.dashboard.apply(&self.launch, &wanted.table).await);
         let is_needed = !self.ports.sockets().0.is_empty();
         let mut status = EdgeStatus {
             version: wanted.table.version,
@@ -204,20 +230,9 @@ impl Supervisor {
         }
         let began = *self.started_at.insert(Instant::now());
         self.last_number += 1;
-        let Launch { run_dir, exe, cgroups } = &self.launch;
-        let (folder, number) = (control::folder(run_dir), self.last_number);
-        DirBuilder::new().recursive(true).mode(0o700).create(&folder).context("cannot create its folder")?;
-        let path = folder.join("edge.log");
-        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
-            fs::rename(&path, path.with_extension("log.1"))?;
-        }
-        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
-        let mut command = Command::new(exe);
-        command.args(["edge", "--run-dir"]).arg(run_dir).args([&number.to_string(), identity]).arg(&wanted.netns);
-        // The daemon's environment may contain secrets.
-        let passed = ["RUST_LOG", "SSL_CERT_FILE", "SSL_CERT_DIR"];
-        command.env_clear().envs(passed.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
-        command.args(cgroups).current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        let (run_dir, number) = (&self.launch.run_dir, self.last_number);
+        let (mut command, log) = self.launch.command("edge")?;
+        command.args([&number.to_string(), identity]).arg(&wanted.netns).args(&self.launch.cgroups);
         self.children.push(command.spawn().context("cannot start it")?);
         loop {
             if let Ok(link) = Link::open(run_dir, number).await {
@@ -229,20 +244,26 @@ impl Supervisor {
                 child.kill()?;
             }
             if let Some(status) = child.try_wait()? {
-                let log = fs::read_to_string(&path).unwrap_or_default();
-                return Err(io::Error::other(format!("{status}: {}", log.lines().last().unwrap_or_default())));
+                return Err(io::Error::other(format!("{status}: {}", last_line(&log))));
             }
             sleep(POLL_PERIOD).await;
         }
     }
 
-    /// Returns a future that completes when the current process may have ended or retired.
+    /// Returns a future that completes when the current process or the dashboard's may have ended or retired.
     pub fn disturbed(&self) -> impl Future<Output = ()> + use<> {
         let current = self.links.last().filter(|link| !link.is_retired && link.is_usable());
         let watched = current.map(Link::watch);
-        async move {
+        let edge = async move {
             if readable(watched.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))).await.is_err() {
                 std::future::pending().await
+            }
+        };
+        let dashboard = self.dashboard.disturbed();
+        async move {
+            tokio::select! {
+                () = edge => {}
+                () = dashboard => {}
             }
         }
     }
@@ -263,6 +284,7 @@ impl Supervisor {
     pub async fn stop(&mut self) -> io::Result<()> {
         self.connect().await;
         Port::BOTH.into_iter().for_each(|port| self.ports.close(port));
+        self.dashboard.stop().await;
         for link in std::mem::take(&mut self.links) {
             link.kill().await;
         }

@@ -108,7 +108,15 @@ impl Upstreams {
 
     /// Returns a server outside the cluster.
     pub fn outside(&self, host: &str, port: u16, scheme: Scheme) -> Arc<Upstream> {
-        let upstream = self.upstream(vec![Arc::new(Target::new("", Location::Named(host.into(), port), scheme))]);
+        self.fixed(Location::Named(host.into(), port), scheme)
+    }
+
+    pub fn of_dashboard(&self, socket: &str, scheme: Scheme) -> Arc<Upstream> {
+        self.fixed(Location::Dashboard(socket.into()), scheme)
+    }
+
+    fn fixed(&self, location: Location, scheme: Scheme) -> Arc<Upstream> {
+        let upstream = self.upstream(vec![Arc::new(Target::new("", location, scheme))]);
         lock(&self.known).outside.push(Arc::downgrade(&upstream));
         upstream
     }

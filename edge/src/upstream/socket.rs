@@ -1,15 +1,16 @@
-//! The TCP connection to a task.
+//! The connection to a task, or to the dashboard's process.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
+use tokio_util::either::Either;
 
 /// Connection that drops what it cannot send because the task has closed it. A task that refuses an upload answers and
 /// closes, and after a write error, hyper would not read that answer. Reading reports the end of the connection.
-pub struct Socket(pub TcpStream);
+pub struct Socket(pub Either<TcpStream, UnixStream>);
 
 fn unless_closed(written: Poll<io::Result<usize>>, all: impl Fn() -> usize) -> Poll<io::Result<usize>> {
     let is_closed =

@@ -20,9 +20,10 @@ use rswarm_types::id::SHORT_ID_LENGTH;
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -48,6 +49,8 @@ pub enum Location {
     Task(SocketAddr),
     /// Host name and port of a server outside the cluster.
     Named(String, u16),
+    /// Path of a socket of the dashboard's process.
+    Dashboard(String),
 }
 
 pub struct Target {
@@ -120,7 +123,7 @@ impl Target {
         Self {
             task: task.to_owned(),
             mark: hash.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes),
-            is_ready: AtomicBool::new(matches!(location, Location::Named(..))),
+            is_ready: AtomicBool::new(!matches!(location, Location::Task(_))),
             location,
             scheme,
             pool: Mutex::default(),
@@ -243,6 +246,7 @@ impl Target {
         match self.location {
             Location::Task(address) => format!("task {:.SHORT_ID_LENGTH$} at {address}", self.task),
             Location::Named(..) => self.authority(),
+            Location::Dashboard(_) => "the dashboard".into(),
         }
     }
 
@@ -283,6 +287,7 @@ impl Target {
         match &self.location {
             Location::Task(address) => address.to_string(),
             Location::Named(host, port) => format!("{host}:{port}"),
+            Location::Dashboard(_) => "localhost".into(),
         }
     }
 
@@ -325,11 +330,15 @@ impl Target {
                 let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
                 (TcpStream::connect((host, *port)).await?, name, &tls.outside)
             }
+            Location::Dashboard(path) => {
+                let stream = Socket(Either::Right(UnixStream::connect(path).await?));
+                return self.handshake(connector, stream, self.scheme == Scheme::H2c && !needs_http1).await;
+            }
         };
         stream.set_nodelay(true)?;
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE).with_retries(3);
         SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
-        let stream = Socket(stream);
+        let stream = Socket(Either::Left(stream));
         if self.scheme != Scheme::Https {
             return self.handshake(connector, stream, self.scheme == Scheme::H2c && !needs_http1).await;
         }

@@ -136,3 +136,29 @@ async fn a_retired_proxy_ends_after_its_last_client() {
     drop(socket);
     running.await;
 }
+
+#[tokio::test]
+async fn the_dashboard_is_reached_on_its_socket_with_both_protocols() {
+    let (bench, folder) = (Bench::new(patient()), tempfile::tempdir().unwrap());
+    let socket = folder.path().join("pages.sock");
+    let set_scheme = |scheme| {
+        let mut route = bench.route(Matcher::Host("shop.test".into()));
+        let backend = route.backend.as_mut().unwrap();
+        (backend.scheme, backend.socket) = (scheme, socket.display().to_string());
+        bench.set_routes(vec![route]);
+    };
+    set_scheme(Scheme::Http);
+    assert_eq!(bench.get("shop.test/", &[]).await.status(), 502);
+
+    let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(crate::backend::serve(stream, "dashboard".into()));
+        }
+    });
+    let seen = bench.get("shop.test/a", &[("x-real-ip", "192.0.2.1")]).await;
+    crate::has_lines(seen.body(), &["GET /a HTTP/1.1", "x-real-ip: 127.0.0.1"]);
+    assert!(bench.plain().await.websocket("shop.test").await.echoes().await);
+    set_scheme(Scheme::H2c);
+    assert!(bench.get("shop.test/a", &[]).await.body().contains("HTTP/2"));
+}

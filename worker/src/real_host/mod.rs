@@ -92,7 +92,7 @@ pub struct RealHost {
     pub events: EventLog,
     /// `None` if this node is in no cluster.
     pub credentials: Option<Credentials>,
-    /// Cgroups that were created for netd and the edge, to be removed with the networks.
+    /// Cgroups that were created for netd, the edge and the dashboard, to be removed with the networks.
     pub own_cgroups: Vec<PathBuf>,
     /// User-defined resources of this node.
     pub generic_resources: Vec<GenericResource>,
