@@ -23,6 +23,7 @@ use crate::leader::lead;
 use crate::liveness::Liveness;
 use crate::machine::Snapshot;
 use crate::peers::Peers;
+use crate::sign_in::SignIns;
 use crate::standings::Standings;
 
 /// Maximum time to wait for tasks when the manager stops.
@@ -45,6 +46,7 @@ pub struct Core {
     /// Managers of other eras that this manager has heard from.
     pub announcements: Announcements,
     pub autolock: Autolock,
+    pub(crate) sign_ins: Arc<SignIns>,
     ties: Ties,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -76,6 +78,7 @@ impl Core {
             standings: Standings::default(),
             announcements: Announcements::default(),
             autolock: Autolock::default(),
+            sign_ins: Arc::default(),
             ties: Ties::default(),
             tasks: tasks.clone(),
             stop: stop.clone(),

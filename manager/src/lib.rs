@@ -42,6 +42,7 @@ mod root_change;
 mod runs;
 mod schedule;
 mod server;
+mod sign_in;
 pub mod standings;
 pub mod token;
 pub mod troubles;

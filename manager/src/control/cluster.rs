@@ -32,8 +32,9 @@ impl ControlService {
         let ask = self.ask("UpdateCluster", &request)?;
         let message = request.into_inner();
         let spec = message.spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
-        // Clients before version 0.3.0 do not send the settings of the edge, and must not reset them.
+        // Clients before version 0.3.0 do not send the edge's settings, nor those before 0.4.0 the dashboard's.
         let keeps_edge = spec.edge.is_none();
+        let keeps_ui = spec.ui.is_none();
         let mut spec: ClusterSpec = Wire::from_pb(spec).map_err(status::from_wire)?;
         let violations = validate::cluster_spec(&spec);
         if !violations.is_empty() {
@@ -46,6 +47,10 @@ impl ControlService {
                 spec.edge = cluster.spec.edge.clone();
             }
             check_edge_settings(state, &cluster.spec.edge, &spec.edge).map_err(refuse)?;
+            if keeps_ui {
+                spec.ui = cluster.spec.ui.clone();
+            }
+            super::sign_in::check_ui_settings(state, &cluster.spec.ui, &spec.ui).map_err(refuse)?;
             let has_key = cluster.unlock_key.is_some();
             let is_new = spec.autolock && (message.rotate_unlock_key || !has_key);
             let unlock_key = is_new.then(|| UnlockKey(environment.random_key()));

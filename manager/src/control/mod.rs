@@ -20,6 +20,7 @@ mod payloads;
 mod port_capacity;
 mod rebalance;
 mod services;
+mod sign_in;
 mod stack_volumes;
 mod stacks;
 mod volumes;
