@@ -25,6 +25,7 @@ use crate::liveness::Liveness;
 use crate::load::Loads;
 use crate::machine::Snapshot;
 use crate::peers::Peers;
+use crate::sign_in::SignIns;
 use crate::standings::Standings;
 
 /// Maximum time to wait for tasks when the manager stops.
@@ -49,6 +50,7 @@ pub struct Core {
     /// Managers of other eras that this manager has heard from.
     pub announcements: Announcements,
     pub autolock: Autolock,
+    pub(crate) sign_ins: Arc<SignIns>,
     ties: Ties,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -82,6 +84,7 @@ impl Core {
             standings: Standings::default(),
             announcements: Announcements::default(),
             autolock: Autolock::default(),
+            sign_ins: Arc::default(),
             ties: Ties::default(),
             tasks: tasks.clone(),
             stop: stop.clone(),

@@ -228,6 +228,9 @@ pub const PREVIEW_WORK_MAX: usize = 2_000_000;
 pub const PREVIEWS_MAX: usize = 2;
 /// Maximum time that a preview waits for its turn, in milliseconds. It then runs with much less work.
 pub const PREVIEW_WAIT_MS: u64 = 3_000;
+/// Maximum length of each setting of the OIDC provider, and maximum number of scopes. They must fit into a URL.
+pub const OIDC_SETTING_BYTES_MAX: usize = 512;
+pub const OIDC_SCOPES_MAX: usize = 16;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.

@@ -29,6 +29,7 @@ mod plan_service;
 mod port_capacity;
 mod rebalance;
 mod services;
+mod sign_in;
 mod stack_volumes;
 mod stacks;
 mod visible;
