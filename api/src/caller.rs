@@ -1,5 +1,8 @@
 //! Metadata that says on whose behalf a call is made.
 
+/// Name of the daemon's second socket, in its run folder. Calls on it fail without a token or a limit.
+pub const TEAM_SOCKET: &str = "rswarm-team.sock";
+
 /// `Bearer TOKEN`. A call with this key has only the rights that both the token and the calling node have.
 pub const TOKEN_KEY: &str = "authorization";
 

@@ -2,12 +2,14 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rswarm_api::pb;
 use rswarm_api::pb::control_api_client::ControlApiClient;
 use rswarm_api::pb::node_api_client::NodeApiClient;
+use rswarm_api::{caller, pb};
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use crate::behalf::Behalf;
 use crate::connection::ANSWER_BYTES_MAX;
 use crate::retry::{Attempts, Next};
 
@@ -19,6 +21,7 @@ pub type Node = NodeApiClient<Channel>;
 pub struct Daemon {
     control: Control,
     node: Node,
+    is_limited: bool,
 }
 
 impl Daemon {
@@ -27,7 +30,31 @@ impl Daemon {
         Self {
             control: Control::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
             node: Node::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX),
+            is_limited: false,
         }
+    }
+
+    /// Returns a client that makes all its calls for another caller, on the same connection. Without a new token or
+    /// address, it keeps the former one.
+    #[must_use]
+    pub fn on_behalf(&self, behalf: Behalf) -> Self {
+        self.with_metadata(behalf.metadata())
+    }
+
+    /// Returns a client that adds metadata to all its calls, on the same connection.
+    #[must_use]
+    pub fn with_metadata(&self, metadata: MetadataMap) -> Self {
+        let limits = metadata.contains_key(caller::TOKEN_KEY) || metadata.contains_key(caller::LIMIT_KEY);
+        Self {
+            control: self.control().with_metadata(metadata.clone()),
+            node: self.local().with_metadata(metadata),
+            is_limited: self.is_limited || limits,
+        }
+    }
+
+    /// Returns whether the calls have a token or a limit, so that a role decides about them.
+    pub fn is_limited(&self) -> bool {
+        self.is_limited
     }
 
     /// Calls this node once, without retries.

@@ -2,6 +2,7 @@
 //!
 //! [`Daemon`] calls the node or the cluster, and [`ContainerStream`] connects to a container.
 
+mod behalf;
 mod build_cache;
 mod connection;
 mod container;
@@ -12,7 +13,9 @@ mod keys;
 mod retry;
 mod slot;
 mod subnets;
+pub mod token;
 
+pub use behalf::Behalf;
 pub use build_cache::{add_cache_export, add_cache_import};
 pub use connection::{channel, socket_channel};
 pub use container::{ContainerStream, INPUT_BYTES, message};

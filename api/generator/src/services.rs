@@ -49,6 +49,11 @@ fn client(service: &Service) -> String {
                 /// Retries failed calls by this rule, except those that send a stream.
                 #[must_use]
                 pub fn retrying(self, rule: RetryRule) -> Self {{ Self(self.0.retrying(rule)) }}
+                /// Adds metadata to every call. It replaces earlier values of the same keys.
+                #[must_use]
+                pub fn with_metadata(self, metadata: tonic::metadata::MetadataMap) -> Self {{
+                    Self(self.0.with_metadata(metadata))
+                }}
                 {methods}
             }}
         }}"

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::client::Grpc;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -28,11 +29,13 @@ type Attempt<A> = fn(Grpc<Channel>, &'static str, Request<Messages<Outgoing>>) -
 pub(crate) struct Caller<C> {
     grpc: Grpc<C>,
     retry: Option<RetryRule>,
+    /// Metadata of every call.
+    metadata: Option<Arc<MetadataMap>>,
 }
 
 impl Caller<Channel> {
     pub(crate) fn new(channel: Channel) -> Self {
-        Self { grpc: Grpc::new(channel), retry: None }
+        Self { grpc: Grpc::new(channel), retry: None, metadata: None }
     }
 
     pub(crate) fn max_decoding_message_size(self, bytes: usize) -> Self {
@@ -45,6 +48,12 @@ impl Caller<Channel> {
 
     pub(crate) fn retrying(self, rule: RetryRule) -> Self {
         Self { retry: Some(rule), ..self }
+    }
+
+    pub(crate) fn with_metadata(self, added: MetadataMap) -> Self {
+        let mut all = self.metadata.as_deref().cloned().unwrap_or_default().into_headers();
+        all.extend(added.into_headers());
+        Self { metadata: Some(Arc::new(MetadataMap::from_headers(all))), ..self }
     }
 
     pub(crate) fn unary<Q: Coded, A: Coded>(&self, path: &'static str, request: Request<Q>) -> Reply<'static, A> {
@@ -64,7 +73,7 @@ impl Caller<Channel> {
         path: &'static str,
         request: Request<Messages<Q>>,
     ) -> Reply<'static, A> {
-        decode(receive_one(self.grpc.clone(), path, request.map(erase_each)))
+        decode(receive_one(self.grpc.clone(), path, self.completed(request.map(erase_each))))
     }
 
     pub(crate) fn streaming<Q: Coded, A: Coded>(
@@ -72,7 +81,16 @@ impl Caller<Channel> {
         path: &'static str,
         request: Request<Messages<Q>>,
     ) -> Reply<'static, Streaming<A>> {
-        receive_many(self.grpc.clone(), path, request.map(erase_each))
+        receive_many(self.grpc.clone(), path, self.completed(request.map(erase_each)))
+    }
+
+    /// Adds the client's metadata to a request. It replaces the request's own values, so that no call escapes a token.
+    fn completed<M>(&self, mut request: Request<M>) -> Request<M> {
+        if let Some(metadata) = &self.metadata {
+            let headers: &mut http::HeaderMap = request.metadata_mut().as_mut();
+            headers.extend(MetadataMap::clone(metadata).into_headers());
+        }
+        request
     }
 
     /// Sends one message, and sends it again with the same metadata for as long as the retry rule asks for that.
@@ -83,7 +101,7 @@ impl Caller<Channel> {
         request: Request<Outgoing>,
         attempt: Attempt<A>,
     ) -> Reply<'static, A> {
-        let grpc = self.grpc.clone();
+        let (grpc, request) = (self.grpc.clone(), self.completed(request));
         let Some(retry) = self.retry.clone() else { return attempt(grpc, path, request.map(once)) };
         Box::pin(async move {
             loop {

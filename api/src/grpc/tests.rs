@@ -75,6 +75,22 @@ async fn a_retry_sends_the_same_metadata() {
 }
 
 #[tokio::test]
+async fn the_metadata_of_a_client_stays_when_more_is_added_and_replaces_that_of_a_call() {
+    with_server(async |channel| {
+        let one = |key: &'static str, value: &str| {
+            let mut metadata = tonic::metadata::MetadataMap::new();
+            metadata.insert(key, value.parse().unwrap());
+            metadata
+        };
+        let request = Request::from_parts(one("id", "7"), http::Extensions::new(), GetRootCaRequest {});
+        let client = CaClient::new(channel).with_metadata(one("id", "8")).with_metadata(one("other", "9"));
+        let mut client = client.retrying(Arc::new(|_| Some(Duration::ZERO)));
+        assert_eq!(client.get_root_ca(request).await.unwrap().get_ref().certificate, "8 8 8");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_call_returns_the_error_that_its_rule_does_not_retry() {
     with_server(async |channel| {
         let rule: RetryRule = Arc::new(|status| (status.message() == "attempt 1").then_some(Duration::ZERO));
