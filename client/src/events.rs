@@ -124,6 +124,10 @@ impl Source {
                 sleep_until(self.retry_at).await;
                 match self.open().await {
                     Ok(stream) => (self.stream, self.has_begun, self.lost) = (Some(stream), true, None),
+                    // A token that was removed or has expired does not come back.
+                    Err(error) if self.daemon.is_limited() && error.code() == Code::Unauthenticated => {
+                        return Err(error);
+                    }
                     // Until the cluster answers, only show the events of this node. The cluster may lack a leader, or
                     // the node may not be in a cluster yet. A worker without permission does not ask again.
                     Err(error) if self.scope == Scope::Cluster && !self.has_begun => {

@@ -1,6 +1,7 @@
 //! Access tokens. Clients make them, and managers store only their hashes.
 
-use rswarm_types::access::TOKEN_PREFIX;
+use rswarm_api::pb;
+use rswarm_types::access::{Rights, TOKEN_PREFIX};
 use rswarm_types::id::to_base36;
 
 use crate::id::new_request_id;
@@ -18,6 +19,11 @@ pub fn hash(token: &str) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, token.as_bytes()).as_ref());
     hash
+}
+
+/// Returns the rights that a manager has reported for a caller. Grants of a newer version give no right.
+pub fn rights(view: &pb::CallerView) -> Rights {
+    Rights { grants: view.grants.iter().filter_map(|grant| grant.parse().ok()).collect(), has_logs: view.has_logs }
 }
 
 #[cfg(test)]

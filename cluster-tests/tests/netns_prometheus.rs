@@ -152,7 +152,7 @@ fn prometheus_finds_all_objects_and_reads_their_metrics() {
     cluster.create(&format!("--name lone --mode global -p 8090:80 {BUSYBOX} {HTTPD}"));
     must(host, &format!("run -d --name box --label k=v -p 7000:80 {BUSYBOX} {HTTPD}"));
     let blocks: Vec<&str> = MANUAL.split("```").filter_map(|block| block.strip_prefix("yaml\n")).collect();
-    let jobs = JOBS.trim_start_matches('\n').replace("SOCKET", "'unix:///run/rswarm/docker.sock'");
+    let jobs = JOBS.trim_start_matches('\n').replace("SOCKET", "'unix:///run/rswarm/docker-read.sock'");
     let config = blocks[0].replace("scrape_interval: 15s", "scrape_interval: 1s") + &jobs;
     for (file, text) in [("prometheus.yml", config.as_str()), ("rswarm.rules.yml", blocks[1])] {
         let write = format!("cat > /run/{file} <<'END'\n{text}END");

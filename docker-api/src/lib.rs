@@ -1,11 +1,12 @@
 //! Docker's Engine API, so that existing tools work with rswarm. Requests are translated to the same calls that the
 //! command line uses.
 //!
-//! `server` receives a request, `route` selects the handler in `handlers`, `specs` parses the client's specs, and
-//! [`docker_json`] formats the response.
+//! `server` receives a request, `caller` identifies its client, `route` selects the handler in `handlers`, `specs` parses
+//! the client's specs, and [`docker_json`] formats the response.
 
 mod answer;
 mod builder;
+mod caller;
 mod container_call;
 pub mod docker_json;
 pub mod filters;

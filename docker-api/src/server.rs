@@ -1,9 +1,8 @@
 //! Serves Docker's clients on a socket.
 
-use rswarm_client::{Daemon, socket_channel};
 use std::convert::Infallible;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -13,23 +12,28 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1::Parts;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use rswarm_api::caller::UID_PREFIX;
+use rswarm_client::Daemon;
+use rswarm_types::access::Rights;
 use tokio::net::unix::SocketAddr;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::answer::Response;
+use crate::answer::{ApiError, Response};
 use crate::builder::Builds;
+use crate::caller::{Door, Origin, Socket};
 use crate::hijack::{Connection, Handover};
 use crate::request::{ENGINE_VERSION, Request, VERSION_MAX};
 use crate::route::route;
-use crate::sessions::Sessions;
+use crate::sessions::{Sessions, TokenSessions};
 
 /// Headers of every response. Clients read the operating system from them.
 const HEADERS: [(&str, &str); 2] = [("docker-experimental", "false"), ("ostype", "linux")];
 
-/// State that all request handlers share.
+/// State that all request handlers share. Each request gets a copy whose calls name its client.
+#[derive(Clone)]
 pub struct Engine {
     pub(crate) daemon: Daemon,
     /// Tracks tasks that continue after the response.
@@ -37,22 +41,43 @@ pub struct Engine {
     pub(crate) stop: CancellationToken,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) builds: Arc<Builds>,
-    /// Path of the daemon's own socket.
-    pub(crate) socket: PathBuf,
+    pub(crate) socket: Socket,
+    pub(crate) door: Door,
+    /// Rights of the request's token; `None` if it has none.
+    pub(crate) token: Option<Rights>,
+    pub(crate) of_tokens: Arc<TokenSessions>,
 }
 
 impl Engine {
-    /// Creates a server that forwards requests to the daemon's socket. Its background tasks run in `tasks` and end when
-    /// `stop` is cancelled.
+    /// Creates a server that forwards requests to the daemon's socket, and those with a token to the second socket beside
+    /// it. Its background tasks run in `tasks` and end when `stop` is cancelled.
     pub fn new(socket: &Path, tasks: TaskTracker, stop: CancellationToken) -> Arc<Self> {
-        let daemon = Daemon::new(socket_channel(socket));
+        Self::behind(Door::Full, socket, tasks, stop)
+    }
+
+    /// Creates a server for clients that come through the edge. They need a token, and all calls go to the daemon's second
+    /// socket.
+    pub fn for_domain(team_socket: &Path, tasks: TaskTracker, stop: CancellationToken) -> Arc<Self> {
+        Self::behind(Door::Domain, team_socket, tasks, stop)
+    }
+
+    /// Returns the server for the read-only socket of the same daemon.
+    pub fn read_only(&self) -> Arc<Self> {
+        Arc::new(Self { door: Door::ReadOnly, ..self.clone() })
+    }
+
+    fn behind(door: Door, socket: &Path, tasks: TaskTracker, stop: CancellationToken) -> Arc<Self> {
+        let socket = Socket::new(socket);
         Arc::new(Self {
-            daemon,
+            daemon: socket.connect(),
             tasks,
             stop,
             sessions: Arc::default(),
             builds: Arc::default(),
-            socket: socket.to_owned(),
+            socket,
+            door,
+            token: None,
+            of_tokens: Arc::default(),
         })
     }
 }
@@ -62,7 +87,8 @@ impl Engine {
 pub fn serve(engine: Arc<Engine>, listener: UnixListener) -> BoxFuture<'static, ()> {
     let served = async move {
         let meet = |(connection, _): (UnixStream, SocketAddr)| {
-            drop(engine.tasks.spawn(talk(Arc::clone(&engine), connection).boxed()))
+            let author = connection.peer_cred().ok().map(|peer| format!("{UID_PREFIX}{}", peer.uid()));
+            drop(engine.tasks.spawn(talk(Arc::clone(&engine), connection, Origin { author, address: None }).boxed()));
         };
         take(&engine, || listener.accept(), meet).await;
     };
@@ -91,10 +117,10 @@ where
 }
 
 /// Serves one client until it disconnects.
-pub(crate) async fn talk(engine: Arc<Engine>, client: impl Connection) {
+pub(crate) async fn talk(engine: Arc<Engine>, client: impl Connection, origin: Origin) {
     let stop = engine.stop.clone();
     let (sender, mut handovers) = mpsc::channel(1);
-    let answerer = service_fn(move |request| answer(Arc::clone(&engine), request, sender.clone()));
+    let answerer = service_fn(move |request| answer(Arc::clone(&engine), origin.clone(), request, sender.clone()));
     let mut connection = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(client), answerer);
     tokio::select! {
         // Streams may be endless, so close them.
@@ -114,14 +140,11 @@ pub(crate) async fn talk(engine: Arc<Engine>, client: impl Connection) {
 /// Answers a request. If a handler takes the connection over, [`talk`] sends the response instead.
 async fn answer(
     engine: Arc<Engine>,
+    origin: Origin,
     request: http::Request<Incoming>,
     handovers: mpsc::Sender<Handover>,
 ) -> Result<Response, Infallible> {
-    let answered = match Request::read(request, &engine.tasks) {
-        Ok(asked) => Box::pin(route(&engine, asked)).await,
-        Err(refused) => Err(refused),
-    };
-    let mut answer = answered.unwrap_or_else(Response::from);
+    let mut answer = Box::pin(respond(&engine, &origin, request)).await.unwrap_or_else(Response::from);
     let headers = answer.headers_mut();
     HEADERS.into_iter().for_each(|(name, value)| drop(headers.insert(name, HeaderValue::from_static(value))));
     for (name, value) in
@@ -137,6 +160,12 @@ async fn answer(
     Ok(answer)
 }
 
+async fn respond(engine: &Engine, origin: &Origin, request: http::Request<Incoming>) -> Result<Response, ApiError> {
+    let asked = Request::read(request, &engine.tasks)?;
+    let engine = engine.for_request(origin, &asked).await?;
+    route(&engine, asked).await
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -150,7 +179,7 @@ mod tests {
     async fn an_error_reaches_a_client_that_is_still_sending() {
         let engine = Engine::new(Path::new("/nobody"), TaskTracker::new(), CancellationToken::new());
         let (mut client, server) = UnixStream::pair().unwrap();
-        engine.tasks.spawn(talk(Arc::clone(&engine), server).boxed());
+        engine.tasks.spawn(talk(Arc::clone(&engine), server, Origin::default()).boxed());
         let head =
             format!("POST /v1.43/build?squash=1 HTTP/1.1\r\nHost: docker\r\nContent-Length: {BODY_BYTES}\r\n\r\n");
         client.write_all(head.as_bytes()).await.unwrap();

@@ -1,13 +1,19 @@
 //! State between the requests of one command: clients that wait to be attached, and commands in containers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use rswarm_api::pb;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 /// Maximum number of stored `exec` commands. The oldest finished one is removed first.
 const EXECS_MAX: usize = 4_096;
+/// Maximum number of stored commands for each token, whose holder must not be able to use up the daemon's memory.
+const TOKEN_EXECS_MAX: usize = 128;
+/// Time after its last use for which the state of a token is kept.
+const TOKEN_IDLE_MAX: Duration = Duration::from_secs(3_600);
 
 /// An `exec` command and its result.
 #[derive(Clone, Debug, Default)]
@@ -37,10 +43,35 @@ struct Known {
     execs: BTreeMap<String, Exec>,
     /// Ids of the commands in `execs`, oldest first.
     order: Vec<String>,
+    is_of_token: bool,
 }
 
 #[derive(Default)]
 pub struct Sessions(Mutex<Known>);
+
+/// Sessions with the time of their last use, by the token's hash.
+type ByToken = BTreeMap<[u8; 32], (Arc<Sessions>, Instant)>;
+
+/// Separate sessions for each token, so that no client can start, read or displace the commands of another one.
+#[derive(Default)]
+pub struct TokenSessions(Mutex<ByToken>);
+
+impl TokenSessions {
+    /// Returns the sessions of a valid token.
+    pub fn sessions(&self, hash: [u8; 32]) -> Arc<Sessions> {
+        let (mut all, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let new = || (Arc::new(Sessions(Mutex::new(Known { is_of_token: true, ..Known::default() }))), now);
+        let own = Arc::clone(&all.entry(hash).or_insert_with(new).0);
+        all.retain(|_, (sessions, used)| {
+            // Requests and running commands hold a reference.
+            if Arc::strong_count(sessions) > 1 {
+                *used = now;
+            }
+            now.duration_since(*used) < TOKEN_IDLE_MAX
+        });
+        own
+    }
+}
 
 impl Sessions {
     fn lock(&self) -> MutexGuard<'_, Known> {
@@ -98,7 +129,8 @@ impl Sessions {
 
     pub fn add(&self, id: String, exec: Exec) {
         let mut known = self.lock();
-        if known.order.len() >= EXECS_MAX {
+        let most = if known.is_of_token { TOKEN_EXECS_MAX } else { EXECS_MAX };
+        if known.order.len() >= most {
             let ended = known.order.iter().position(|id| known.execs.get(id).is_none_or(|exec| exec.code.is_some()));
             let oldest = known.order.remove(ended.unwrap_or(0));
             known.execs.remove(&oldest);
@@ -140,6 +172,19 @@ mod tests {
         }
         sessions.add("new".into(), Exec::default());
         assert!(sessions.exec("7").is_none() && sessions.exec("0").is_some() && sessions.exec("new").is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_sees_only_its_own_execs_until_it_is_idle_for_long() {
+        let tokens = TokenSessions::default();
+        tokens.sessions([1; 32]).add("idle".into(), Exec::default());
+        let running = tokens.sessions([2; 32]);
+        running.add("running".into(), Exec::default());
+        assert!(running.exec("idle").is_none() && tokens.sessions([1; 32]).exec("idle").is_some());
+        tokio::time::advance(TOKEN_IDLE_MAX).await;
+        tokens.sessions([3; 32]);
+        assert!(tokens.sessions([1; 32]).exec("idle").is_none());
+        assert!(tokens.sessions([2; 32]).exec("running").is_some());
     }
 
     #[test]

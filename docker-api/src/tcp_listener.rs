@@ -9,16 +9,19 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use rswarm_api::caller::certificate_author;
+use rswarm_api::grpc::Accepted;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
+use crate::caller::Origin;
 use crate::server::{Engine, take, talk};
 
 /// Maximum duration of the TLS handshake.
@@ -27,6 +30,9 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// socket.
 const DOCKER_S: &[u8] = b"http/1.1";
 const OWN: &[u8] = b"rswarm";
+
+/// Takes the connections of clients that want the daemon's own API, together with their certificates.
+pub type OwnClients = mpsc::Sender<Box<dyn Accepted>>;
 
 /// PEM files with certificates, as for Docker's daemon and client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,10 +133,15 @@ impl Certificates {
 }
 
 /// Serves clients on a port until the engine stops. Without a guard, every client that can reach the port is accepted.
-pub fn serve_port(engine: Arc<Engine>, listener: TcpListener, guard: Option<TlsAcceptor>) -> BoxFuture<'static, ()> {
+pub fn serve_port(
+    engine: Arc<Engine>,
+    listener: TcpListener,
+    guard: Option<TlsAcceptor>,
+    own: OwnClients,
+) -> BoxFuture<'static, ()> {
     let served = async move {
         let meet = |(connection, from): (TcpStream, SocketAddr)| {
-            drop(engine.tasks.spawn(let_in(Arc::clone(&engine), guard.clone(), connection, from).boxed()));
+            drop(engine.tasks.spawn(let_in(Arc::clone(&engine), guard.clone(), own.clone(), connection, from).boxed()));
         };
         take(&engine, || listener.accept(), meet).await;
     };
@@ -138,23 +149,26 @@ pub fn serve_port(engine: Arc<Engine>, listener: TcpListener, guard: Option<TlsA
 }
 
 /// Serves a client after its certificate was checked.
-async fn let_in(engine: Arc<Engine>, guard: Option<TlsAcceptor>, connection: TcpStream, from: SocketAddr) {
-    let Some(guard) = guard else { return talk(engine, connection).await };
+async fn let_in(
+    engine: Arc<Engine>,
+    guard: Option<TlsAcceptor>,
+    own: OwnClients,
+    connection: TcpStream,
+    from: SocketAddr,
+) {
+    let address = Some(from.ip());
+    let Some(guard) = guard else { return talk(engine, connection, Origin { author: None, address }).await };
     match timeout(HANDSHAKE_MAX, guard.accept(connection)).await {
-        Ok(Ok(client)) if client.get_ref().1.alpn_protocol() == Some(OWN) => join(&engine, client).await,
-        Ok(Ok(client)) => talk(engine, client).await,
+        Ok(Ok(client)) if client.get_ref().1.alpn_protocol() == Some(OWN) => {
+            // Ignore errors: the daemon may be stopping.
+            let _ = own.send(Box::new(client)).await;
+        }
+        Ok(Ok(client)) => {
+            let leaf = client.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+            let author = leaf.map(|leaf| certificate_author(leaf));
+            talk(engine, client, Origin { author, address }).await;
+        }
         Ok(Err(error)) => tracing::info!(%from, %error, "rejected a client of Docker's API: TLS handshake failed"),
         Err(_) => tracing::info!(%from, "rejected a client of Docker's API: TLS handshake timed out"),
-    }
-}
-
-/// Forwards data between a client and the daemon's own socket until one side closes the connection.
-async fn join(engine: &Engine, mut client: server::TlsStream<TcpStream>) {
-    let joined = async {
-        let mut daemon = UnixStream::connect(&engine.socket).await?;
-        copy_bidirectional(&mut client, &mut daemon).await
-    };
-    if let Some(Err(error)) = engine.stop.run_until_cancelled(joined).await {
-        tracing::debug!(%error, "connection between a client and the daemon failed");
     }
 }

@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rswarm_docker_api::Engine;
 use rswarm_docker_api::tcp_listener::{Certificates, serve_port};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -40,17 +40,17 @@ async fn a_client_with_a_certificate_reaches_the_docker_api_and_the_daemon() {
     let (folder, foreign) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (ours, theirs) = (certificates(folder.path()), certificates(foreign.path()));
     let socket = folder.path().join("rswarm.sock");
-    let daemon = UnixListener::bind(&socket).unwrap();
+    let (own, mut daemon) = tokio::sync::mpsc::channel(1);
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let engine = Engine::new(&socket, tasks.clone(), stop.clone());
-    tasks.spawn(serve_port(engine, listener, Some(ours.guard().unwrap())));
+    tasks.spawn(serve_port(engine, listener, Some(ours.guard().unwrap()), own));
 
     // Connect like the command line.
     let mut client = ours.dial("127.0.0.1", port).await.unwrap();
     client.write_all(b"ask").await.unwrap();
-    let (mut joined, _) = daemon.accept().await.unwrap();
+    let mut joined = daemon.recv().await.unwrap();
     let mut heard = [0; 3];
     joined.read_exact(&mut heard).await.unwrap();
     assert_eq!(&heard, b"ask");

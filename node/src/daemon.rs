@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use nix::sys::signal::Signal;
+use rswarm_api::caller::TEAM_SOCKET;
 use rswarm_api::events::EventLog;
 use rswarm_build::{Builder, BuilderConfig};
 use rswarm_docker_api::Engine;
@@ -23,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::entrance::Socket;
 use crate::errors::chain;
 use crate::files::{DataDir, make_dir};
 use crate::gateway::{Gateway, Target};
@@ -210,7 +212,8 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     let mut power = signal(SignalKind::from_raw(Signal::SIGPWR as i32))?;
     // Take the last daemon's sockets from netd before the worker starts, because the worker may replace netd.
     let (group, docker) = (daemon.settings.group, &daemon.settings.docker);
-    let docker_sockets = [vec![daemon.settings.run_dir.join("docker.sock")], docker.sockets.clone()].concat();
+    let docker_sockets = ["docker-read.sock", "docker.sock"].map(|name| daemon.settings.run_dir.join(name));
+    let docker_sockets = [&docker_sockets[..], &docker.sockets[..]].concat();
     let launch = Launch::new(&daemon.settings.run_dir, &daemon.exe);
     let open = |path: &Path, last| serve::open_socket((path, group), last);
     let listeners = Arc::new(Listeners::open(launch, &docker_sockets, open).await?);
@@ -225,12 +228,22 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     daemon.tasks.spawn(daemon.volumes.clone().keep(stop.clone()).boxed());
     let api = LocalApi::new(Arc::clone(&daemon));
     daemon.tasks.spawn(api.clone().answer_builds(orders_of_builds, stop.clone()).boxed());
-    serve::local((&socket, group), api, daemon.gateway.clone(), &daemon.tasks, stop.clone())?;
+    // Calls with a token on the first socket need the second one.
+    let team_socket = daemon.settings.run_dir.join(TEAM_SOCKET);
+    serve::local(
+        (&team_socket, group),
+        Socket::Team,
+        api.clone(),
+        daemon.gateway.clone(),
+        &daemon.tasks,
+        stop.clone(),
+    )?;
+    let own = serve::local((&socket, group), Socket::First, api, daemon.gateway.clone(), &daemon.tasks, stop.clone())?;
     let engine = Engine::new(&socket, daemon.tasks.clone(), stop.clone());
     serve::docker(&listeners, &engine, &daemon.tasks)?;
     let (kept, until) = (Arc::clone(&listeners), stop.clone());
     daemon.tasks.spawn(async move { until.run_until_cancelled(kept.keep()).await }.boxed());
-    serve::docker_ports(docker, &engine, &daemon.tasks).await?;
+    serve::docker_ports(docker, &engine, &own, &daemon.tasks).await?;
     daemon.serve_metrics(stop.clone())?;
     // Ignore errors: systemd may not be the init system.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
@@ -265,8 +278,9 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     if tokio::time::timeout(STOP_DEADLINE, ending).await.is_err() {
         tracing::warn!(left = daemon.tasks.len(), "tasks did not end in time");
     }
-    // Remove the socket, because clients would wait on a socket without a server.
+    // Remove the sockets, because clients would wait on a socket without a server.
     let _ = std::fs::remove_file(&socket);
+    let _ = std::fs::remove_file(&team_socket);
     listeners.close(has_work && !host_stops).await;
     Ok(())
 }

@@ -7,8 +7,10 @@ use std::task::{Context, Poll};
 
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
+use rswarm_api::caller::LIMIT_KEY;
 use rswarm_api::tls::Credentials;
 use rswarm_manager::consensus::Consensus;
+use rswarm_types::level::{ACCESS_LEVEL, version_of};
 use rswarm_worker::Worker;
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -17,7 +19,8 @@ use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
 /// Calls that return a stream.
-const STREAMS: [&str; 6] = ["/Logs", "/EdgeLogs", "/WatchService", "/Diagnose", "/Enter", "/Events"];
+const STREAMS: [&str; 8] =
+    ["/Logs", "/EdgeLogs", "/WatchService", "/WatchCluster", "/Diagnose", "/Enter", "/Events", "/ReadAudit"];
 
 /// Current destination of control calls.
 #[derive(Clone)]
@@ -38,14 +41,22 @@ pub struct Elsewhere {
     calls: Channel,
     credentials: Credentials,
     address: SocketAddr,
+    /// Knows the cluster's feature level.
+    worker: Worker,
 }
 
 impl Elsewhere {
-    pub fn new(credentials: &Credentials, address: SocketAddr) -> Self {
-        Self { calls: credentials.channel(address), credentials: credentials.clone(), address }
+    pub fn new(credentials: &Credentials, address: SocketAddr, worker: &Worker) -> Self {
+        Self { calls: credentials.channel(address), credentials: credentials.clone(), address, worker: worker.clone() }
     }
 
     async fn ask(&self, request: http::Request<Body>) -> http::Response<Body> {
+        // An older manager would ignore the token or limit, and give the caller all rights of this node.
+        if request.headers().contains_key(LIMIT_KEY) && self.worker.level() < ACCESS_LEVEL {
+            let version = version_of(ACCESS_LEVEL);
+            let text = format!("tokens and the read-only socket work once all nodes run rswarm {version} or later");
+            return tonic::Status::failed_precondition(text).into_http();
+        }
         let answer = self.channel(request.uri().path()).oneshot(request).await;
         answer.unwrap_or_else(|_| {
             let text = format!("manager {} does not answer; containers keep running", self.address);
@@ -75,7 +86,7 @@ impl Detour {
     fn manager(&self) -> Option<Elsewhere> {
         let other =
             self.worker.connected().filter(|address| *address != self.address && !self.consensus.hears_leader());
-        other.map(|address| Elsewhere::new(&self.credentials, address))
+        other.map(|address| Elsewhere::new(&self.credentials, address, &self.worker))
     }
 }
 
@@ -121,5 +132,19 @@ impl Service<http::Request<Body>> for Gateway {
                 Target::There(manager) => Ok(manager.ask(request).await),
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_call_that_returns_a_stream_gets_its_own_connection() {
+        let (_, api) = include_str!("../../api/proto/control.proto").split_once("service ControlApi {").unwrap();
+        let calls = api.lines().take_while(|line| *line != "}").filter(|line| line.contains("returns (stream "));
+        let names = calls.filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
+        let names: Vec<String> = names.map(|(name, _)| format!("/{name}")).collect();
+        assert!(names.len() == STREAMS.len() && names.iter().all(|name| STREAMS.contains(&name.as_str())), "{names:?}");
     }
 }

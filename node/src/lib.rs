@@ -24,6 +24,7 @@ mod address_change;
 mod admission;
 mod describe;
 mod engine_id;
+mod entrance;
 mod errors;
 mod files;
 mod formats;

@@ -8,24 +8,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::Ipv6V6Only;
 use rswarm_api::grpc::{self, Accepted};
 use rswarm_api::pb::node_api_server::NodeApiServer;
 use rswarm_api::tls::{Credentials, CredentialsError};
 use rswarm_docker_api::Engine;
-use rswarm_docker_api::tcp_listener::{Certificates, CertificatesError, serve_port};
+use rswarm_docker_api::tcp_listener::{Certificates, CertificatesError, OwnClients, serve_port};
 use rswarm_manager::Manager;
 use rswarm_netd::Listeners;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
-use tokio_stream::wrappers::UnixListenerStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::docker_listeners::DockerListeners;
+use crate::entrance::{Entrance, Socket};
 use crate::gateway::Gateway;
 use crate::local::LocalApi;
 
@@ -92,20 +94,21 @@ fn new_socket(path: &Path) -> io::Result<StdListener> {
     StdListener::bind(path)
 }
 
-/// Serves Docker's clients on sockets until the engine stops.
+/// Serves Docker's clients on sockets until the engine stops. The first socket is the read-only one.
 ///
 /// # Errors
 ///
 /// If no descriptors are left.
 pub fn docker(listeners: &Listeners, engine: &Arc<Engine>, tasks: &TaskTracker) -> io::Result<()> {
-    for listener in listeners.copies()? {
+    for (place, listener) in listeners.copies()?.into_iter().enumerate() {
         listener.set_nonblocking(true)?;
-        tasks.spawn(rswarm_docker_api::serve(Arc::clone(engine), UnixListener::from_std(listener)?));
+        let engine = if place == 0 { engine.read_only() } else { Arc::clone(engine) };
+        tasks.spawn(rswarm_docker_api::serve(engine, UnixListener::from_std(listener)?));
     }
     Ok(())
 }
 
-/// Serves Docker's clients on TCP ports until the engine stops.
+/// Serves Docker's clients on TCP ports until the engine stops. Clients of the daemon's own API go to `own`.
 ///
 /// # Errors
 ///
@@ -113,6 +116,7 @@ pub fn docker(listeners: &Listeners, engine: &Arc<Engine>, tasks: &TaskTracker) 
 pub async fn docker_ports(
     listeners: &DockerListeners,
     engine: &Arc<Engine>,
+    own: &OwnClients,
     tasks: &TaskTracker,
 ) -> Result<(), ServeError> {
     let guard = listeners.certificates.as_ref().map(Certificates::guard).transpose()?;
@@ -125,28 +129,31 @@ pub async fn docker_ports(
                 "Docker's API is served without --tlsverify: whoever reaches the port is as good as root on this machine"
             ),
         }
-        tasks.spawn(serve_port(Arc::clone(engine), listener, guard.clone()));
+        tasks.spawn(serve_port(Arc::clone(engine), listener, guard.clone(), own.clone()));
     }
     Ok(())
 }
 
-/// Serves the local socket until `stop` is cancelled.
+/// Serves a local socket until `stop` is cancelled. Returns a sender for further connections, which get the same service.
 ///
 /// # Errors
 ///
 /// If the socket cannot be created.
 pub fn local(
     place: Place<'_>,
+    socket: Socket,
     api: LocalApi,
     gateway: Gateway,
     tasks: &TaskTracker,
     stop: CancellationToken,
-) -> Result<(), ServeError> {
+) -> Result<OwnClients, ServeError> {
     let listener = bind_unix(place).map_err(|source| ServeError::Unix { path: place.0.to_owned(), source })?;
     let api = NodeApiServer::new(api).max_decoding_message_size(4 << 20).max_encoding_message_size(usize::MAX);
+    let (own, remote) = mpsc::channel::<Box<dyn Accepted>>(1);
     let incoming = UnixListenerStream::new(listener).map_ok(|stream| Box::new(stream) as Box<dyn Accepted>);
-    let server =
-        grpc::serve(Server::builder(), Routes::new(api).add_service(gateway), Box::pin(incoming), stop.clone());
+    let incoming = futures::stream::select(incoming, ReceiverStream::new(remote).map(Ok));
+    let routes = Routes::new(Entrance::new(api, socket)).add_service(Entrance::new(gateway, socket));
+    let server = grpc::serve(Server::builder(), routes, Box::pin(incoming), stop.clone());
     let shown = place.0.display().to_string();
     tasks.spawn(
         async move {
@@ -156,7 +163,7 @@ pub fn local(
         }
         .boxed(),
     );
-    Ok(())
+    Ok(own)
 }
 
 /// Returns the server's result, or `None` if calls are still running too long after `stop` was cancelled.

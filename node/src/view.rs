@@ -131,7 +131,9 @@ impl View {
                 };
                 Target::Here(manager.control(), Some(Arc::new(detour)))
             }
-            (Route::There(address), Some(member)) => Target::There(Elsewhere::new(&member.credentials, *address)),
+            (Route::There(address), Some(member)) => {
+                Target::There(Elsewhere::new(&member.credentials, *address, &member.worker))
+            }
             (Route::Nowhere(why), _) => Target::Nowhere(why.clone()),
             _ => Target::Nowhere(NOT_IN_A_SWARM.into()),
         }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use ipnet::IpNet;
 use rswarm_types::NodeId;
@@ -39,6 +39,8 @@ pub struct Shared {
     pub managers: watch::Sender<Vec<SocketAddr>>,
     /// Networks of the cluster and their subnets in the latest orders; written by the agent.
     pub networks: watch::Sender<Vec<(String, Vec<IpNet>)>>,
+    /// Feature level of the cluster in the latest orders; written by the agent.
+    pub level: AtomicU32,
     /// Written by the session.
     pub news: watch::Sender<News>,
     /// Written by the agent. Callers that wait for a container set marks.
@@ -70,6 +72,7 @@ impl Shared {
             description: watch::Sender::new(description),
             managers: watch::Sender::new(managers),
             networks: watch::Sender::default(),
+            level: AtomicU32::new(0),
             news: watch::Sender::new(News::default()),
             board: Arc::default(),
             checks: Checks::default(),

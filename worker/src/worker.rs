@@ -176,6 +176,11 @@ impl Worker {
         self.inner.shared.networks.borrow().clone()
     }
 
+    /// Returns the cluster's feature level, or 0 if it is unknown or below 3.
+    pub fn level(&self) -> u32 {
+        self.inner.shared.level.load(Ordering::Relaxed)
+    }
+
     /// Returns whether another node is dead according to gossip, or `None` if gossip does not know.
     pub fn is_dead(&self, node: NodeId) -> Option<bool> {
         self.inner.host.is_dead(node)

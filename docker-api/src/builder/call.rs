@@ -1,7 +1,6 @@
 //! Runs a build on the daemon, and answers the daemon's requests for things that only the client has.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -11,7 +10,6 @@ use rswarm_api::pb::build_input::Input;
 use rswarm_api::pb::build_output::Output;
 use rswarm_api::pb::channel_message::{Message, Nothing};
 use rswarm_api::pb::open_channel::Wants;
-use rswarm_client::{Daemon, socket_channel};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,6 +20,7 @@ use super::grpc::{self, Messages};
 use super::messages::Data;
 use super::session::{Session, metadata};
 use super::{content, folder};
+use crate::caller::Socket;
 
 /// Maximum amount of data in a message to the daemon in bytes, well below its limit of 1 MiB.
 pub const PART_BYTES: usize = 256 << 10;
@@ -117,13 +116,13 @@ pub fn failure(status: Status) -> pb::BuildFailure {
 
 /// Runs a build. Dropping the future cancels it.
 pub async fn run(
-    socket: &Path,
+    socket: &Socket,
     request: pb::BuildRequest,
     client: Client,
     events: &Events,
 ) -> Result<pb::BuildResult, pb::BuildFailure> {
     // On a shared connection, a client that does not read its progress would block other requests.
-    let daemon = Daemon::new(socket_channel(socket));
+    let daemon = socket.connect();
     let (sender, inputs) = mpsc::channel(QUEUE_LENGTH);
     let first = pb::BuildInput { input: Some(Input::Request(request)) };
     let inputs = stream::iter([first]).chain(ReceiverStream::new(inputs));

@@ -4,7 +4,6 @@
 //! has the options, and runs the build. `LLBBridge/Return` reports the outcome, with which the first call ends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::Engine as _;
@@ -30,12 +29,13 @@ use super::messages::{
 };
 use super::progress::{self, Trace};
 use super::registry::{Registered, Registry};
+use crate::caller::Socket;
 
 /// The builds of one connection.
 pub struct Solver {
     pub daemon: Daemon,
     pub builds: Arc<Builds>,
-    socket: PathBuf,
+    socket: Socket,
     jobs: Registry<Arc<Job>>,
     /// Progress that no `Control/Status` call has asked for yet. That call may arrive after a short build has ended.
     unread: Registry<Unread>,
@@ -66,7 +66,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Solver {
-    pub fn new(daemon: Daemon, builds: Arc<Builds>, socket: PathBuf) -> Self {
+    pub fn new(daemon: Daemon, builds: Arc<Builds>, socket: Socket) -> Self {
         Self { daemon, builds, socket, jobs: Registry::default(), unread: Registry::default(), state: Mutex::default() }
     }
 

@@ -10,6 +10,7 @@ use rswarm_api::pb::EnterFailure;
 use rswarm_api::pb::enter_message::{End, Message, Nothing};
 use rswarm_api::pb::enter_order::What;
 use rswarm_client::{Daemon, Keys, message, new_request_id};
+use rswarm_types::access::AccessRole;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::oneshot;
@@ -26,6 +27,9 @@ use crate::json::{Json, Object};
 use crate::request::{Request, typed};
 use crate::server::Engine;
 use crate::sessions::Exec;
+
+/// Maximum size of a token's command with its variables. The command stays in memory after it has ended.
+const TOKEN_EXEC_BYTES_MAX: usize = 256 << 10;
 
 /// The connection to the client, which is available after the client has read the response.
 struct Client {
@@ -225,6 +229,10 @@ pub async fn create_exec(engine: &Engine, mut asked: Request, name: &str) -> Res
     let given: bollard_stubs::models::ExecConfig = asked.object().await?;
     let details = started_details(engine, name).await?;
     let (container, _) = facts(&details);
+    // The manager decides when the command starts, but Docker's client does not show the reason for a refusal then.
+    if engine.token.as_ref().is_some_and(|rights| rights.grants.iter().all(|grant| grant.role < AccessRole::Deployer)) {
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "running a command in a container needs the role deployer"));
+    }
     if details.state != "running" {
         let text = if details.state == "paused" { "paused, unpause the container before exec" } else { "not running" };
         return Err(ApiError::conflict(format!("Container {} is {text}", container_id(&container))));
@@ -257,6 +265,10 @@ pub async fn create_exec(engine: &Engine, mut asked: Request, name: &str) -> Res
     };
     let (stdout, stderr) = (given.attach_stdout.unwrap_or_default(), given.attach_stderr.unwrap_or_default());
     let keys = given.detach_keys.unwrap_or_default();
+    if engine.token.is_some() && prost::Message::encoded_len(&order) + keys.len() > TOKEN_EXEC_BYTES_MAX {
+        let text = format!("the command is too long: with a token, it may have up to {TOKEN_EXEC_BYTES_MAX} bytes");
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+    }
     if let Err(wrong) = Keys::read(Some(&keys)) {
         return Err(ApiError::invalid(format!("invalid detach keys {wrong}")));
     }

@@ -1,11 +1,12 @@
 //! Handles `/containers`, for the containers of this node.
 
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use http::StatusCode;
 use rswarm_api::pb::run_progress::Progress;
-use rswarm_api::{Reason, pb};
+use rswarm_api::{Reason, Wire, pb};
 use rswarm_client::reference;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::host_access::HostAccess;
@@ -13,6 +14,9 @@ use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::signal;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceSpec;
+use rswarm_types::standalone::Standalone;
+use rswarm_types::task::Task;
+use rswarm_types::task_state::TaskState;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -52,8 +56,36 @@ fn name_taken(refused: ApiError) -> ApiError {
     ))
 }
 
-/// Returns the node's details of a container.
+/// Returns the details of a container. Clients with a token also find the tasks on other nodes, because they
+/// cannot choose the node that answers them.
 pub async fn details(engine: &Engine, name: &str) -> Result<pb::ContainerDetails, ApiError> {
+    match details_here(engine, name).await {
+        Err(refused) if refused.code == StatusCode::NOT_FOUND && engine.token.is_some() => {
+            let task = reference(name.trim_start_matches('/'));
+            let found = engine.daemon.read(task, |mut c, r| async move { c.get_task(r).await }).await;
+            let task: Task = Wire::from_pb(found.map_err(|status| missing(name, status))?)?;
+            task.node.map(|_| task_details(&task)).ok_or(refused)
+        }
+        found => found,
+    }
+}
+
+/// Describes the container of a task with what the managers know about it.
+fn task_details(task: &Task) -> pb::ContainerDetails {
+    let spec = Arc::new(ServiceSpec { name: task.name(), ..ServiceSpec::clone(&task.spec) });
+    let image = spec.task.container.image.clone();
+    let record = Standalone { id: task.id, spec, image, created: task.meta.created_at, ..Standalone::default() };
+    let (state, pid) = match task.status.state {
+        TaskState::Running => ("running", task.status.pid),
+        state if state < TaskState::Running => ("created", 0),
+        _ => ("exited", 0),
+    };
+    let (record, health) = (Some(record.to_pb()), "none".to_owned());
+    pb::ContainerDetails { record, state: state.to_owned(), pid, health, ..Default::default() }
+}
+
+/// Returns the details of a container on this node.
+pub async fn details_here(engine: &Engine, name: &str) -> Result<pb::ContainerDetails, ApiError> {
     let name = name.trim_start_matches('/');
     let found = engine.daemon.node(reference(name), |mut c, r| async move { c.inspect_container(r).await }).await;
     found.map_err(|status| missing(name, status))
@@ -185,11 +217,11 @@ pub async fn create(engine: &Engine, mut asked: Request) -> Result<Response, Api
         publish_all(engine, &mut spec, &host).await?;
     }
     let request = pb::RunContainerRequest {
-        spec: Some(rswarm_api::Wire::to_pb(&spec)),
-        restart: Some(rswarm_api::Wire::to_pb(&restart)),
+        spec: Some(Wire::to_pb(&spec)),
+        restart: Some(Wire::to_pb(&restart)),
         auto_remove,
         is_only_made: true,
-        host: rswarm_api::Wire::to_pb(&host),
+        host: Wire::to_pb(&host),
         ..Default::default()
     };
     let made = engine.daemon.node(request, |mut c, r| async move { c.run_container(r).await }).await;

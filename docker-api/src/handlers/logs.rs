@@ -12,7 +12,7 @@ use rswarm_types::task::Task;
 use rswarm_types::{NodeId, ServiceId, TaskId};
 use tonic::{Status, Streaming};
 
-use super::containers::{details, facts};
+use super::containers::{details_here, facts};
 use super::events::at;
 use super::services::named;
 use crate::answer::{ApiError, BoxError, Response, stream as streamed};
@@ -236,7 +236,13 @@ async fn of_cluster(
 /// Returns the log of a container on this node. For a slot of a service, such as `web.1`, this is the log of the task that
 /// runs there now, even if it has moved to another node.
 pub async fn container(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
-    let details = details(engine, name).await?;
+    let details = match details_here(engine, name).await {
+        // A client with a token also finds the tasks on other nodes.
+        Err(refused) if refused.code == http::StatusCode::NOT_FOUND && engine.token.is_some() => {
+            return task(engine, asked, name.trim_start_matches('/')).await;
+        }
+        found => found?,
+    };
     if let Some(successor) = engine.daemon.successor(name, &details).await {
         return task(engine, asked, &successor.to_string()).await;
     }

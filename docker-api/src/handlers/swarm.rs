@@ -7,6 +7,7 @@ use bollard_stubs::models::{SwarmInitRequest, SwarmJoinRequest, SwarmSpec, Swarm
 use http::StatusCode;
 use rswarm_api::{Reason, Wire, pb};
 use rswarm_types::NodeId;
+use rswarm_types::access::Rights;
 use rswarm_types::cluster::Cluster;
 use rswarm_types::spec::{Availability, Role};
 use serde_json::Value;
@@ -43,7 +44,11 @@ async fn cluster(engine: &Engine) -> Result<Cluster, ApiError> {
 
 pub async fn inspect(engine: &Engine) -> Result<Response, ApiError> {
     let cluster = cluster(engine).await?;
-    let tokens = engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.get_tokens(r).await }).await?;
+    // Other roles see the settings, but must not add nodes.
+    let tokens = match engine.token.as_ref().is_none_or(Rights::is_admin) {
+        true => engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.get_tokens(r).await }).await?,
+        false => pb::JoinTokens::default(),
+    };
     let tokens = Object::new().with("Worker", tokens.worker).with("Manager", tokens.manager);
     Ok(ok(docker_json::cluster(&cluster).with("JoinTokens", tokens)))
 }

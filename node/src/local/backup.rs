@@ -1,11 +1,20 @@
 //! Transfers backups to and from the command line, which encrypts them because they contain the cluster's secrets.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use rswarm_api::{Wire, pb, status};
-use rswarm_types::spec::ClusterSpec;
+use rswarm_types::RequestId;
+use rswarm_types::access::audit::Note;
+use rswarm_types::command::{Body, Caller};
+use rswarm_types::level::ACCESS_LEVEL;
+use rswarm_types::spec::{ClusterSpec, Role};
+use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
+use super::visitor::Visitor;
 use super::{LocalApi, refused};
 use crate::address;
 use crate::membership::requests::Order;
@@ -16,17 +25,48 @@ use crate::recovery::target::{Fetched, fetch};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum size of a backup. Real ones are much smaller, because managers keep the state in memory.
 const RECORDS_BYTES_MAX: usize = 4 << 30;
+/// Maximum time to write a backup's entry to the audit log.
+const NOTE_MAX: Duration = Duration::from_secs(3);
 
 pub(super) type BackupStream = BoxStream<'static, Result<pb::BackupPart, Status>>;
 
 impl LocalApi {
-    pub(super) async fn save_backup(&self, _: pb::Empty) -> Result<BackupStream, Status> {
+    pub(super) async fn save_backup(&self, visitor: &Visitor, _: pb::Empty) -> Result<BackupStream, Status> {
         use pb::backup_part::Part;
+        visitor.admit("save_backup", &[])?;
+        match self.note_backup(visitor).await {
+            Ok(()) => {}
+            Err(why) if visitor.team.is_some() => {
+                return Err(Status::unavailable(format!("a token needs the audit log to save a backup: {why}")));
+            }
+            // Without a majority, a backup is especially important.
+            Err(why) => tracing::warn!(why, "a backup is missing from the audit log"),
+        }
         let (manifest, records) = self.daemon.backup().await.map_err(|e| refused(&e))?;
         let chunks = records.chunks(CHUNK_BYTES).map(|chunk| Part::Records(chunk.to_vec().into()));
         let parts = std::iter::once(Part::Manifest(manifest)).chain(chunks);
         let parts: Vec<_> = parts.map(|part| Ok(pb::BackupPart { part: Some(part) })).collect();
         Ok(stream::iter(parts).boxed())
+    }
+
+    /// Writes to the audit log that a caller reads all secrets of the cluster.
+    async fn note_backup(&self, visitor: &Visitor) -> Result<(), String> {
+        let view = self.daemon.membership.view();
+        let (Some(member), Some(manager)) = (&view.member, view.manager()) else { return Ok(()) };
+        let consensus = &manager.core().consensus;
+        if visitor.team.is_none() && consensus.local().state.level() < ACCESS_LEVEL {
+            return Ok(());
+        }
+        if !consensus.hears_leader() {
+            return Err("the cluster has no leader".to_owned());
+        }
+        let body = Body::Note(Box::new(Note { action: "cluster.backup".into(), ..Note::default() }));
+        let caller = Caller { node: member.identity().node, role: Role::Manager };
+        let author = Some(Arc::new(visitor.author.clone()));
+        match timeout(NOTE_MAX, consensus.propose_asked(body, RequestId::default(), caller, None, author)).await {
+            Ok(written) => written.map(drop).map_err(|error| error.to_string()),
+            Err(_) => Err("the leader does not answer".to_owned()),
+        }
     }
 
     pub(super) async fn restore_backup(&self, mut parts: Streaming<pb::RestorePart>) -> Result<pb::InitReply, Status> {

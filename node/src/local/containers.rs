@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::visitor::Visitor;
 use super::{LocalApi, NS_PER_MS, names};
 use crate::errors::chain;
 
@@ -35,7 +36,7 @@ const NAME_TRIES: usize = 8;
 pub(super) type RunStream = BoxStream<'static, Result<pb::RunProgress, Status>>;
 pub(super) type LogStream = BoxStream<'static, Result<pb::StreamData, Status>>;
 
-fn refused(error: &CallError) -> Status {
+pub(super) fn refused(error: &CallError) -> Status {
     let text = error.to_string();
     match error {
         CallError::NotFound(_) => Status::not_found(text),
@@ -91,7 +92,7 @@ impl LocalApi {
     }
 
     /// Like [`Self::container`], but for calls that only read. These accept the name of a slot on every node.
-    async fn shown(&self, name: &str) -> Result<(Worker, TaskId), Status> {
+    pub(super) async fn shown(&self, name: &str) -> Result<(Worker, TaskId), Status> {
         let worker = self.worker().await?;
         let id = worker.find_shown(name).await.map_err(|error| refused(&error))?;
         Ok((worker, id))
@@ -104,7 +105,18 @@ impl LocalApi {
         Ok((worker, id))
     }
 
-    pub(super) async fn run_new(&self, request: pb::RunContainerRequest) -> Result<RunStream, Status> {
+    pub(super) async fn run_for(
+        &self,
+        visitor: &Visitor,
+        request: pb::RunContainerRequest,
+    ) -> Result<RunStream, Status> {
+        let name = request.spec.as_ref().map_or("", |spec| spec.name.as_str());
+        let container = request.spec.as_ref().and_then(|spec| spec.task.as_ref()?.container.as_ref());
+        visitor.admit("run_container", &[container.map_or("", |container| container.image.as_str()), name])?;
+        Ok(visitor.while_permitted(self.run_new(request).await?))
+    }
+
+    async fn run_new(&self, request: pb::RunContainerRequest) -> Result<RunStream, Status> {
         let worker = self.worker().await?;
         let record = self.record(&worker, &request).await?;
         let id = record.id;

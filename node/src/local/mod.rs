@@ -14,7 +14,9 @@ mod made_images;
 mod mounts;
 mod names;
 mod networks;
+mod roles;
 mod service;
+mod visitor;
 mod volumes;
 
 use std::sync::Arc;

@@ -63,6 +63,7 @@ impl Agent {
         let shared = orders.networks.iter().filter(|network| !network.driver.is_local());
         let subnets = |network: &AssignedNetwork| network.blocks.iter().map(|block| block.subnet).collect();
         self.shared.networks.send_replace(shared.map(|n| (n.name.clone(), subnets(n))).collect());
+        self.shared.level.store(orders.node.level, std::sync::atomic::Ordering::Relaxed);
         self.orders = Some(Arc::new(orders));
         self.merge_anew();
         self.table();
