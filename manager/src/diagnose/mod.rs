@@ -6,6 +6,7 @@ mod fast_path;
 mod images;
 mod node;
 mod paths;
+mod sockets;
 mod subnets;
 #[cfg(test)]
 mod tests;
@@ -203,6 +204,7 @@ pub fn diagnose(observed: &Observed) -> Diagnosis {
     node::judge(observed, &mut diagnosis);
     subnets::judge(observed, &mut diagnosis);
     images::judge(observed, &mut diagnosis);
+    sockets::judge(observed, &mut diagnosis);
     domains::judge(observed, &mut diagnosis);
     let volumes = if observed.volumes.is_empty() { "none is managed" } else { observed.volumes.as_str() };
     diagnosis.summaries.insert(Check::Volumes, volumes.to_owned());
