@@ -3,6 +3,7 @@
 //! [`Daemon`] calls the node or the cluster, and [`ContainerStream`] connects to a container. The public modules
 //! contain the words and decisions that commands and the dashboard's pages share.
 
+mod behalf;
 mod build_cache;
 mod connection;
 mod container;
@@ -13,6 +14,7 @@ mod keys;
 mod retry;
 mod slot;
 mod subnets;
+pub mod token;
 
 pub mod deploy;
 pub mod diff;
@@ -29,6 +31,7 @@ pub mod view;
 pub mod visible;
 pub mod volume;
 
+pub use behalf::Behalf;
 pub use build_cache::{add_cache_export, add_cache_import};
 pub use connection::{channel, socket_channel};
 pub use container::{ContainerStream, INPUT_BYTES, message};

@@ -25,6 +25,7 @@ mod admission;
 mod dashboard;
 mod describe;
 mod engine_id;
+mod entrance;
 mod errors;
 mod files;
 mod formats;
