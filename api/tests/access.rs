@@ -7,8 +7,10 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::access::allowance::{Allowance, Allowed};
 use rswarm_types::access::audit::{AuditEntry, Author, AuthorKind, FieldChange, Note};
 use rswarm_types::access::{AccessChange, Grant, Holder, Subject, SubjectKind, Token};
-use rswarm_types::command::{Body, Record};
-use rswarm_types::{TimestampMs, TokenId};
+use rswarm_types::command::{Body, NetworkSpecWithId, Record};
+use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin};
+use rswarm_types::service::RegistryAuth;
+use rswarm_types::{NetworkId, TimestampMs, TokenId};
 
 fn check<T: Wire + PartialEq + std::fmt::Debug>(value: &T)
 where
@@ -96,6 +98,25 @@ fn an_entry_of_every_kind_of_caller_survives() {
             count: 4,
         })));
     }
+}
+
+#[test]
+fn an_entry_of_a_stacks_history_survives() {
+    check(&Record::Deploy(Box::new(Deploy {
+        stack: "shop".into(),
+        number: 4,
+        index: 90,
+        started: TimestampMs(5),
+        at: TimestampMs(6),
+        author: "ann".into(),
+        origin: Origin::Rollback,
+        restores: 2,
+        state: DeployState::RolledBack,
+        reason: "why".into(),
+        services: vec![DeployedService { spec: Default::default(), auth: RegistryAuth("login".into()) }],
+        networks: vec![NetworkSpecWithId { id: NetworkId(7), spec: Default::default() }],
+        changes: vec![FieldChange { field: "Image".into(), ..FieldChange::default() }],
+    })));
 }
 
 #[test]

@@ -386,8 +386,11 @@ fn commands_survive() {
             services: vec![StackService { id: ServiceId(2), spec, auth }],
             prune: true,
             basis: "0f".into(),
+            rolls_back_on_failure: true,
             volumes: vec![Default::default()],
         })),
+        Body::RollBackStack(rswarm_types::history::StackRollback { name: "s".into(), to: 3, basis: "0f".into() }),
+        Body::EndDeploy { stack: "s".into(), number: 4, index: 9, failure: "why".into() },
         Body::CreatePayload(Box::new(new_payload())),
         Body::UpdatePayload {
             id: PayloadId(1),

@@ -39,6 +39,7 @@ enum Table {
     Tokens = 18,
     Allowances = 19,
     Audit = 20,
+    Deploys = 24,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -87,6 +88,7 @@ impl State {
             let spec = || self.hash_of_spec(row.record.service, &row.record.spec);
             sum.add(row.hash.get_or_init(|| hash_row(Table::Tasks, &WithSpec(&*row.record, &spec()))));
         }
+        sum.add_rows(Table::Deploys, self.deploys.values());
         sum.add_rows(Table::Restarts, self.restarts.values());
         sum.add_rows(Table::Requests, self.requests.values());
         sum.add_rows(Table::Retired, self.retired.values());

@@ -8,6 +8,7 @@ mod state;
 mod find;
 
 mod basis;
+mod history;
 
 mod home;
 

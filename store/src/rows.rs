@@ -9,6 +9,7 @@ use rswarm_types::access::{Subject, SubjectKind, Token};
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
 use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
+use rswarm_types::history::Deploy;
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
 use rswarm_types::payload::Payload;
@@ -180,6 +181,17 @@ impl State {
     pub(crate) fn remove_service(&mut self, id: ServiceId) {
         let old = self.services.remove(&id);
         self.indexes.replace_service(old.as_ref().map(|r| &*r.record), None);
+    }
+
+    pub(crate) fn put_deploy(&mut self, deploy: Deploy) {
+        self.deploys.insert((deploy.stack.clone(), deploy.number), Row::new(deploy));
+    }
+
+    pub(crate) fn remove_deploy(&mut self, stack: &str, number: u64) {
+        let Some(row) = self.deploys.remove(&(stack.to_owned(), number)) else { return };
+        for file in row.record.specs().flat_map(|spec| &spec.task.container.files) {
+            self.indexes.outdated.insert(file.id);
+        }
     }
 
     pub(crate) fn put_task(&mut self, task: Task) {

@@ -35,6 +35,7 @@ impl State {
         let payloads = self.payloads().map(|p| Record::Payload(Box::new(p.as_ref().clone())));
         let services = self.services().map(|s| Record::Service(Box::new(s.as_ref().clone())));
         let tasks = self.tasks().map(|t| Record::Task(Box::new(t.as_ref().clone())));
+        let deploys = self.deploys().map(|d| Record::Deploy(Box::new(d.as_ref().clone())));
         let restarts = self.restarts.values().map(|r| Record::Restarts(Box::new(r.record.as_ref().clone())));
         let requests = self.requests.values().map(|r| Record::Request(Box::new(r.record.as_ref().clone())));
         let retired = self.retired.values().map(|r| Record::Retired(*r.record));
@@ -48,6 +49,7 @@ impl State {
         let allowances = self.allowances().map(|a| Record::Allowance(Box::new(a.as_ref().clone())));
         let audit = self.audit_log().map(|e| Record::Audit(Box::new(e.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
+            .chain(deploys)
             .chain(restarts)
             .chain(requests)
             .chain(retired)
@@ -91,6 +93,11 @@ impl State {
                 Record::Service(service) => {
                     once(!state.services.contains_key(&service.id), || format!("service {}", service.id))?;
                     state.put_service(*service);
+                }
+                Record::Deploy(deploy) => {
+                    let (stack, number) = (&deploy.stack, deploy.number);
+                    once(state.deploy(stack, number).is_none(), || format!("deploy {number} of stack {stack}"))?;
+                    state.put_deploy(*deploy);
                 }
                 Record::Task(mut task) => {
                     once(!state.tasks.contains_key(&task.id), || format!("task {}", task.id))?;

@@ -10,6 +10,7 @@ use rswarm_types::access::{Subject, SubjectKind, Token};
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
 use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
+use rswarm_types::history::Deploy;
 use rswarm_types::limits::{FEATURE_LEVEL, NODE_NUMBER_REST_MS};
 use rswarm_types::network::{Addresses, Network};
 use rswarm_types::node::Node;
@@ -31,6 +32,8 @@ pub struct State {
     pub(crate) networks: OrdMap<NetworkId, Row<Network>>,
     pub(crate) payloads: OrdMap<PayloadId, Row<Payload>>,
     pub(crate) services: OrdMap<ServiceId, Row<Service>>,
+    /// The history of stacks, by stack and number.
+    pub(crate) deploys: OrdMap<(String, u64), Row<Deploy>>,
     pub(crate) tasks: OrdMap<TaskId, Row<Task>>,
     pub(crate) restarts: OrdMap<(ServiceId, Slot), Row<RestartHistory>>,
     pub(crate) requests: OrdMap<(NodeId, RequestId), Row<RequestRecord>>,

@@ -181,6 +181,7 @@ fn body(state: &State, step: &Step) -> Body {
             payloads: vec![],
             name: "st".into(),
             basis: String::new(),
+            rolls_back_on_failure: false,
             networks: vec![],
             services: [a, b]
                 .map(|n| {

@@ -12,6 +12,7 @@ use rswarm_types::access::audit::{Author, AuthorKind, Note};
 use rswarm_types::access::{AccessChange, Holder, Token};
 use rswarm_types::command::{Answer, Body, NetworkSpecWithId, NewPayload, StackChange, StackService};
 use rswarm_types::edge::domain;
+use rswarm_types::history::StackRollback;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::spec::{
@@ -346,6 +347,29 @@ fn a_secret_that_others_use_cannot_be_changed() {
     cell.service(51, agent);
     let body = change(&cell, "shop");
     denied(&mut cell, body, "in use outside the stack");
+}
+
+#[test]
+fn no_rollback_of_a_stack_gives_a_deployer_what_an_admin_has_taken_away() {
+    let mut cell = cluster();
+    let roll_back = |name: &str, to| Body::RollBackStack(StackRollback { name: name.into(), to, basis: String::new() });
+    let with_image = |image: &str| stack(web(|spec| spec.task.container.image = pinned(image)));
+    cell.run(deploy(stack(web(bind_root)))).unwrap();
+    cell.run(deploy(StackChange { rolls_back_on_failure: true, ..with_image("web:2") })).unwrap();
+    denied(&mut cell, deploy(with_image("web:3")), "service shop_web of deploy 1, which a failed deploy restores");
+    let index = cell.state.deploy("shop", 2).unwrap().index;
+    let succeeded = Body::EndDeploy { stack: "shop".into(), number: 2, index, failure: String::new() };
+    denied(&mut cell, succeeded.clone(), "needs the role admin");
+    cell.run(succeeded).unwrap();
+
+    passes(&mut cell, deploy(with_image("web:3")));
+    denied(&mut cell, roll_back("shop", 1), "--bind");
+    let other = add_token(&mut cell, 2, "deployer:blog");
+    assert!(matches!(run_as(&mut cell, other, roll_back("shop", 2)), Err(Refusal::Denied(_))));
+    passes(&mut cell, roll_back("shop", 2));
+    let entry = cell.state.audit_log().next_back().unwrap();
+    assert_eq!((entry.note.action.as_str(), entry.changes[0].after.as_str()), ("stack.rollback", "2"));
+    assert_eq!(cell.state.deploy("shop", 4).unwrap().author, "ci");
 }
 
 #[test]

@@ -257,6 +257,7 @@ fn stack(services: &[(u128, ServiceSpec)], prune: bool) -> Body {
         payloads: vec![],
         name: "shop".into(),
         basis: String::new(),
+        rolls_back_on_failure: false,
         networks: vec![NetworkSpecWithId { id: NetworkId(30), spec: network }],
         services: services
             .iter()

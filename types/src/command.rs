@@ -9,6 +9,7 @@ use crate::access::audit::{AuditEntry, Author, Note};
 use crate::access::{AccessChange, Subject, Token};
 use crate::cluster::{Cluster, GossipKey, JoinTokens, RootCa, UnlockKey};
 use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
+use crate::history::{Deploy, StackRollback};
 use crate::id::{MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
 use crate::network::Network;
 use crate::node::{Node, NodeDescription, NodeState};
@@ -195,6 +196,16 @@ pub enum Body {
     RemoveStack {
         name: String,
     },
+    /// Restores an entry of a stack's history. If one part is refused, nothing changes.
+    RollBackStack(StackRollback),
+    /// The leader's verdict on a deploy with `--rollback-on-failure`, which has this number and log index. `failure` is
+    /// empty after a success. Ignored if the deploy is no longer watched.
+    EndDeploy {
+        stack: String,
+        number: u64,
+        index: u64,
+        failure: String,
+    },
 
     /// Decisions of the reconcilers. Each change contains the version of the object that it is based on. Outdated
     /// changes are ignored, and the others are applied.
@@ -253,6 +264,8 @@ pub struct StackChange {
     /// Checksum of the stack when the user saw the plan. The deploy is refused if the stack has changed since. Empty:
     /// no check.
     pub basis: String,
+    /// The leader watches the deploy, and rolls the stack back if it fails.
+    pub rolls_back_on_failure: bool,
 }
 
 /// Service in a [`StackChange`].
@@ -405,6 +418,7 @@ pub enum Record {
     Network(Box<Network>),
     Payload(Box<Payload>),
     Service(Box<Service>),
+    Deploy(Box<Deploy>),
     Task(Box<Task>),
     Restarts(Box<RestartHistory>),
     Request(Box<RequestRecord>),

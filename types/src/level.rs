@@ -97,6 +97,9 @@ pub const HEALING_LEVEL: u32 = 4;
 /// Level from which volumes can be managed, and a drain takes them along.
 pub const VOLUMES_LEVEL: u32 = 4;
 
+/// Level from which stacks have a history, and can be rolled back.
+pub const HISTORY_LEVEL: u32 = 4;
+
 /// Level from which a deploy can depend on the state that its plan saw.
 pub const BASIS_LEVEL: u32 = 4;
 
@@ -196,6 +199,7 @@ impl Body {
                 2
             }
             Self::DeployStack(stack) => stack.needs_level(),
+            Self::RollBackStack(_) | Self::EndDeploy { .. } => HISTORY_LEVEL,
             Self::UpdatePayload { is_deploy: true, .. } => KEPT_PAYLOADS_LEVEL,
             Self::CreatePayload(_) | Self::UpdatePayload { .. } | Self::RemovePayload { .. } => 2,
             Self::ChangeRoot { .. } | Self::AdoptRoot { .. } => 2,
@@ -218,6 +222,7 @@ impl StackChange {
     pub fn needs_level(&self) -> u32 {
         let of_others = match self.payloads.is_empty() {
             _ if !self.basis.is_empty() => BASIS_LEVEL,
+            _ if self.rolls_back_on_failure => HISTORY_LEVEL,
             _ if !self.volumes.is_empty() => VOLUMES_LEVEL,
             _ if self.networks.iter().any(|network| !network.spec.ipam.options.is_empty()) => 4,
             _ if self.networks.iter().any(|network| network.spec.is_clusterwide) => 3,

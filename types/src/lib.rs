@@ -13,6 +13,7 @@ pub mod spec;
 
 pub mod access;
 pub mod cluster;
+pub mod history;
 pub mod network;
 pub mod node;
 pub mod payload;

@@ -127,6 +127,16 @@ pub const AUDIT_REPEAT_MS: u64 = 60_000;
 
 /// Maximum number of earlier specs kept per service for `rollback`.
 pub const REVISIONS_KEPT: usize = 10;
+/// Number of deploys and rollbacks in the history of a stack.
+pub const DEPLOYS_KEPT: usize = 10;
+/// Maximum size of the services in one entry of a stack's history, in bytes. Each entry is one snapshot record.
+pub const DEPLOY_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of a stack's history, in bytes. Every snapshot and backup contains it.
+pub const STACK_HISTORY_BYTES_MAX: usize = 3 * DEPLOY_BYTES_MAX;
+/// Number of restarts in one slot after which a service of a watched deploy counts as failing.
+pub const DEPLOY_RESTARTS_MAX: u64 = 3;
+/// Time without progress after which a watched deploy has failed, in milliseconds. It allows for large images.
+pub const DEPLOY_DEADLINE_MS: u64 = 600_000;
 /// Number of finished tasks kept per slot (Swarm's default).
 pub const TASK_HISTORY_LIMIT: i64 = 5;
 /// Number of failures of one service on one node within [`FAULT_WINDOW_MS`] after which the scheduler uses that node
@@ -205,6 +215,10 @@ const _: () = assert!(CONFIG_BYTES_MAX < BATCH_BYTES_MAX);
 /// Maximum number of versions of one secret or config. Old versions are kept while services use them, and all versions
 /// are in one snapshot record.
 pub const PAYLOAD_VERSIONS_MAX: usize = 10;
+/// Like [`PAYLOAD_VERSIONS_MAX`], together with the versions that only the history of a stack names. A snapshot record
+/// holds 16 MiB.
+pub const PAYLOAD_VERSIONS_KEPT: usize = 15;
+const _: () = assert!(DEPLOYS_KEPT < PAYLOAD_VERSIONS_KEPT && PAYLOAD_VERSIONS_KEPT * CONFIG_BYTES_MAX < (15 << 20));
 /// Maximum number of routes that a node reports. Routers with more of them still work, but new networks may overlap
 /// with their smallest subnets.
 pub const HOST_ROUTES_MAX: usize = 256;

@@ -16,7 +16,9 @@ wire_struct!(Caller => pb::Caller { node, role });
 wire_struct!(Command => pb::Command { at, wall, request, needs_level, asked, author; caller, body });
 wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
-wire_struct!(StackChange => pb::StackChange { name, networks, payloads, services, prune, volumes, basis });
+wire_struct!(StackChange => pb::StackChange {
+    name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure
+});
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of; slot
 });
@@ -146,6 +148,13 @@ impl Wire for Body {
             Self::RemoveService { id } => Pb::RemoveService(m::RemoveService { id: id.to_pb() }),
             Self::DeployStack(change) => Pb::DeployStack(change.to_pb()),
             Self::RemoveStack { name } => Pb::RemoveStack(m::RemoveStack { name: name.clone() }),
+            Self::RollBackStack(rollback) => Pb::RollBackStack(rollback.to_pb()),
+            Self::EndDeploy { stack, number, index, failure } => Pb::EndDeploy(m::EndDeploy {
+                stack: stack.clone(),
+                number: *number,
+                index: *index,
+                failure: failure.clone(),
+            }),
             Self::Edge(change) => Pb::Edge(change.to_pb()),
             Self::Volume(change) => Pb::Volume(change.to_pb()),
             Self::Access(change) => Pb::Access(change.to_pb()),
@@ -251,6 +260,10 @@ impl Wire for Body {
             Pb::RemoveService(m) => Self::RemoveService { id: Wire::from_pb(m.id)? },
             Pb::DeployStack(m) => Self::DeployStack(Wire::from_pb(m)?),
             Pb::RemoveStack(m) => Self::RemoveStack { name: m.name },
+            Pb::RollBackStack(m) => Self::RollBackStack(Wire::from_pb(m)?),
+            Pb::EndDeploy(m) => {
+                Self::EndDeploy { stack: m.stack, number: m.number, index: m.index, failure: m.failure }
+            }
             Pb::Edge(change) => Self::Edge(Wire::from_pb(change)?),
             Pb::Volume(change) => Self::Volume(Wire::from_pb(change)?),
             Pb::Access(change) => Self::Access(Wire::from_pb(change)?),
@@ -493,6 +506,7 @@ impl Wire for Record {
             Self::Network(r) => Pb::Network(r.to_pb()),
             Self::Payload(r) => Pb::Payload(r.to_pb()),
             Self::Service(r) => Pb::Service(r.to_pb()),
+            Self::Deploy(r) => Pb::Deploy(r.to_pb()),
             Self::Task(r) => Pb::Task(r.to_pb()),
             Self::Restarts(r) => Pb::Restarts(r.to_pb()),
             Self::Request(r) => Pb::Request(r.to_pb()),
@@ -519,6 +533,7 @@ impl Wire for Record {
             Pb::Network(r) => Self::Network(Wire::from_pb(r)?),
             Pb::Payload(r) => Self::Payload(Wire::from_pb(r)?),
             Pb::Service(r) => Self::Service(Wire::from_pb(r)?),
+            Pb::Deploy(r) => Self::Deploy(Wire::from_pb(r)?),
             Pb::Task(r) => Self::Task(Wire::from_pb(r)?),
             Pb::Restarts(r) => Self::Restarts(Wire::from_pb(r)?),
             Pb::Request(r) => Self::Request(Wire::from_pb(r)?),

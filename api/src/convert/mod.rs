@@ -4,6 +4,7 @@ mod access;
 mod assignment;
 mod command;
 mod edge;
+mod history;
 mod object;
 mod payload;
 mod session;

@@ -98,6 +98,13 @@ impl<'a> Compared<'a> {
             Body::RemoveService { id } => self.service("service.remove", *id)?,
             Body::DeployStack(stack) => self.stack("stack.deploy", &stack.name, outcomes),
             Body::RemoveStack { name } => self.stack("stack.remove", name, outcomes),
+            Body::RollBackStack(rollback) => {
+                let mut entry = self.stack("stack.rollback", &rollback.name, outcomes);
+                if let Ok(target) = self.before.rollback_target(&rollback.name, rollback.to) {
+                    entry.changes.insert(0, field("Restored deploy", "", &target.number.to_string()));
+                }
+                entry
+            }
             Body::Reconcile(changes) => self.rebalance(changes)?,
             Body::Edge(EdgeChange::SetCertificate(record)) => {
                 changed("certificate.retry", &record.name, None, Vec::new())
@@ -108,6 +115,7 @@ impl<'a> Compared<'a> {
             | Body::Tick
             | Body::RaiseLevel { .. }
             | Body::AdoptRoot { .. }
+            | Body::EndDeploy { .. }
             | Body::SetGossipKeys { .. }
             | Body::Admit { .. }
             | Body::OpenSession { .. }

@@ -6,6 +6,7 @@ mod cluster;
 mod container_networks;
 mod edge;
 mod edge_network;
+mod history;
 mod network;
 mod node;
 mod payload;
@@ -14,6 +15,7 @@ mod report;
 mod revisions;
 mod service;
 mod stack;
+mod stack_rollback;
 mod task;
 mod volume;
 
@@ -235,9 +237,18 @@ impl Draft {
                 let wanted = if *rollback { Wanted::Former(*revision) } else { Wanted::Spec(spec) };
                 self.update_service(*id, *version, wanted, auth.as_ref())
             }
-            Body::RemoveService { id } => self.remove_service(*id).map(|()| Answer::Done),
+            Body::RemoveService { id } => {
+                self.remove_service(*id)?;
+                self.forget_history_after(*id);
+                Ok(Answer::Done)
+            }
             Body::DeployStack(stack) => self.deploy_stack(stack),
             Body::RemoveStack { name } => self.remove_stack(name),
+            Body::RollBackStack(rollback) => self.roll_back_stack(rollback),
+            Body::EndDeploy { stack, number, index, failure } => {
+                self.end_deploy(stack, *number, *index, failure);
+                Ok(Answer::Done)
+            }
             Body::Edge(change) => self.change_edge(change),
             Body::Volume(change) => self.change_volume(change),
             Body::Access(change) => self.change_access(change),

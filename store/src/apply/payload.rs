@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rswarm_types::command::{Answer, Fate, NewPayload, StackOutcome};
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::level::KEPT_PAYLOADS_LEVEL;
-use rswarm_types::limits::PAYLOAD_VERSIONS_MAX;
+use rswarm_types::limits::{PAYLOAD_VERSIONS_KEPT, PAYLOAD_VERSIONS_MAX};
 use rswarm_types::payload::{Content, Payload, PayloadKind, Version};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{FileRef, OnUpdate, STACK_LABEL, ServiceSpec};
@@ -108,7 +108,8 @@ impl Draft {
             payload.replaced_deploy = replaced;
         }
         if let Some(content) = new {
-            if payload.versions.len() >= PAYLOAD_VERSIONS_MAX {
+            // The history of a stack must never block a new version.
+            if payload.versions.len() - self.only_in_history(&payload).len() >= PAYLOAD_VERSIONS_MAX {
                 return Err(Refusal::Exhausted(format!(
                     "{} \"{}\" has {PAYLOAD_VERSIONS_MAX} versions that services and their tasks still use\n       \
                      let their updates come to an end first",
@@ -231,15 +232,26 @@ impl Draft {
     pub(super) fn drop_unused_versions(&mut self) {
         for id in std::mem::take(&mut self.state.indexes.outdated) {
             let Some(payload) = self.state.payload(id).cloned() else { continue };
-            let latest = payload.latest();
-            let is_kept = |version: &Version| {
-                version.number == latest || self.state.indexes.payload_users.contains_key(&(id, version.number))
-            };
+            let used = payload.versions.iter().filter(|version| self.is_used(&payload, version)).count();
+            let mut of_history = self.only_in_history(&payload);
+            of_history.truncate(PAYLOAD_VERSIONS_KEPT.saturating_sub(used));
+            let is_kept = |version: &Version| self.is_used(&payload, version) || of_history.contains(&version.number);
             if !payload.versions.iter().all(is_kept) {
                 let kept = payload.versions.iter().filter(|version| is_kept(version)).cloned().collect();
                 self.put_payload(Payload { versions: kept, ..payload.as_ref().clone() });
             }
         }
+    }
+
+    fn is_used(&self, payload: &Payload, version: &Version) -> bool {
+        version.number == payload.latest()
+            || self.state.indexes.payload_users.contains_key(&(payload.id, version.number))
+    }
+
+    /// Returns the numbers of the versions that only the rollback of a stack needs, newest first.
+    fn only_in_history(&self, payload: &Payload) -> Vec<u64> {
+        let unused = payload.versions.iter().rev().filter(|version| !self.is_used(payload, version));
+        unused.map(|version| version.number).filter(|number| self.state.is_in_history(payload.id, *number)).collect()
     }
 
     fn payload(&self, id: PayloadId) -> Result<Payload, Refusal> {

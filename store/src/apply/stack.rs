@@ -13,20 +13,16 @@ use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::{Refusal, ServiceId};
 
 use super::Draft;
+use super::history::Cause;
 use crate::allocate::with_kept_numbers;
 
-fn is_of_stack(labels: &BTreeMap<String, String>, stack: &str) -> bool {
+pub(super) fn is_of_stack(labels: &BTreeMap<String, String>, stack: &str) -> bool {
     labels.get(STACK_LABEL).is_some_and(|name| name == stack)
 }
 
 impl Draft {
     pub(super) fn deploy_stack(&mut self, stack: &StackChange) -> Result<Answer, Refusal> {
-        if !stack.basis.is_empty() && stack.basis != self.state.stack_basis(&stack.name) {
-            return Err(Refusal::Conflict(format!(
-                "stack \"{}\" has changed since this plan was made\n       look at the new plan, and deploy again",
-                stack.name,
-            )));
-        }
+        self.check_basis(&stack.name, &stack.basis)?;
         let changes = stack.networks.len() + stack.services.len() + stack.payloads.len();
         if changes > BATCH_CHANGES_MAX {
             return Err(Refusal::Exhausted(format!(
@@ -34,6 +30,29 @@ impl Draft {
                 stack.name,
             )));
         }
+        let before = self.present_entry(&stack.name);
+        let outcomes = self.change_stack(stack, None)?;
+        self.deploy_policies(&stack.name, &stack.volumes)?;
+        self.record(before, if stack.rolls_back_on_failure { Cause::WatchedDeploy } else { Cause::Deploy })?;
+        Ok(Answer::Stack(outcomes))
+    }
+
+    pub(super) fn check_basis(&self, stack: &str, basis: &str) -> Result<(), Refusal> {
+        if basis.is_empty() || basis == self.state.stack_basis(stack) {
+            return Ok(());
+        }
+        Err(Refusal::Conflict(format!(
+            "stack \"{stack}\" has changed since this plan was made\n       look at the new plan, and deploy again"
+        )))
+    }
+
+    /// Changes everything in a stack except the settings of volumes. `rollback` is set if the services return to
+    /// earlier specs, and contains the reason.
+    pub(super) fn change_stack(
+        &mut self,
+        stack: &StackChange,
+        rollback: Option<&str>,
+    ) -> Result<Vec<StackOutcome>, Refusal> {
         let mut outcomes = Vec::new();
         if stack.prune {
             let is_listed = |service: &Service| stack.services.iter().any(|s| s.spec.name == service.spec.name);
@@ -86,11 +105,11 @@ impl Draft {
             let (name, spec) = (wanted.spec.name.clone(), spec_of(wanted));
             outcomes.push(match existing.get(&name) {
                 Some(id) => {
-                    let auth = Some(&wanted.auth).filter(|auth| !auth.0.is_empty());
+                    let auth = Some(&wanted.auth).filter(|auth| rollback.is_some() || !auth.0.is_empty());
                     if self.state.level() >= 2 {
                         self.resume(*id)?;
                     }
-                    let changed = self.change_service(*id, &spec, auth, None)?;
+                    let changed = self.change_service(*id, &spec, auth, rollback)?;
                     StackOutcome::ServiceUpdated { name, id: *id, changed }
                 }
                 None => {
@@ -100,8 +119,7 @@ impl Draft {
             });
         }
         self.follow_all(&updated)?;
-        self.deploy_policies(&stack.name, &stack.volumes)?;
-        Ok(Answer::Stack(outcomes))
+        Ok(outcomes)
     }
 
     /// Releases the ports that the new spec does not use. Services of a stack can thus swap ports in one deploy, in any
@@ -121,7 +139,8 @@ impl Draft {
         let networks: Vec<Network> = self.state.networks().filter(is_ours).map(|n| n.as_ref().clone()).collect();
         let is_own = |payload: &&Arc<Payload>| is_of_stack(&payload.spec.labels, name);
         let payloads: Vec<Arc<Payload>> = self.state.payloads().filter(is_own).cloned().collect();
-        if services.is_empty() && networks.is_empty() && payloads.is_empty() {
+        let had_history = self.forget_history(name);
+        if services.is_empty() && networks.is_empty() && payloads.is_empty() && !had_history {
             return Err(Refusal::not_found("stack", name));
         }
         let mut outcomes = Vec::new();
@@ -141,7 +160,7 @@ impl Draft {
         Ok(Answer::Stack(outcomes))
     }
 
-    fn services_of_stack(&self, name: &str) -> Vec<Service> {
+    pub(super) fn services_of_stack(&self, name: &str) -> Vec<Service> {
         let is_ours = |service: &&Arc<Service>| !service.removing && is_of_stack(&service.spec.labels, name);
         self.state.services().filter(is_ours).map(|s| s.as_ref().clone()).collect()
     }

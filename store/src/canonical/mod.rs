@@ -101,6 +101,7 @@ macro_rules! unit_enums {
 
 // The modules use the macros above.
 mod access;
+mod history;
 mod ui;
 mod volumes;
 

@@ -16,7 +16,10 @@ use crate::state::State;
 
 /// Returns whether a service of the stack uses exactly this image, or can roll back to it.
 pub fn has_image(state: &State, stack: &str, image: &str) -> bool {
-    services_of(state, stack).into_iter().flat_map(specs).any(|spec| spec.task.container.image == image)
+    let is_it = |spec: &ServiceSpec| spec.task.container.image == image;
+    let mut deployed = state.deploys_of(stack).into_iter().flat_map(|deploy| deploy.specs());
+    services_of(state, stack).into_iter().flat_map(specs).any(is_it)
+        || deployed.any(|spec| has_prefix(&spec.name, stack) && is_it(spec))
 }
 
 /// Returns whether the stack may use the nodes' copies of an image with this name, without a registry.
@@ -190,7 +193,7 @@ fn specs(service: &Service) -> impl Iterator<Item = &ServiceSpec> {
 }
 
 /// Returns the registry of a spec's image; empty = Docker Hub.
-fn registry(spec: &ServiceSpec) -> String {
+pub(crate) fn registry(spec: &ServiceSpec) -> String {
     let name = repository(&spec.task.container.image);
     let is_host =
         |first: &&str| *first == "localhost" || first.contains(|c: char| c.is_ascii_uppercase() || ".:".contains(c));

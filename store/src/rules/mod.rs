@@ -16,6 +16,7 @@ use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenI
 
 use crate::state::State;
 use changes::needs_workers;
+pub(crate) use changes::registry;
 pub use changes::{allows_copies, has_image};
 pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
 pub use review::locked;
@@ -120,6 +121,7 @@ impl Deployer<'_> {
             }),
             Body::DeployStack(change) => self.change(Some(&change.name), &|findings| self.deploy(findings, change)),
             Body::RemoveStack { name } => self.change(Some(name), &|findings| self.removals(findings)),
+            Body::RollBackStack(rollback) => self.change(Some(&rollback.name), &|findings| self.rollback(findings)),
             Body::Note(_) => Ok(()),
             Body::Init { .. }
             | Body::Tick
@@ -128,6 +130,7 @@ impl Deployer<'_> {
             | Body::RotateTokens { .. }
             | Body::ChangeRoot { .. }
             | Body::AdoptRoot { .. }
+            | Body::EndDeploy { .. }
             | Body::SetGossipKeys { .. }
             | Body::Admit { .. }
             | Body::UpdateNode { .. }
@@ -189,6 +192,20 @@ impl Deployer<'_> {
             service.into_iter().for_each(|service| findings.changed_service(before, service, auth));
         }
         findings.changed_policies(before, &change.volumes);
+        self.removals(findings);
+    }
+
+    /// Checks what a rollback of a stack has restored like a deploy, because an admin may have deployed it.
+    fn rollback(&self, findings: &mut Findings<'_>) {
+        let (before, after) = (self.before, self.after);
+        for network in after.networks().filter(|new| before.network(new.id).is_none()) {
+            findings.review(&format!("network {}", network.spec.name), |review| review.network(&network.spec));
+        }
+        for service in after.services() {
+            if before.service(service.id).is_none_or(|old| old.spec != service.spec) {
+                findings.changed_service(before, service, None);
+            }
+        }
         self.removals(findings);
     }
 

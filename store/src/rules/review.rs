@@ -38,6 +38,13 @@ pub fn locked(state: &State, stack: &str) -> Vec<String> {
             }
         }
     }
+    // The leader's own rollback has no author, and a deployer can make a deploy fail.
+    if let Some(target) = state.pending_rollback(stack) {
+        for spec in target.specs().filter(|spec| has_prefix(&spec.name, stack)) {
+            let object = format!("service {} of deploy {}, which a failed deploy restores", spec.name, target.number);
+            findings.review(&object, |review| review.service(spec));
+        }
+    }
     findings.lines
 }
 

@@ -1,0 +1,185 @@
+//! Writes the history of stacks, and keeps it within its limits.
+//!
+//! The texts become part of the replicated state, so a change in them needs a new feature level.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rswarm_types::access::audit::{AuditEntry, FieldChange};
+use rswarm_types::access::fields::Fields;
+use rswarm_types::command::NetworkSpecWithId;
+use rswarm_types::history::{Deploy, DeployState, DeployedService, FATE_FIELD, IMAGE_FIELD, Origin};
+use rswarm_types::level::HISTORY_LEVEL;
+use rswarm_types::limits::{DEPLOY_BYTES_MAX, DEPLOYS_KEPT, STACK_HISTORY_BYTES_MAX};
+use rswarm_types::sort::{CollectExt, SortExt};
+use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
+use rswarm_types::{NetworkId, Refusal, ServiceId};
+
+use super::Draft;
+use crate::canonical::Canonical;
+
+/// The command that has changed a stack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    Deploy,
+    /// A deploy with `--rollback-on-failure`.
+    WatchedDeploy,
+    /// A rollback to the entry with this number.
+    Rollback(u64),
+}
+
+impl Draft {
+    /// Returns the stack's present services as an entry that has no number yet.
+    pub(super) fn present_entry(&self, stack: &str) -> Deploy {
+        let mut services = self.services_of_stack(stack);
+        services.order_by(|a, b| a.spec.name.cmp(&b.spec.name));
+        let attachments = services.iter().flat_map(|service| &service.spec.task.networks);
+        let ids: BTreeSet<NetworkId> =
+            attachments.filter_map(|one| one.target.parse::<NetworkId>().ok()).collect_tree();
+        let networks = ids.into_iter().filter_map(|id| self.state.network(id));
+        Deploy {
+            stack: stack.to_owned(),
+            index: self.index,
+            started: self.at,
+            at: services.iter().map(|service| service.meta.updated_at).max().unwrap_or(self.wall),
+            origin: Origin::Other,
+            networks: networks
+                .map(|network| NetworkSpecWithId { id: network.id, spec: network.spec.clone() })
+                .collect(),
+            services: services
+                .into_iter()
+                .map(|it| DeployedService { spec: it.spec, auth: it.registry_auth })
+                .collect(),
+            ..Deploy::default()
+        }
+    }
+
+    /// Adds the result of a command to the history, unless it changes nothing. `before` is the stack before the command.
+    /// It gets an entry too if the history lacks it, so that a rollback can undo exactly this command.
+    pub(super) fn record(&mut self, before: Deploy, cause: Cause) -> Result<(), Refusal> {
+        if self.state.level() < HISTORY_LEVEL {
+            return Ok(());
+        }
+        let stack = before.stack.clone();
+        let mut after = Deploy { at: self.wall, author: self.author.clone(), ..self.present_entry(&stack) };
+        let size = bytes(&before).max(bytes(&after));
+        if size > DEPLOY_BYTES_MAX && cause == Cause::WatchedDeploy {
+            return Err(Refusal::Exhausted(format!(
+                "the services of stack \"{stack}\" take {size} bytes, but its history can hold only {DEPLOY_BYTES_MAX} \
+                 for one deploy\n       leave out --rollback-on-failure, or split the stack"
+            )));
+        }
+        // With a gap in the history, a rollback would undo more than the last deploy.
+        if size > DEPLOY_BYTES_MAX || after.services.is_empty() {
+            self.forget_history(&stack);
+            return Ok(());
+        }
+        let latest = self.latest_entry(&stack);
+        let is_known = |entry: &Deploy| latest.as_ref().is_some_and(|latest| latest.is_like(entry));
+        let adds_before = !before.services.is_empty() && !is_known(&before) && !before.is_like(&after);
+        if !adds_before && is_known(&after) {
+            return Ok(());
+        }
+        // A deploy without a verdict is no safe place to return to.
+        let inherited = self.state.pending_rollback(&stack).map(|target| target.number);
+        if let Some(latest) = latest.filter(|latest| latest.state == DeployState::Watched) {
+            self.state.put_deploy(Deploy { state: DeployState::Replaced, ..latest.as_ref().clone() });
+        }
+        let is_unchanged = before.is_like(&after);
+        if adds_before {
+            self.append(before);
+        }
+        let previous = self.latest_entry(&stack).map_or(0, |entry| entry.number);
+        (after.origin, after.state, after.restores) = match cause {
+            Cause::Rollback(number) => (Origin::Rollback, DeployState::Unwatched, number),
+            Cause::WatchedDeploy if !is_unchanged || inherited.is_some() => {
+                (Origin::Deploy, DeployState::Watched, inherited.unwrap_or(previous))
+            }
+            // If the files only confirm what other commands have changed, this deploy has nothing to undo.
+            Cause::Deploy | Cause::WatchedDeploy => (Origin::Deploy, DeployState::Unwatched, 0),
+        };
+        self.append(after);
+        self.trim_history(&stack);
+        Ok(())
+    }
+
+    /// Removes a stack's history. Returns whether it had one.
+    pub(super) fn forget_history(&mut self, stack: &str) -> bool {
+        let numbers: Vec<u64> = self.state.deploys_of(stack).iter().map(|deploy| deploy.number).collect();
+        numbers.iter().for_each(|number| self.state.remove_deploy(stack, *number));
+        !numbers.is_empty()
+    }
+
+    /// Removes the history together with a stack's last service, because Docker's clients remove a stack one service
+    /// at a time.
+    pub(super) fn forget_history_after(&mut self, removed: ServiceId) {
+        let stack = self.state.service(removed).and_then(|service| service.spec.labels.get(STACK_LABEL)).cloned();
+        if let Some(stack) = stack.filter(|stack| self.services_of_stack(stack).is_empty()) {
+            self.forget_history(&stack);
+        }
+    }
+
+    fn latest_entry(&self, stack: &str) -> Option<Arc<Deploy>> {
+        self.state.deploys_of(stack).pop().cloned()
+    }
+
+    fn append(&mut self, entry: Deploy) {
+        let previous = self.latest_entry(&entry.stack).unwrap_or_default();
+        self.state.put_deploy(Deploy { number: previous.number + 1, changes: changes(&previous, &entry), ..entry });
+    }
+
+    /// Removes the oldest entries. The last two stay, and so does the one that a watched deploy would return to.
+    fn trim_history(&mut self, stack: &str) {
+        let pending = self.state.pending_rollback(stack).map(|target| target.number);
+        let measured =
+            |deploy: &Arc<Deploy>| (deploy.number, usize::from(deploy.origin != Origin::Other), bytes(deploy));
+        let all: Vec<(u64, usize, usize)> = self.state.deploys_of(stack).into_iter().map(measured).collect();
+        let (mut count, mut size) = all.iter().fold((0, 0), |sum, one| (sum.0 + one.1, sum.1 + one.2));
+        for (number, own_count, own_size) in all.iter().copied().take(all.len().saturating_sub(2)) {
+            if (count > DEPLOYS_KEPT || size > STACK_HISTORY_BYTES_MAX) && pending != Some(number) {
+                self.state.remove_deploy(stack, number);
+                (count, size) = (count - own_count, size - own_size);
+            }
+        }
+    }
+}
+
+fn bytes(deploy: &Deploy) -> usize {
+    let mut bytes = Vec::new();
+    deploy.write(&mut bytes);
+    bytes.len()
+}
+
+/// Returns the differences between two entries, in the words and within the limits of the audit log.
+fn changes(old: &Deploy, new: &Deploy) -> Vec<FieldChange> {
+    let network_name = |target: &str| {
+        let network = new.networks.iter().chain(&old.networks).find(|network| network.id.to_string() == target);
+        network.map_or_else(|| target.to_owned(), |network| network.spec.name.clone())
+    };
+    let change = |spec: &ServiceSpec, field: &str, after: &str| FieldChange {
+        object: spec.name.clone(),
+        field: field.into(),
+        before: String::new(),
+        after: after.into(),
+    };
+    let removed = old.specs().filter(|spec| new.spec(&spec.name).is_none());
+    let mut changes: Vec<FieldChange> = removed.map(|spec| change(spec, FATE_FIELD, "removed")).collect();
+    // The services and their images come first, because a long list loses its end.
+    let mut settings = Vec::new();
+    for spec in new.specs().filter(|spec| !old.has(spec)) {
+        let Some(former) = old.spec(&spec.name) else {
+            changes.push(change(spec, FATE_FIELD, "created"));
+            changes.push(change(spec, IMAGE_FIELD, &spec.task.container.image));
+            continue;
+        };
+        changes.push(change(spec, FATE_FIELD, "updated"));
+        let [before, after] = [former, spec].map(|spec| Fields::of_service(spec, &network_name));
+        let own = before.changes(&after, &spec.name);
+        settings.extend(own.is_empty().then(|| change(spec, "Other settings", "")));
+        for one in own {
+            if one.field == IMAGE_FIELD { &mut changes } else { &mut settings }.push(one);
+        }
+    }
+    changes.extend(settings);
+    AuditEntry { changes, ..AuditEntry::default() }.limited().changes
+}

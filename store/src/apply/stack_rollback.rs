@@ -1,0 +1,138 @@
+//! Restores an entry of a stack's history, on request or after a failed deploy. Volumes and their settings stay as they
+//! are.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rswarm_types::access::audit::printable;
+use rswarm_types::command::{Answer, NetworkSpecWithId, StackChange, StackOutcome, StackService};
+use rswarm_types::history::{Deploy, DeployState, DeployedService, StackRollback};
+use rswarm_types::service::{ROLLED_BACK, Service};
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::{NetworkId, Refusal, ServiceId};
+use sha2::{Digest as _, Sha256};
+
+use super::Draft;
+use super::history::Cause;
+use super::stack::is_of_stack;
+use crate::rules::registry;
+
+impl Draft {
+    pub(super) fn roll_back_stack(&mut self, rollback: &StackRollback) -> Result<Answer, Refusal> {
+        let StackRollback { name, to, basis } = rollback;
+        self.check_basis(name, basis)?;
+        let before = self.present_entry(name);
+        if before.services.is_empty() {
+            return Err(Refusal::not_found("stack", name));
+        }
+        let target = Arc::clone(self.state.rollback_target(name, *to)?);
+        let outcomes = self.restore_entry(&target, &format!("rollback of the stack to deploy {}", target.number))?;
+        self.record(before, Cause::Rollback(target.number))?;
+        Ok(Answer::Stack(outcomes))
+    }
+
+    /// Stores the leader's verdict on a watched deploy, and rolls the stack back after a failure.
+    pub(super) fn end_deploy(&mut self, stack: &str, number: u64, index: u64, failure: &str) {
+        let is_meant = |deploy: &&Arc<Deploy>| deploy.state == DeployState::Watched && deploy.index == index;
+        let Some(deploy) = self.state.deploy(stack, number).filter(is_meant).cloned() else { return };
+        let ended = |state: DeployState, reason: String| Deploy { state, reason, ..deploy.as_ref().clone() };
+        if failure.is_empty() {
+            self.state.put_deploy(ended(DeployState::Succeeded, String::new()));
+            return;
+        }
+        let (failure, before, changed) = (printable(failure), self.state.clone(), self.changed.clone());
+        self.state.put_deploy(ended(DeployState::RolledBack, failure.clone()));
+        let result = match before.deploy(stack, deploy.restores) {
+            Some(target) => self
+                .restore_entry(target, &format!("{ROLLED_BACK} with deploy {number} of its stack: {failure}"))
+                .and_then(|_| self.check_domains(&before))
+                // Services that rolled themselves back meanwhile are no state that anybody wants to return to.
+                .and_then(|()| self.record(deploy.as_ref().clone(), Cause::Rollback(target.number))),
+            None => Err(Refusal::Conflict("it has no earlier deploy".into())),
+        };
+        if let Err(refusal) = result {
+            (self.state, self.changed) = (before, changed);
+            let why = printable(refusal.to_string().lines().next().unwrap_or_default());
+            self.state
+                .put_deploy(ended(DeployState::Failed, format!("{failure}; the stack was not rolled back: {why}")));
+        }
+    }
+
+    /// Gives the stack exactly the services of an entry. `reason` becomes the message of their updates.
+    fn restore_entry(&mut self, target: &Deploy, reason: &str) -> Result<Vec<StackOutcome>, Refusal> {
+        let mut change = StackChange { name: target.stack.clone(), prune: true, ..StackChange::default() };
+        let networks = self.restored_networks(target, &mut change)?;
+        let (present, mut outcomes) = (self.services_of_stack(&target.stack), Vec::new());
+        for DeployedService { spec, auth } in &target.services {
+            self.check_files(target, spec)?;
+            let mut spec = Arc::clone(spec);
+            if spec.task.networks.iter().any(|one| networks.contains_key(&one.target)) {
+                for one in &mut Arc::make_mut(&mut spec).task.networks {
+                    one.target = networks.get(&one.target).unwrap_or(&one.target).clone();
+                }
+            }
+            let existing: Option<&Service> = present.iter().find(|service| service.spec.name == spec.name);
+            // The service's present login is more likely to be valid, but it must not reach another registry.
+            let kept = existing.filter(|service| registry(&service.spec) == registry(&spec));
+            let auth = kept.map_or(auth, |service| &service.registry_auth).clone();
+            // No update can change the kind of a service.
+            let kind = |spec: &ServiceSpec| (spec.mode.is_global(), spec.mode.is_job());
+            if let Some(service) = existing.filter(|service| kind(&service.spec) != kind(&spec)) {
+                self.remove_service(service.id)?;
+                outcomes.push(StackOutcome::ServiceRemoved { name: spec.name.clone(), id: service.id });
+            }
+            change.services.push(StackService { id: ServiceId(self.new_id("service", &spec.name)), spec, auth });
+        }
+        outcomes.extend(self.change_stack(&change, Some(reason))?);
+        Ok(outcomes)
+    }
+
+    /// Adds the stack's own networks that no longer exist to `change`. Returns the new ids of networks by their old ones.
+    fn restored_networks(
+        &self,
+        target: &Deploy,
+        change: &mut StackChange,
+    ) -> Result<BTreeMap<String, String>, Refusal> {
+        let mut ids = BTreeMap::new();
+        for NetworkSpecWithId { id: old, spec } in &target.networks {
+            let id = match self.state.indexes.network_names.get(&spec.name) {
+                Some(id) => *id,
+                None if is_of_stack(&spec.labels, &target.stack) => {
+                    let id = NetworkId(self.new_id("network", &spec.name));
+                    change.networks.push(NetworkSpecWithId { id, spec: spec.clone() });
+                    id
+                }
+                None => {
+                    return Err(Refusal::Conflict(format!(
+                        "deploy {} needs the external network {name}, which was removed\n       \
+                         create it again: rswarm network create --driver overlay {name}",
+                        target.number,
+                        name = spec.name,
+                    )));
+                }
+            };
+            ids.extend((id != *old).then(|| (old.to_string(), id.to_string())));
+        }
+        Ok(ids)
+    }
+
+    fn check_files(&self, target: &Deploy, spec: &ServiceSpec) -> Result<(), Refusal> {
+        for file in &spec.task.container.files {
+            if self.state.payload(file.id).and_then(|payload| payload.version(file.version)).is_none() {
+                return Err(Refusal::Conflict(format!(
+                    "deploy {} needs version {} of {} \"{}\", which was removed\n       \
+                     choose another deploy, or deploy its files again",
+                    target.number, file.version, file.kind, file.source,
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the id for an object that a rollback creates again. Only `apply` knows which objects these are, so the
+    /// command cannot bring their ids.
+    fn new_id(&self, kind: &str, name: &str) -> u128 {
+        let hash = Sha256::digest(format!("{} {} {kind} {name}", self.index, self.wall.0));
+        hash.iter().take(16).fold(0, |id, byte| (id << 8) | u128::from(*byte))
+    }
+}
