@@ -59,7 +59,7 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
         before.chain([&service.spec]).chain(service.previous.as_ref())
     });
     let (mut names, mut digests) = (BTreeSet::new(), BTreeSet::new());
-    for spec in specs {
+    for spec in specs.chain(state.deploys().flat_map(|deploy| deploy.specs())) {
         let ImageName { name, digest } = ImageName::of(&spec.task.container.image);
         match digest {
             Some(digest) => digests.insert(digest),
@@ -225,6 +225,26 @@ mod tests {
         }
         let own = |number| pb::OwnImage { names: vec![format!("app:{number}")], ..Default::default() };
         assert_eq!(needed(&lab.state, &[1, 2, 3, 4, 5].map(own)), [0, 1, 2, 3]);
+    }
+
+    #[test]
+    fn the_image_of_a_pruned_service_is_needed_while_the_stacks_history_has_it() {
+        use rswarm_types::command::{Body, StackChange, StackService};
+        let mut lab = Lab::new(1);
+        for (id, name) in [(50, "old"), (51, "new")] {
+            let mut spec = replicated(name, 1);
+            spec.task.container.image = format!("{name}:1");
+            spec.labels.insert(rswarm_types::spec::STACK_LABEL.into(), "shop".into());
+            let services = vec![StackService { id: ServiceId(id), spec: spec.into(), auth: Default::default() }];
+            let change = StackChange { name: "shop".into(), services, prune: true, ..StackChange::default() };
+            lab.run(Body::DeployStack(Box::new(change))).unwrap();
+            lab.settle();
+        }
+        assert!(lab.state.service(ServiceId(50)).is_none());
+        let own = [pb::OwnImage { names: vec!["old:1".into()], ..Default::default() }];
+        assert_eq!(needed(&lab.state, &own), [0]);
+        lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+        assert!(needed(&lab.state, &own).is_empty());
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod cluster_backup;
 pub mod consensus;
 mod control;
 pub mod core;
+mod deploy_watch;
 mod diagnose;
 mod disconnect;
 pub mod dispatcher;

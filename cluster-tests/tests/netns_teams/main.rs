@@ -34,7 +34,8 @@ const FOR_VIEWERS: [(&str, &str); 2] = [
         "ControlApi",
         "GetCluster WatchCluster Events ListTroubles Diagnose GetLoad ListNodes GetNode ListNetworks GetNetwork \
          ListPayloads GetPayload ListServices GetService WatchService Logs ListTasks GetTask ExplainTasks Enter \
-         ListClusterVolumes GetClusterVolume FindImage ListDomains EdgeLogs GetEdgeRoot GetCaller ListAccess ReadAudit",
+         ListClusterVolumes GetClusterVolume FindImage ListDomains EdgeLogs GetEdgeRoot GetCaller ListAccess ReadAudit \
+         GetStackHistory",
     ),
     (
         "NodeApi",
@@ -46,7 +47,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     (
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
-         RemoveService DeployStack PlanStack RemoveStack",
+         RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback",
     ),
     ("NodeApi", "ResolveImage"),
 ];

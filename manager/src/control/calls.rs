@@ -116,6 +116,10 @@ pub(super) const CALLS: &[Need] = &[
     write("DeployStack", "stack.deploy", Who::Deployer),
     read("PlanStack", "stack.plan", Who::Deployer),
     write("RemoveStack", "stack.remove", Who::Deployer),
+    // The history has the same facts as the audit log.
+    read("GetStackHistory", "stack.history", Who::LogReader),
+    write("RollBackStack", "stack.rollback", Who::Deployer),
+    read("PlanStackRollback", "stack.plan-rollback", Who::Deployer),
     read("ListClusterVolumes", "volume.list", Who::Viewer),
     read("GetClusterVolume", "volume.inspect", Who::Viewer),
     read("ChangeVolume", "volume.update", Who::Admin),
@@ -224,7 +228,7 @@ mod tests {
         assert_eq!(
             allowed(rights(&["deployer"])),
             "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService \
-             RemoveService Enter DeployStack RemoveStack SignIn SignOut"
+             RemoveService Enter DeployStack RemoveStack RollBackStack SignIn SignOut"
         );
         assert!(CALLS.iter().all(|need| need.who.includes(&Rights::admin())));
     }

@@ -99,6 +99,9 @@ forward! {
     deploy_stack(pb::StackChange) -> pb::StackAnswer = deploy, name;
     remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack, name;
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
+    get_stack_history(pb::Ref) -> pb::StackHistory = stack_history, name;
+    roll_back_stack(pb::StackRollback) -> pb::StackAnswer = restore_stack, name;
+    plan_stack_rollback(pb::StackRollback) -> pb::StackPlan = plan_rollback, name;
     watch_cluster(pb::Empty) -> Stream<pb::ClusterRows> = watch_cluster;
     get_load(pb::LoadRequest) -> pb::Load = load;
     plan_service(pb::UpdateServiceRequest) -> pb::PlannedService = plan_service, name;

@@ -30,6 +30,7 @@ mod port_capacity;
 mod rebalance;
 mod services;
 mod sign_in;
+mod stack_history;
 mod stack_volumes;
 mod stacks;
 mod visible;

@@ -12,6 +12,7 @@ use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, Subn
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, validate};
 use tonic::{Request, Status};
 
+use super::authorize::Permit;
 use super::deployers::lock_warnings;
 use super::services::prepare;
 use super::{ControlService, refuse, stack_volumes, unexpected};
@@ -48,16 +49,27 @@ impl ControlService {
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
         resolve(&before, &mut change, self.core.consensus.environment())?;
-        let basis = before.stack_basis(&change.name);
+        let name = change.name.clone();
+        self.plan_of(&permit, &before, &name, Body::DeployStack(Box::new(change)), warnings).await
+    }
+
+    /// Applies a command for the stack `name` to a copy of the state, and returns the differences.
+    pub(super) async fn plan_of(
+        &self,
+        permit: &Permit,
+        before: &State,
+        name: &str,
+        body: Body,
+        mut warnings: Vec<String>,
+    ) -> Result<pb::StackPlan, Status> {
+        let (basis, wall) = (before.stack_basis(name), self.core.consensus.wall());
         let mut after = before.clone();
-        let (name, wall) = (change.name.clone(), self.core.consensus.wall());
-        let body = Body::DeployStack(Box::new(change));
         let mut applied = try_out(&mut after, body.clone(), wall);
         let Answer::Stack(outcomes) = applied.result.map_err(refuse)? else {
             return Err(Status::internal("unexpected answer to a stack change"));
         };
-        permit.check_plan(&before, &after, wall, &body)?;
-        warnings.extend(lock_warnings(&before, &after, Some(&name)));
+        permit.check_plan(before, &after, wall, &body)?;
+        warnings.extend(lock_warnings(before, &after, Some(name)));
         // A new version of a secret or config also changes the services of other stacks that may use it.
         let service_of = |id: ServiceId| after.service(id).or(before.service(id));
         let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));
@@ -67,14 +79,14 @@ impl ControlService {
             Some(pb::Service { registry_auth: String::new(), ..service.to_pb() })
         };
         let services = applied.changed.services.iter().map(|id| pb::PlannedService {
-            before: shown(&before, *id),
+            before: shown(before, *id),
             after: shown(&after, *id),
             effects: None,
         });
         let services =
-            crate::preview::with_effects(services.collect(), &before, &after, self.core.consensus.now()).await?;
-        let volumes = stack_volumes::planned(&before, &after);
-        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services, warnings, volumes, basis })
+            crate::preview::with_effects(services.collect(), before, &after, self.core.consensus.now()).await?;
+        let volumes = stack_volumes::planned(before, &after);
+        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services, warnings, volumes, basis, restores: 0 })
     }
 
     pub(super) async fn drop_stack(&self, request: Request<pb::Ref>) -> Result<pb::StackAnswer, Status> {
@@ -225,7 +237,7 @@ fn check_bound(change: &StackChange) -> Result<(), Status> {
     Ok(())
 }
 
-fn stack_answer(answer: Answer) -> Result<pb::StackAnswer, Status> {
+pub(super) fn stack_answer(answer: Answer) -> Result<pb::StackAnswer, Status> {
     match answer {
         Answer::Stack(outcomes) => Ok(pb::StackAnswer { outcomes: outcomes.to_pb(), ..Default::default() }),
         other => Err(unexpected(&other)),

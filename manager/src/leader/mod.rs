@@ -276,6 +276,7 @@ async fn go_round(consensus: &Consensus, term: u64) {
     while reigns(consensus, term) {
         raise_level(consensus).await;
         change_root(consensus).await;
+        end_deploys(consensus).await;
         let wall = consensus.environment().wall();
         let mut changes = schedule::due(&consensus.local().state, wall);
         changes.extend(crate::volumes::backups::due(&consensus.local().state, wall));
@@ -293,6 +294,18 @@ async fn raise_level(consensus: &Consensus) {
         tracing::info!(level, "all nodes support this feature level; raising the cluster's level");
         if let Err(error) = consensus.propose_own(Body::RaiseLevel { level }).await {
             tracing::warn!(%error, "cannot raise the feature level");
+        }
+    }
+}
+
+async fn end_deploys(consensus: &Consensus) {
+    let verdicts = crate::deploy_watch::ended(&consensus.local().state, consensus.now());
+    for body in verdicts {
+        if let Body::EndDeploy { stack, number, failure, .. } = &body {
+            tracing::info!(stack, number, failure, "ending a watched deploy");
+        }
+        if let Err(error) = consensus.propose_own(body).await {
+            tracing::warn!(%error, "cannot commit the result of a deploy");
         }
     }
 }

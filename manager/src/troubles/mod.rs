@@ -227,7 +227,7 @@ fn name_of(state: &State, node: Option<NodeId>) -> String {
 }
 
 /// Returns why a task ended.
-fn cause(task: &Task) -> String {
+pub(crate) fn cause(task: &Task) -> String {
     let error = task.status.error.strip_prefix("task: ").unwrap_or(&task.status.error);
     match task.status.state {
         _ if !task.desired_reason.is_empty() => format!("it was stopped: {}", task.desired_reason),

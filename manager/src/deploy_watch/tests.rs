@@ -1,0 +1,154 @@
+//! Watched deploys with the real reconcilers. The tag of a task's image decides what its container does.
+
+use rswarm_types::ServiceId;
+use rswarm_types::command::{StackChange, StackService};
+use rswarm_types::service::{ROLLED_BACK, RegistryAuth};
+use rswarm_types::spec::{Dependency, RestartCondition, UpdateConfig};
+
+use super::*;
+use crate::orchestrate::harness::{Fate, Lab, replicated};
+
+fn service(name: &str, tag: &str) -> ServiceSpec {
+    let mut spec = replicated(&format!("shop_{name}"), 2);
+    spec.labels.insert(STACK_LABEL.into(), "shop".into());
+    spec.task.container.image = format!("app:{tag}");
+    spec
+}
+
+fn job(tag: &str) -> ServiceSpec {
+    ServiceSpec { mode: ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 1 }, ..service("migrate", tag) }
+}
+
+fn after_job(spec: ServiceSpec) -> ServiceSpec {
+    let on = Dependency { service: "shop_migrate".into(), condition: DependencyCondition::Completed };
+    ServiceSpec { depends_on: vec![on], ..spec }
+}
+
+fn empty() -> Lab {
+    let mut lab = Lab::new(2);
+    lab.fate = Box::new(|task| match task.spec.task.container.image.as_str() {
+        "app:crashes" => Fate::Ends(500, TaskState::Failed),
+        "app:completes" => Fate::Ends(1_000, TaskState::Complete),
+        "app:takes-an-hour" => Fate::Ends(3_600_000, TaskState::Complete),
+        _ => Fate::Runs,
+    });
+    lab
+}
+
+/// Returns a cluster whose first deploy has `shop_web` running.
+fn running() -> Lab {
+    let mut lab = empty();
+    assert_eq!(outcome(&mut lab, vec![service("web", "1")]).0.state, DeployState::Succeeded);
+    lab
+}
+
+/// Deploys the services, and runs the cluster until the verdict, with a new leader in each round. Returns the deploy,
+/// and the number of seconds that it took.
+fn outcome(lab: &mut Lab, specs: Vec<ServiceSpec>) -> (Arc<Deploy>, u64) {
+    let first = u128::from(lab.state.index()) * 100;
+    let services = specs.into_iter().zip(first..);
+    let services =
+        services.map(|(spec, id)| StackService { id: ServiceId(id), spec: spec.into(), auth: RegistryAuth::default() });
+    let change = StackChange {
+        name: "shop".into(),
+        services: services.collect(),
+        rolls_back_on_failure: true,
+        ..StackChange::default()
+    };
+    lab.run(Body::DeployStack(Box::new(change))).unwrap();
+    let (number, began) = (lab.state.deploys_of("shop").last().unwrap().number, lab.now);
+    // The first look comes before the reconcilers have created any task.
+    for _ in 0..4_000 {
+        if let Some(body) = ended(&lab.state, TimestampMs(lab.now)).pop() {
+            lab.run(body).unwrap();
+            let seconds = (lab.now - began) / 1_000;
+            lab.run_for(Duration::from_secs(30));
+            return (Arc::clone(lab.state.deploy("shop", number).unwrap()), seconds);
+        }
+        lab.new_leader();
+        lab.run_for(Duration::from_secs(1));
+    }
+    panic!("no verdict");
+}
+
+/// Returns the images of the running tasks.
+fn images(lab: &Lab) -> Vec<String> {
+    let tasks = lab.state.services().flat_map(|service| lab.running(service.id));
+    tasks.map(|task| task.spec.task.container.image.clone()).collect()
+}
+
+#[track_caller]
+fn is_rolled_back(specs: Vec<ServiceSpec>, reason: &str) -> u64 {
+    let mut lab = running();
+    let (deploy, seconds) = outcome(&mut lab, specs);
+    assert!(deploy.state == DeployState::RolledBack && deploy.reason.contains(reason), "{deploy:#?}");
+    assert_eq!(images(&lab), ["app:1"; 2]);
+    lab.assert_converged();
+    seconds
+}
+
+#[test]
+fn a_deploy_succeeds_when_its_jobs_have_completed_and_its_tasks_are_stable() {
+    let mut lab = running();
+    let global = ServiceSpec { mode: ServiceMode::Global, ..service("agent", "2") };
+    let (deploy, seconds) = outcome(&mut lab, vec![job("completes"), after_job(service("web", "2")), global]);
+    assert_eq!(deploy.state, DeployState::Succeeded);
+    assert!((6..15).contains(&seconds), "{seconds}");
+    assert_eq!(images(&lab), ["app:2"; 4]);
+}
+
+#[test]
+fn an_update_that_pauses_or_rolls_itself_back_takes_the_other_services_along() {
+    for failure_action in [FailureAction::Pause, FailureAction::Rollback] {
+        let update = Some(UpdateConfig { failure_action, ..UpdateConfig::default() });
+        let specs = vec![ServiceSpec { update, ..service("web", "crashes") }, service("new", "2")];
+        assert!(is_rolled_back(specs, "service shop_web: update ") < 5);
+    }
+}
+
+#[test]
+fn a_job_that_is_not_restarted_fails_the_deploy_at_once() {
+    let mut job = job("crashes");
+    job.task.restart.condition = RestartCondition::None;
+    assert!(is_rolled_back(vec![job, after_job(service("web", "2"))], "shop_migrate.1 ended") < 5);
+}
+
+#[test]
+fn tasks_that_keep_failing_or_find_no_node_get_time_to_recover() {
+    let mut unplaced = service("new", "2");
+    unplaced.task.placement.constraints = vec!["node.hostname==nowhere".into()];
+    let update = Some(UpdateConfig { failure_action: FailureAction::Continue, ..UpdateConfig::default() });
+    for (specs, reason) in [
+        (vec![service("web", "2"), service("new", "crashes")], "service shop_new: shop_new.1 ended"),
+        (vec![job("crashes"), after_job(service("web", "2"))], "shop_migrate.1 ended"),
+        (vec![ServiceSpec { update, ..service("web", "crashes") }], "service shop_web: shop_web."),
+        (vec![unplaced], "cannot be placed"),
+    ] {
+        let seconds = is_rolled_back(specs, reason);
+        assert!((30..60).contains(&seconds), "{reason}: {seconds}");
+    }
+}
+
+#[test]
+fn a_job_may_take_long_but_waiting_for_nothing_has_a_limit() {
+    let mut lab = running();
+    let (deploy, seconds) = outcome(&mut lab, vec![job("takes-an-hour"), after_job(service("web", "2"))]);
+    assert!(deploy.state == DeployState::Succeeded && seconds > 3_600, "{seconds} {deploy:#?}");
+
+    let mut lab = running();
+    lab.create(7, replicated("db", 0));
+    let on = Dependency { service: "db".into(), condition: DependencyCondition::Healthy };
+    let (deploy, seconds) = outcome(&mut lab, vec![ServiceSpec { depends_on: vec![on], ..service("web", "2") }]);
+    assert_eq!((deploy.state, seconds / 10), (DeployState::RolledBack, DEPLOY_DEADLINE_MS / 10_000));
+    let status = lab.state.find_service("shop_web").unwrap().update.clone().unwrap();
+    assert!(status.message.starts_with(ROLLED_BACK) && status.message.contains("db (service_healthy)"), "{status:?}");
+}
+
+#[test]
+fn a_first_deploy_that_fails_stays_and_its_broken_service_does_not_block_later_ones() {
+    let mut lab = empty();
+    let (deploy, _) = outcome(&mut lab, vec![service("web", "1"), service("broken", "crashes")]);
+    assert!(deploy.state == DeployState::Failed && deploy.reason.ends_with("no earlier deploy"), "{deploy:#?}");
+    let (deploy, _) = outcome(&mut lab, vec![service("web", "2"), service("broken", "crashes")]);
+    assert_eq!(deploy.state, DeployState::Succeeded);
+}
