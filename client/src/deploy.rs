@@ -200,6 +200,7 @@ fn change(
         payloads: stack.payloads.to_pb(),
         volumes: stack.volumes.to_pb(),
         basis: String::new(),
+        rolls_back_on_failure: false,
     })
 }
 

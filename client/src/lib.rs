@@ -19,6 +19,7 @@ pub mod token;
 pub mod deploy;
 pub mod diff;
 pub mod drain;
+pub mod history;
 pub mod human;
 pub mod left_data;
 pub mod plan;

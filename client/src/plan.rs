@@ -28,7 +28,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn new(fate: Fate, kind: &'static str, name: &str) -> Self {
+    pub(crate) fn new(fate: Fate, kind: &'static str, name: &str) -> Self {
         Self { fate, kind, name: name.to_owned(), effect: String::new(), differences: Vec::new(), warnings: Vec::new() }
     }
 }

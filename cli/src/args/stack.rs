@@ -15,6 +15,8 @@ pub enum Stack {
     Deploy(Deploy),
     Diff(Diff),
     Config(Config),
+    History(History),
+    Rollback(Rollback),
     #[command(visible_alias = "list")]
     Ls(Ls),
     Ps(Ps),
@@ -51,6 +53,43 @@ pub struct Deploy {
     /// Validate the files and show what would change, without changing anything
     #[arg(long)]
     pub dry_run: bool,
+    /// Roll the whole stack back if a service or job of this deploy fails, also with --detach
+    #[arg(long)]
+    pub rollback_on_failure: bool,
+}
+
+/// List the last deploys of a stack, with their authors and changes
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm stack history --details shop")]
+pub struct History {
+    /// Show each change with its old and new value, and why a deploy failed
+    #[arg(long, conflicts_with_all = ["format", "quiet"])]
+    pub details: bool,
+    /// Do not truncate output
+    #[arg(long)]
+    pub no_trunc: bool,
+    #[command(flatten)]
+    pub list: ListArgs,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+}
+
+/// Restore the services of an earlier deploy; volumes stay as they are
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm stack rollback shop\n  rswarm stack rollback --to 3 shop")]
+pub struct Rollback {
+    /// Number of a deploy from `stack history` [default: the one before the last]
+    #[arg(long, value_name = "DEPLOY", value_parser = clap::value_parser!(u64).range(1..))]
+    pub to: Option<u64>,
+    #[command(flatten)]
+    pub wait: WaitFlags,
+    /// Show what would change, without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
 }
 
 /// Show the changes that a deploy would make, key by key

@@ -62,6 +62,7 @@ mod service_logs;
 mod stack;
 mod stack_build;
 mod stack_diff;
+mod stack_history;
 mod status;
 mod swarm_import;
 mod volume;

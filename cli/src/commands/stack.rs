@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::image::credentials;
 use super::stack_build::{self, Building};
+use super::stack_history::{self, Watch};
 use super::{edge, names, names_for, nodes, placement, services, stack_diff};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::builder::Style;
@@ -54,6 +55,8 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         }
         // `commands::run` has already handled this command, which needs no daemon.
         Stack::Config(args) => config(&args),
+        Stack::History(args) => stack_history::history(client, args).await,
+        Stack::Rollback(args) => stack_history::rollback(client, args).await,
         Stack::Ls(args) => ls(client, args).await,
         Stack::Ps(args) => ps(client, args).await,
         Stack::Services(args) => stack_services(client, args).await,
@@ -155,6 +158,11 @@ async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result
 async fn deploy(client: &Client, args: Deploy) -> Result<()> {
     let building = Building { style: Style::of(&args.wanted.progress, args.wait.quiet)?, is_trial: args.dry_run };
     let change = change_of(client, &args.wanted, building).await?;
+    let change = pb::StackChange { rolls_back_on_failure: args.rollback_on_failure, ..change };
+    let watch = match args.rollback_on_failure {
+        true => Some(Watch::prepare(client, &change.name).await?),
+        false => None,
+    };
     if args.dry_run {
         return stack_diff::show(client, change).await.map(drop);
     }
@@ -174,7 +182,10 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
         return Ok(());
     }
     let nodes = names(client).await.unwrap_or_else(|_| NodeNames::new());
-    edge::converge(client, &awaited, &specs, &nodes, &args.wait).await
+    match watch {
+        Some(watch) => watch.follow(client, answer.version, &awaited, &specs, &nodes, &args.wait).await,
+        None => edge::converge(client, &awaited, &specs, &nodes, &args.wait).await,
+    }
 }
 
 fn id_of(named: &Named) -> Result<String> {

@@ -28,6 +28,11 @@ use crate::visible::visible;
 pub async fn show(client: &Client, change: pb::StackChange) -> Result<bool> {
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
     let plan = client.read(change, async |mut c, r| c.plan_stack(r).await).await?;
+    print(client, plan).await
+}
+
+/// Prints a plan, and says whether it would change anything.
+pub async fn print(client: &Client, plan: pb::StackPlan) -> Result<bool> {
     plan.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let networks = networks(client).await?;
     let mut names: Vec<(String, String)> =

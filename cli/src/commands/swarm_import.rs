@@ -149,6 +149,7 @@ fn change_of(plan: &Plan) -> pb::StackChange {
             .collect(),
         prune: false,
         basis: String::new(),
+        rolls_back_on_failure: false,
         volumes: Vec::new(),
     }
 }

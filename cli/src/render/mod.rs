@@ -21,6 +21,7 @@ pub mod search;
 pub mod service;
 pub mod stack;
 pub mod stack_diff;
+pub mod stack_history;
 pub mod stats;
 pub mod status;
 pub mod task;

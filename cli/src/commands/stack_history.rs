@@ -1,0 +1,201 @@
+//! The commands `stack history` and `stack rollback`, and the wait of `stack deploy --rollback-on-failure`.
+
+use std::time::Duration;
+
+use rswarm_api::Wire;
+use rswarm_types::history::{Deploy, DeployState, StackRollback};
+use rswarm_types::spec::ServiceSpec;
+use tokio::time::Instant;
+
+use super::stack::tell;
+use super::{edge, names, services, stack_diff};
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack::{History, Rollback};
+use crate::client::{Client, reference};
+use crate::errors::{Error, Result};
+use crate::human::now;
+use crate::output::{line, note, out};
+use crate::patience::waits_for;
+use crate::render;
+use crate::view::NodeNames;
+use crate::visible::one_line;
+use crate::wait::{Awaited, converge, converge_tasks};
+
+/// Interval between two questions whether the leader has decided about a deploy.
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
+
+pub async fn history(client: &Client, args: History) -> Result<()> {
+    let deploys = deploys(client, &args.stack).await?;
+    if deploys.is_empty() {
+        note(&format!("stack {} has no history yet; it begins with the next rswarm stack deploy\n", args.stack));
+    }
+    if args.details {
+        return out(&render::stack_history::details(&deploys));
+    }
+    let is_whole = args.no_trunc || !args.list.is_table();
+    out(&render::stack_history::listing(&deploys, is_whole, now()).show(&args.list)?)
+}
+
+pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
+    let request = StackRollback { name: args.stack.clone(), to: args.to.unwrap_or(0), basis: String::new() }.to_pb();
+    if args.dry_run {
+        let plan = client.read(request, async |mut c, r| c.plan_stack_rollback(r).await).await?;
+        note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
+        return stack_diff::print(client, plan).await.map(drop);
+    }
+    let answer = client.change(request, async |mut c, r| c.roll_back_stack(r).await).await?;
+    answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    if answer.restores > 0 {
+        line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;
+    }
+    let awaited = tell(&answer)?;
+    if args.wait.detach {
+        return Ok(());
+    }
+    let nodes = names(client).await.unwrap_or_else(|_| NodeNames::new());
+    edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &nodes, &args.wait).await
+}
+
+async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
+    let history = client.read(reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
+    Ok(Wire::from_pb(history.deploys)?)
+}
+
+/// Returns the services that a stack has now.
+async fn present(client: &Client, stack: &str) -> Result<(Vec<Awaited>, Vec<ServiceSpec>)> {
+    let all = services(client).await?;
+    let own = all.iter().filter(|view| render::stack::of(view) == Some(stack)).map(|view| &view.service);
+    let awaited = own.clone().map(|it| Awaited { id: it.id.to_string(), name: it.spec.name.clone(), version: None });
+    Ok((awaited.collect(), own.map(|service| service.spec.as_ref().clone()).collect()))
+}
+
+/// A deploy with `--rollback-on-failure`.
+pub struct Watch {
+    stack: String,
+    /// The history before the deploy.
+    earlier: Vec<Deploy>,
+}
+
+impl Watch {
+    /// Reads the history before the deploy. This fails with older managers, which would silently drop the flag.
+    pub async fn prepare(client: &Client, stack: &str) -> Result<Self> {
+        let earlier = match deploys(client, stack).await {
+            Err(Error::NotFound(_)) => Vec::new(),
+            other => other?,
+        };
+        Ok(Self { stack: stack.to_owned(), earlier })
+    }
+
+    /// Waits for the leader's verdict on the deploy with this log index, and for the rollback after a failure.
+    pub async fn follow(
+        &self,
+        client: &Client,
+        index: u64,
+        awaited: &[Awaited],
+        specs: &[ServiceSpec],
+        nodes: &NodeNames,
+        flags: &WaitFlags,
+    ) -> Result<()> {
+        let (stack, end) = (&self.stack, flags.timeout.map(|timeout| Instant::now() + timeout));
+        let rest =
+            || WaitFlags { timeout: end.map(|end| end.saturating_duration_since(Instant::now())), ..flags.clone() };
+        let Some(number) = self.own(&deploys(client, stack).await?, index) else {
+            note("note: this deploy changes no service, so there is nothing to roll back\n");
+            return edge::converge(client, awaited, specs, nodes, flags).await;
+        };
+        // This shows the progress. Only the leader's verdict counts.
+        let problem = match converge_tasks(client, awaited, nodes, flags).await {
+            Ok(false) => return Ok(()),
+            Ok(true) => None,
+            Err(error) => Some(error),
+        };
+        let deploy = tokio::select! {
+            deploy = self.verdict(client, number, end) => deploy?,
+            _ = tokio::signal::ctrl_c() => {
+                note(&format!("\nOperation continuing in background.\nUse `rswarm stack history {stack}` to check progress.\n"));
+                return Ok(());
+            }
+        };
+        let (reason, look) = (one_line(&deploy.reason), format!("look at: rswarm stack history --details {stack}"));
+        let mut errors: Vec<Error> = problem.into_iter().collect();
+        let failure = match deploy.state {
+            DeployState::Succeeded | DeployState::Unwatched => {
+                // A service may have recovered after this command gave up on it.
+                let again: &[Awaited] = if errors.is_empty() { &[] } else { awaited };
+                return edge::converge(client, again, specs, nodes, &rest()).await;
+            }
+            DeployState::RolledBack => {
+                note(&format!("Deploy {number} failed; rolling back stack {stack} to deploy {}\n", deploy.restores));
+                errors.clear();
+                errors.extend(converge(client, &present(client, stack).await?.0, nodes, &rest()).await.err());
+                format!(
+                    "deploy {number} failed, and stack {stack} was rolled back to deploy {}: {reason}",
+                    deploy.restores
+                )
+            }
+            DeployState::Failed => format!("deploy {number} failed: {reason}"),
+            DeployState::Replaced => {
+                format!("another deploy or a rollback replaced deploy {number} before it finished")
+            }
+            DeployState::Watched => {
+                format!("deploy {number} has not finished within --timeout; the cluster rolls it back if it fails")
+            }
+        };
+        errors.push(Error::Failed(format!("{failure}\n       {look}")));
+        Error::gather(errors)
+    }
+
+    /// Returns the number of the watched entry for the deploy with this log index; index 0 = unknown. A deploy that
+    /// changes nothing adds no entry, but joins an earlier one that is still in progress.
+    fn own(&self, deploys: &[Deploy], index: u64) -> Option<u64> {
+        let had_ended = |deploy: &Deploy| {
+            self.earlier.iter().any(|old| {
+                (old.number, old.index) == (deploy.number, deploy.index) && old.state != DeployState::Watched
+            })
+        };
+        let own = deploys.iter().rfind(|deploy| {
+            deploy.state != DeployState::Unwatched && (index == 0 || deploy.index <= index) && !had_ended(deploy)
+        });
+        own.map(|deploy| deploy.number)
+    }
+
+    /// Returns an entry as soon as it has a verdict, or at the time `end`.
+    async fn verdict(&self, client: &Client, number: u64, end: Option<Instant>) -> Result<Deploy> {
+        loop {
+            let deploy = deploys(client, &self.stack).await?.into_iter().find(|deploy| deploy.number == number);
+            let deploy = deploy.unwrap_or_else(|| Deploy { state: DeployState::Replaced, ..Deploy::default() });
+            if deploy.state != DeployState::Watched || end.is_some_and(|end| end <= Instant::now()) {
+                return Ok(deploy);
+            }
+            waits_for(format!("the managers have not decided yet whether deploy {number} has succeeded"));
+            tokio::time::sleep(LOOK_PERIOD).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deploy_follows_its_own_entry_or_one_that_was_still_in_progress() {
+        use DeployState::{Replaced, RolledBack, Succeeded, Unwatched, Watched};
+        let history = |states: &[DeployState]| -> Vec<Deploy> {
+            let entry = |(number, state): (u64, &DeployState)| Deploy {
+                number,
+                index: number * 10,
+                state: *state,
+                ..Deploy::default()
+            };
+            (1..).zip(states).map(entry).collect()
+        };
+        let own = |before: &[DeployState], after: &[DeployState], index| {
+            Watch { stack: "shop".into(), earlier: history(before) }.own(&history(after), index)
+        };
+        assert_eq!(own(&[Succeeded], &[Succeeded, RolledBack, Unwatched], 20), Some(2));
+        assert_eq!(own(&[Succeeded], &[Succeeded, Replaced, Watched], 20), Some(2));
+        assert_eq!(own(&[Succeeded], &[Succeeded, Watched], 0), Some(2));
+        assert_eq!(own(&[Watched], &[Succeeded], 15), Some(1));
+        assert_eq!(own(&[RolledBack, Unwatched], &[RolledBack, Unwatched], 25), None);
+    }
+}
