@@ -317,6 +317,15 @@ pub enum Change {
         service: ServiceId,
         version: u64,
     },
+    /// Changes the number of tasks of a service that scales automatically. Ignored unless the service has `from` tasks,
+    /// and `to` is within its range.
+    Scale {
+        service: ServiceId,
+        version: u64,
+        from: u64,
+        to: u64,
+        reason: String,
+    },
     /// Starts, continues or ends the rebalancing of a service.
     SetRebalance {
         service: ServiceId,

@@ -100,6 +100,9 @@ pub const VOLUMES_LEVEL: u32 = 4;
 /// Level from which a deploy can depend on the state that its plan saw.
 pub const BASIS_LEVEL: u32 = 4;
 
+/// Level from which services can scale automatically.
+pub const AUTOSCALE_LEVEL: u32 = 4;
+
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];
@@ -182,6 +185,7 @@ impl Body {
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::Volume(_) => VOLUMES_LEVEL,
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
+            Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Scale { .. })) => AUTOSCALE_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(_))) => VOLUMES_LEVEL,
             Self::Reconcile(changes)
                 if changes.iter().any(|c| matches!(c, Change::CreateTask(task) if task.spec_of.is_some())) =>
@@ -235,8 +239,8 @@ impl ServiceSpec {
         // The patterns name every field, so that a new one does not compile until somebody has chosen its level.
         #[rustfmt::skip]
         let ServiceSpec {
-            name: _, labels, task, mode, update, rollback, endpoint, depends_on, schedule: _, is_stateful, as_given,
-            shows_uname: _,
+            name: _, labels, task, mode, autoscale, update, rollback, endpoint, depends_on, schedule: _, is_stateful,
+            as_given, shows_uname: _,
         } = self;
         #[rustfmt::skip]
         let TaskSpec {
@@ -304,6 +308,7 @@ impl ServiceSpec {
         };
         match is_new {
             _ if domain::of_labels(labels).iter().any(domain::Domain::is_extended) => EXTENDED_LEVEL,
+            _ if autoscale.is_some() => AUTOSCALE_LEVEL,
             _ if domain::labels(labels).next().is_some() => 3,
             _ if mounts.iter().any(is_unnamed) || *shares_users => 3,
             _ if !as_given.is_empty() || ports.iter().any(|port| port.range.is_some()) => 3,
@@ -396,6 +401,13 @@ mod tests {
             edit(&mut spec);
             assert_eq!(spec.needs_level(), level, "case {place}");
         }
+    }
+
+    #[test]
+    fn autoscaling_waits_for_nodes_that_know_it() {
+        let spec = ServiceSpec { autoscale: Some(Default::default()), ..ServiceSpec::default() };
+        let change = Change::Scale { service: crate::ServiceId(1), version: 1, from: 1, to: 2, reason: String::new() };
+        assert_eq!([spec.needs_level(), Body::Reconcile(vec![change]).needs_level()], [4, 4]);
     }
 
     #[test]

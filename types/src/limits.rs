@@ -233,6 +233,18 @@ pub const OIDC_SETTING_BYTES_MAX: usize = 512;
 pub const OIDC_SCOPES_MAX: usize = 16;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
+/// Highest target for autoscaling by processor use, in percent: a task may use many times its reservation.
+pub const AUTOSCALE_CPU_MAX_PERCENT: u64 = 10_000;
+/// Highest target for autoscaling by requests, per task. No task handles more.
+pub const AUTOSCALE_REQUESTS_MAX: u64 = 1_000_000;
+/// Maximum number of scheduled minimums per service: one for each hour of a day.
+pub const AUTOSCALE_SCHEDULES_MAX: usize = 24;
+/// Shortest time without requests before a service sleeps, in milliseconds. Nodes count requests in steps of this length.
+pub const AUTOSCALE_IDLE_MIN_MS: u64 = crate::load::STEP_MS;
+/// Longest time without requests before a service sleeps, in milliseconds: a week. Each new leader starts to count anew.
+pub const AUTOSCALE_IDLE_MAX_MS: u64 = 7 * 24 * 3_600_000;
+/// Number of automatic changes of its number of tasks that a service remembers, for `service ps --explain`.
+pub const SCALINGS_KEPT: usize = 10;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.
 pub const MEMORY_LIMIT_MIN_BYTES: u64 = 6 * 1_024 * 1_024;
 /// Minimum CPU limit (Swarm's): a quota of 1 ms in a period of 1 s.

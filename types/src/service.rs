@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::cluster::Meta;
+use crate::command::Change;
 use crate::id::{NetworkId, ServiceId};
 use crate::network::Addresses;
 use crate::spec::{PortConfig, ServiceSpec};
@@ -91,6 +92,16 @@ pub struct Rebalance {
     pub message: String,
 }
 
+/// Automatic change of the number of a service's tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Scaling {
+    /// Wall time.
+    pub at: TimestampMs,
+    pub from: u64,
+    pub to: u64,
+    pub reason: String,
+}
+
 /// Virtual IPs of a service on one network, one for each address family of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VirtualIp {
@@ -116,6 +127,8 @@ pub struct Service {
     pub revisions: Vec<Revision>,
     /// Wall time at which the last run of a scheduled job started; 0 = no run since the last change of the spec.
     pub last_run: TimestampMs,
+    /// The latest automatic changes of the number of tasks, oldest first. They do not change the service's version.
+    pub scalings: Vec<Scaling>,
     /// Published ports with their allocated numbers, in the order of the spec.
     pub ports: Vec<PortConfig>,
     /// Virtual IPs in the order of the networks. Empty in endpoint mode dnsrr.
@@ -126,6 +139,15 @@ pub struct Service {
     pub removing: bool,
     /// Registry credentials from `--with-registry-auth`, in the registry's format. Secret.
     pub registry_auth: RegistryAuth,
+}
+
+impl Service {
+    /// Returns the change that gives a sleeping service its first task.
+    pub fn wake(&self) -> Option<Change> {
+        let (service, version) = (self.id, self.meta.version);
+        let change = || Change::Scale { service, version, from: 0, to: 1, reason: "a request arrived".into() };
+        (self.spec.is_asleep() && !self.removing).then(change)
+    }
 }
 
 /// Registry credentials. `Debug` does not print them.

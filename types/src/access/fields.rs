@@ -47,6 +47,7 @@ impl Fields {
         fields.labels("Label", &spec.labels, &shown.labels);
         fields.labels("Container label", &task.container.labels, &shown.task.container.labels);
         fields.show("Mode", &spec.mode);
+        fields.show("Autoscaling", &joined(&spec.autoscale));
         match spec.mode {
             ServiceMode::Replicated { replicas } => fields.show("Replicas", &replicas),
             ServiceMode::ReplicatedJob { completions, max_concurrent } => {

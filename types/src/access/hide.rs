@@ -45,8 +45,8 @@ fn hidden_service(service: &Service, hides_labels: bool) -> Service {
     let mut shown = service.clone();
     #[rustfmt::skip]
     let Service {
-        id: _, meta: _, spec, previous, spec_version: _, revision: _, author: _, revisions, last_run: _, ports: _,
-        vips: _, update, rebalance: _, removing: _, registry_auth,
+        id: _, meta: _, spec, previous, spec_version: _, revision: _, author: _, revisions, last_run: _,
+        scalings: _, ports: _, vips: _, update, rebalance: _, removing: _, registry_auth,
     } = &mut shown;
     let earlier = revisions.iter_mut().map(|Revision { number: _, spec, replaced_at: _, was_up: _, author: _ }| spec);
     for spec in earlier.chain(previous).chain([spec]) {
@@ -87,8 +87,8 @@ fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
     let mut shown = spec.clone();
     #[rustfmt::skip]
     let ServiceSpec {
-        name: _, labels, task, mode: _, update: _, rollback: _, endpoint: _, depends_on: _, schedule: _, is_stateful: _,
-        as_given, shows_uname: _,
+        name: _, labels, task, mode: _, autoscale: _, update: _, rollback: _, endpoint: _, depends_on: _, schedule: _,
+        is_stateful: _, as_given, shows_uname: _,
     } = &mut shown;
     #[rustfmt::skip]
     let TaskSpec {

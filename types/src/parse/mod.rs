@@ -2,6 +2,7 @@
 //!
 //! All parsers are pure. If a value may come from the environment, the caller passes a lookup function.
 
+pub mod autoscale;
 pub mod choice;
 pub mod cron;
 pub mod csv;
@@ -23,6 +24,7 @@ pub mod ulimit;
 pub mod user;
 pub mod words;
 
+pub use autoscale::parse_autoscale;
 pub use duration::{format_duration, parse_duration};
 pub use env::{EnvFileError, parse_env, parse_env_file};
 pub use file::parse_file;

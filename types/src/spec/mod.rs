@@ -1,5 +1,6 @@
-//! Specs: the settings that users request. The system never changes a spec by itself.
+//! Specs: the settings that users request. Only autoscaling changes a spec by itself: its number of replicas.
 
+pub mod autoscale;
 pub mod cluster;
 pub mod container;
 pub mod data;
@@ -8,6 +9,7 @@ pub mod network;
 pub mod node;
 pub mod service;
 
+pub use autoscale::{Autoscale, ScheduledMin};
 pub use cluster::ClusterSpec;
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,

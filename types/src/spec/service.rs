@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::autoscale::Autoscale;
 use super::container::ContainerSpec;
 use crate::limits;
 use crate::task_state::TaskState;
@@ -17,6 +18,8 @@ pub struct ServiceSpec {
     pub labels: BTreeMap<String, String>,
     pub task: TaskSpec,
     pub mode: ServiceMode,
+    /// With these settings, the leader changes the number of replicas in `mode`.
+    pub autoscale: Option<Autoscale>,
     /// `None` = Swarm's defaults.
     pub update: Option<UpdateConfig>,
     pub rollback: Option<UpdateConfig>,

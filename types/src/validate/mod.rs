@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::parse::ParseError;
 
+mod autoscale;
 mod backup_target;
 mod cluster;
 mod container;

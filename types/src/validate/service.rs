@@ -29,6 +29,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Vec<Violation> {
     found.0.extend(check_name("name", &spec.name));
     found.labels("label", spec.labels.keys());
     mode(&mut found, spec);
+    super::autoscale::autoscale(&mut found, spec);
     found.0.extend(super::image_reference(&spec.task.container.image));
     match template::expand_sample(spec) {
         Ok(None) => task(&mut found, &spec.task, is_host_network),
