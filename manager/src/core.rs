@@ -90,8 +90,8 @@ impl Core {
             stop: stop.clone(),
         };
         tasks.spawn(relay(core.clone(), peers).boxed());
-        tasks.spawn(cut_removed(consensus.clone(), core.ties.clone(), stop.clone()).boxed());
-        tasks.spawn(lead(consensus, core.liveness.clone(), rest, stop).boxed());
+        tasks.spawn(cut_removed(consensus, core.ties.clone(), stop.clone()).boxed());
+        tasks.spawn(lead(core.clone(), rest, stop).boxed());
         core
     }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use prost::Message as _;
 use rswarm_api::pb::control_api_client::ControlApiClient;
 use rswarm_api::pb::managers_client::ManagersClient;
@@ -193,19 +195,6 @@ impl GrpcPeers {
         client.open_logs(message).await.map(tonic::Response::into_inner)
     }
 
-    /// Asks another manager for the samples of the nodes whose sessions are with it. The caller limits the wait.
-    ///
-    /// # Errors
-    /// Returns that manager's error. Version 0.3.0 does not know the call.
-    pub async fn collect_load(
-        &self,
-        to: SocketAddr,
-        request: pb::CollectLoadRequest,
-    ) -> Result<tonic::Streaming<pb::NodeSamples>, tonic::Status> {
-        let mut client = self.client_on(to, Lane::Long);
-        client.collect_load(request).await.map(tonic::Response::into_inner)
-    }
-
     /// Examines a node whose session is with another manager.
     ///
     /// # Errors
@@ -288,6 +277,16 @@ impl Peers for GrpcPeers {
             let managers = answer.managers.iter().map(standing_from_pb).collect();
             Ok(answer.is_leader.then_some(RelayAnswer { settled, managers }))
         })
+    }
+
+    fn collect_load(
+        &self,
+        to: SocketAddr,
+        request: pb::CollectLoadRequest,
+    ) -> BoxStream<'static, Result<pb::NodeSamples, PeerError>> {
+        let mut client = self.client_on(to, Lane::Long);
+        let opening = async move { client.collect_load(request).await.map(tonic::Response::into_inner) };
+        opening.try_flatten_stream().map_err(move |status| PeerError { address: to, reason: reason(&status) }).boxed()
     }
 
     fn is_gone(&self, to: SocketAddr) -> BoxFuture<'static, bool> {

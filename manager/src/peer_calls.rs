@@ -1,8 +1,13 @@
 //! Handles calls from other managers. The gRPC server and the simulator both use these methods.
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use rswarm_api::identity::Identity;
+use rswarm_api::{Wire, pb, status};
+use rswarm_types::NodeId;
 use rswarm_types::command::{Body, Command};
+use rswarm_types::load::LoadQuestion;
+use tonic::Status;
 
 use crate::access::{self, Denied};
 use crate::core::Core;
@@ -53,6 +58,27 @@ impl Core {
     pub async fn take_read_index(&self, who: &Identity) -> Result<Option<u64>, Denied> {
         self.check_manager(who)?;
         Ok(self.consensus.read_index_here().await)
+    }
+
+    /// Asks the nodes whose sessions are here for their samples. The caller must be a manager.
+    ///
+    /// # Errors
+    /// Returns an error if the request is malformed.
+    pub fn take_load_request(
+        &self,
+        request: pb::CollectLoadRequest,
+    ) -> Result<BoxStream<'static, pb::NodeSamples>, Status> {
+        let question = LoadQuestion::from_pb(request.question.unwrap_or_default()).map_err(status::from_wire)?;
+        let nodes = Vec::<NodeId>::from_pb(request.nodes).map_err(status::from_wire)?;
+        Ok(crate::load::ask_here(self, &question, &nodes))
+    }
+
+    /// Delivers the samples of the calling node.
+    ///
+    /// # Errors
+    /// Returns an error if the samples are too large, or if nobody waits for them.
+    pub fn take_samples(&self, run: u128, node: NodeId, samples: pb::NodeSamples) -> Result<(), Status> {
+        self.loads.deliver(run, node, samples)
     }
 
     /// Records the sessions of another manager. Returns `None` if this manager is not the leader.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use rswarm_api::pb;
 use rswarm_types::command::{Answer, Command};
 use rswarm_types::session::{Leaving, Settled};
 use rswarm_types::{MemberId, NodeId, Refusal};
@@ -63,6 +65,12 @@ pub trait Peers: Send + Sync + 'static {
         to: SocketAddr,
         facts: Vec<SessionFact>,
     ) -> BoxFuture<'static, Result<Option<RelayAnswer>, PeerError>>;
+    /// Asks another manager for the samples of the nodes whose sessions are with it. The caller limits the wait.
+    fn collect_load(
+        &self,
+        to: SocketAddr,
+        request: pb::CollectLoadRequest,
+    ) -> BoxStream<'static, Result<pb::NodeSamples, PeerError>>;
     /// Returns whether the host refuses connections to the manager's port. If the host does not respond at all, returns
     /// `false`.
     fn is_gone(&self, to: SocketAddr) -> BoxFuture<'static, bool>;

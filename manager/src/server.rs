@@ -9,7 +9,6 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_types::NodeId;
 use rswarm_types::command::{self, Body, Caller};
 use rswarm_types::limits::CONTROL_PORT;
-use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{Down, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
 use tokio::sync::mpsc;
@@ -268,7 +267,7 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
         let pb::ReportLoadRequest { run, samples } = request.into_inner();
         let run = Wire::from_pb(run).map_err(status::from_wire)?;
         let samples = samples.ok_or_else(|| Status::invalid_argument("no samples"))?;
-        self.core.loads.deliver(run, identity.node, samples)?;
+        self.core.take_samples(run, identity.node, samples)?;
         Ok(Response::new(pb::ReportLoadReply {}))
     }
 
@@ -464,10 +463,7 @@ impl pb::managers_server::Managers for ManagersService {
 
     async fn collect_load(&self, request: Request<pb::CollectLoadRequest>) -> Answer<Self::CollectLoadStream> {
         manager_of(&self.core, &request)?;
-        let pb::CollectLoadRequest { question, nodes } = request.into_inner();
-        let question = LoadQuestion::from_pb(question.unwrap_or_default()).map_err(status::from_wire)?;
-        let nodes = Vec::<NodeId>::from_pb(nodes).map_err(status::from_wire)?;
-        Ok(Response::new(crate::load::ask_here(&self.core, &question, &nodes).map(Ok).boxed()))
+        Ok(Response::new(self.core.take_load_request(request.into_inner())?.map(Ok).boxed()))
     }
 
     async fn give_way(&self, request: Request<pb::GiveWayRequest>) -> Answer<pb::GiveWayReply> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use rswarm_api::pb;
 use rswarm_manager::dispatcher::{Arrival, DOWN_QUEUE};
 use rswarm_types::assignment::Assignments;
 use rswarm_types::examination::Examination;
@@ -23,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use super::host::lock;
+use super::manager::Serving;
 use super::network::{Death, HostId, Network, Process};
 use super::owner::Certificate;
 
@@ -109,6 +111,14 @@ impl Link for SimLink {
 
     async fn examined(&self, _: SocketAddr, _: u128, _: Examination) -> Result<(), String> {
         Err("the simulator has no doctor".to_owned())
+    }
+
+    async fn report_load(&self, manager: SocketAddr, run: u128, samples: pb::NodeSamples) -> Result<(), String> {
+        let node = self.certificate.identity().node;
+        let deliver = move |serving: Arc<Serving>| {
+            std::future::ready(serving.core.take_samples(run, node, samples).map_err(|status| status.to_string()))
+        };
+        self.network.call(&self.process, manager, KEEPALIVE, deliver).await.map_err(|error| format!("{error:?}"))?
     }
 
     async fn set_place(

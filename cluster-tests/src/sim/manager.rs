@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::identity::Identity;
+use rswarm_api::pb;
 use rswarm_manager::access::Denied;
 use rswarm_manager::engine::Engine;
 use rswarm_manager::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
@@ -32,6 +35,7 @@ use super::witness::Witness;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(4);
 const GONE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time between two calls to managers of earlier eras.
 const SUMMON_PERIOD: Duration = Duration::from_secs(1);
@@ -362,6 +366,26 @@ impl Peers for Port {
             let work = async |serving: Arc<Serving>, who| serving.core.take_facts(&who, &facts);
             heard(to, port.call(to, RELAY_TIMEOUT, work).await)
         })
+    }
+
+    fn collect_load(
+        &self,
+        to: SocketAddr,
+        request: pb::CollectLoadRequest,
+    ) -> BoxStream<'static, Result<pb::NodeSamples, PeerError>> {
+        let port = self.clone();
+        let asking: BoxFuture<'static, Vec<Result<pb::NodeSamples, PeerError>>> = Box::pin(async move {
+            let work = async |serving: Arc<Serving>, who: Identity| {
+                serving.core.check_manager(&who)?;
+                let arriving = serving.core.take_load_request(request).expect("managers send valid requests");
+                Ok::<_, Denied>(arriving.collect::<Vec<pb::NodeSamples>>().await)
+            };
+            match heard(to, port.call(to, LOAD_TIMEOUT, work).await) {
+                Ok(all) => all.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            }
+        });
+        asking.map(stream::iter).flatten_stream().boxed()
     }
 
     fn is_gone(&self, to: SocketAddr) -> BoxFuture<'static, bool> {

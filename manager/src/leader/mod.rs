@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{Consensus, ProposeError};
+use crate::core::Core;
 use crate::edge::keep_certificates;
 use crate::feed::everything;
 use crate::gossip_keys;
@@ -53,7 +54,8 @@ const ROLES_PERIOD: Duration = Duration::from_secs(1);
 const ROLES_LOOK: Duration = Duration::from_millis(50);
 
 /// Performs the leader's tasks while this manager leads. Runs on every manager until `stop` is cancelled.
-pub async fn lead(consensus: Consensus, liveness: Liveness, rest: Duration, stop: CancellationToken) {
+pub async fn lead(core: Core, rest: Duration, stop: CancellationToken) {
+    let (consensus, liveness) = (core.consensus.clone(), core.liveness.clone());
     let rested = Instant::now() + rest;
     loop {
         tokio::select! {
@@ -66,7 +68,7 @@ pub async fn lead(consensus: Consensus, liveness: Liveness, rest: Duration, stop
         let reign = async {
             tokio::time::sleep_until(rested).await;
             liveness.elected();
-            reign(&consensus, &liveness, term).await;
+            reign(&core, term).await;
         };
         tokio::select! {
             biased;
@@ -108,7 +110,8 @@ fn reigns(consensus: &Consensus, term: u64) -> bool {
     consensus.leads() && consensus.engine().leads_in() == Some(term)
 }
 
-async fn reign(consensus: &Consensus, liveness: &Liveness, term: u64) {
+async fn reign(core: &Core, term: u64) {
+    let Core { consensus, liveness, .. } = core;
     tokio::join!(
         reconcile(consensus, term),
         step_volumes(consensus, term),

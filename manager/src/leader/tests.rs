@@ -152,6 +152,14 @@ impl Peers for Nobody {
         unreachable!()
     }
 
+    fn collect_load(
+        &self,
+        _: SocketAddr,
+        _: pb::CollectLoadRequest,
+    ) -> futures::stream::BoxStream<'static, Result<pb::NodeSamples, PeerError>> {
+        unreachable!()
+    }
+
     fn is_gone(&self, _: SocketAddr) -> BoxFuture<'static, bool> {
         unreachable!()
     }

@@ -24,7 +24,7 @@ use tonic::Status;
 
 use crate::core::Core;
 use crate::dispatcher::Replies;
-use crate::grpc_peers::GrpcPeers;
+use crate::peers::{PeerError, Peers};
 use cache::Cache;
 
 /// Maximum time to wait for one node, and for all of them.
@@ -73,7 +73,7 @@ pub struct TaskLoads {
 }
 
 /// Returns the latest step of each task of these services. Checks no rights, and uses no cache.
-pub async fn of_tasks(core: &Core, peers: &GrpcPeers, services: Vec<ServiceId>) -> TaskLoads {
+pub async fn of_tasks(core: &Core, peers: &dyn Peers, services: Vec<ServiceId>) -> TaskLoads {
     let state = core.consensus.local().state;
     let question = LoadQuestion { services, has_tasks: true, ..LoadQuestion::default() };
     let nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).collect();
@@ -84,7 +84,7 @@ pub async fn of_tasks(core: &Core, peers: &GrpcPeers, services: Vec<ServiceId>) 
 /// Returns the sum of all nodes' samples, or the samples of one node. Callers with the same question share the answer.
 pub(crate) async fn recent(
     core: &Core,
-    peers: &GrpcPeers,
+    peers: &dyn Peers,
     state: &State,
     question: &LoadQuestion,
     only: Option<NodeId>,
@@ -107,7 +107,7 @@ fn keeps_samples(node: &Node) -> bool {
 }
 
 /// Asks each node through the manager that has its session.
-async fn collect(core: &Core, peers: &GrpcPeers, question: &LoadQuestion, nodes: &[&Node]) -> Answers {
+async fn collect(core: &Core, peers: &dyn Peers, question: &LoadQuestion, nodes: &[&Node]) -> Answers {
     let able = nodes.iter().filter(|node| node.status.state == NodeState::Ready && keeps_samples(node));
     let ids: Vec<NodeId> = able.map(|node| node.id).collect();
     let mut sources = vec![ask_here(core, question, &ids)];
@@ -117,7 +117,7 @@ async fn collect(core: &Core, peers: &GrpcPeers, question: &LoadQuestion, nodes:
         if let Ok(address) = address.parse()
             && *member != status.member
         {
-            sources.push(ask_there(peers.clone(), address, request.clone()));
+            sources.push(ask_there(peers, address, request.clone()));
         }
     }
     first_answers(stream::select_all(sources).boxed(), &ids).await
@@ -152,21 +152,15 @@ pub(crate) fn ask_here(core: &Core, question: &LoadQuestion, nodes: &[NodeId]) -
 
 /// Asks those of the nodes whose sessions are with another manager.
 fn ask_there(
-    peers: GrpcPeers,
+    peers: &dyn Peers,
     manager: SocketAddr,
     request: pb::CollectLoadRequest,
 ) -> BoxStream<'static, pb::NodeSamples> {
-    let opening = async move {
-        match peers.collect_load(manager, request).await {
-            Ok(answers) => answers.boxed(),
-            Err(status) => stream::iter([Err(status)]).boxed(),
-        }
-    };
-    let usable = move |answer: Result<pb::NodeSamples, Status>| {
+    let usable = move |answer: Result<pb::NodeSamples, PeerError>| {
         let answer = answer.inspect_err(|error| tracing::debug!(%manager, %error, "cannot ask a manager for samples"));
         std::future::ready(answer.ok())
     };
-    opening.flatten_stream().filter_map(usable).boxed()
+    peers.collect_load(manager, request).filter_map(usable).boxed()
 }
 
 #[cfg(test)]
