@@ -120,7 +120,8 @@ pub fn size(file: &Path) -> Result<String> {
     Ok(format!("{}.{} MB", bytes / 1_000_000, bytes / 100_000 % 10))
 }
 
-/// Returns all files below `dir` with one of these endings, sorted by path. Leaves out build output and hidden folders.
+/// Returns all files below `dir` with one of these endings, sorted by path. Leaves out build output, npm packages and
+/// hidden folders.
 pub fn files(dir: &Path, endings: &[&str]) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut folders = vec![dir.to_path_buf()];
@@ -129,7 +130,7 @@ pub fn files(dir: &Path, endings: &[&str]) -> Result<Vec<PathBuf>> {
             let entry = entry?;
             let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
             if entry.file_type()?.is_dir() {
-                if name != "target" && !name.starts_with('.') {
+                if name != "target" && name != "node_modules" && !name.starts_with('.') {
                     folders.push(path);
                 }
             } else if endings.iter().any(|e| name.ends_with(e)) {

@@ -33,6 +33,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-manager", 5),
     ("rswarm-worker", 5),
     ("rswarm-docker-api", 5),
+    ("rswarm-dashboard", 5),
     ("rswarm-build", 6),
     ("rswarm-node", 7),
     ("rswarm", 8),

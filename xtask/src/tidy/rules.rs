@@ -46,6 +46,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("overlay/src/desired", &[]),
     ("overlay/src/diff", &[]),
     ("gossip/src", &["HashMap", "HashSet"]),
+    ("dashboard/src/pages", &[]),
     ("metrics/src/cluster", &[]),
     ("metrics/src/container", &[]),
     ("metrics/src/engine", &[]),

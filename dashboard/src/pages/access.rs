@@ -1,0 +1,26 @@
+//! The page `/access`.
+
+use serde::Serialize;
+
+use crate::scene::Scene;
+use crate::view::Blank;
+
+#[derive(Debug, Serialize)]
+pub struct View {
+    title: String,
+}
+
+pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
+    Ok(View { title: if scene.name.is_empty() { "Access".into() } else { scene.name.clone() } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::example::{self, Example};
+
+    #[test]
+    fn the_example_of_the_view_is_current() {
+        example::write("access", "access", "View", &[Example::default().at("/access", view).unwrap()]);
+    }
+}

@@ -1,0 +1,26 @@
+//! The page `/deploy`.
+
+use serde::Serialize;
+
+use crate::scene::Scene;
+use crate::view::Blank;
+
+#[derive(Debug, Serialize)]
+pub struct View {
+    title: String,
+}
+
+pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
+    Ok(View { title: if scene.name.is_empty() { "Deploy".into() } else { scene.name.clone() } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::example::{self, Example};
+
+    #[test]
+    fn the_example_of_the_view_is_current() {
+        example::write("deploy", "deploy", "View", &[Example::default().at("/deploy", view).unwrap()]);
+    }
+}
