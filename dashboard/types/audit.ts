@@ -1,0 +1,3 @@
+// The view of src/pages/audit.rs.
+
+export type View = { title: string };

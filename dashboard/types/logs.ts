@@ -1,0 +1,3 @@
+// The view of src/pages/logs.rs.
+
+export type View = { title: string };

@@ -1,0 +1,3 @@
+// The view of src/pages/overview.rs.
+
+export type View = { title: string };

@@ -1,0 +1,3 @@
+// The view of src/pages/stack.rs.
+
+export type View = { title: string };

@@ -1,0 +1,3 @@
+// The view of src/pages/terminal.rs.
+
+export type View = { title: string };

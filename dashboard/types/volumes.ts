@@ -1,0 +1,3 @@
+// The view of src/pages/volumes.rs.
+
+export type View = { title: string };

@@ -1,0 +1,9 @@
+import { heading } from "../ui.js";
+
+/** @import { View } from "../../types/access.ts" */
+
+/** @type {import("../routes.js").Page<View>} */
+export const page = {
+  title: (view) => view.title,
+  draw: (view) => heading(view.title),
+};
