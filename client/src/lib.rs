@@ -3,6 +3,7 @@
 //! [`Daemon`] calls the node or the cluster, and [`ContainerStream`] connects to a container. The public modules
 //! contain the words and decisions that commands and the dashboard's pages share.
 
+mod behalf;
 mod build_cache;
 mod connection;
 mod container;
@@ -24,11 +25,13 @@ pub mod resolve;
 pub mod service;
 pub mod shell;
 pub mod status;
+pub mod token;
 pub mod upload;
 pub mod view;
 pub mod visible;
 pub mod volume;
 
+pub use behalf::Behalf;
 pub use build_cache::{add_cache_export, add_cache_import};
 pub use connection::{channel, socket_channel};
 pub use container::{ContainerStream, INPUT_BYTES, message};
