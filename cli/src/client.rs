@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
 use rswarm_api::pb;
-use rswarm_client::{Attempts, Control, Daemon, Next, Node, STALE_TRIES, channel};
+use rswarm_client::{Attempts, Behalf, Control, Daemon, Next, Node, STALE_TRIES, channel};
 use rswarm_types::limits::CONTROL_PORT;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -33,6 +33,8 @@ const NO_ANSWER: &str = "the managers have not answered yet";
 const SUBNETS: &str = "containers on a removed network may still have a subnet that is asked for";
 /// Part of the TLS error that a client without a certificate receives.
 const NO_CERTIFICATE: &str = "CertificateRequired";
+/// Parts of tonic's messages about an answer from a plain web server. The HTTP status follows them.
+const NO_GRPC: [&str; 2] = ["mapped from HTTP status code ", "while receiving response with status: "];
 /// After a call to the cluster has timed out, further calls fail immediately for this long. Otherwise, a command with
 /// several calls would wait for the full timeout each time.
 const JUST_NOW: Duration = Duration::from_secs(1);
@@ -49,22 +51,35 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the daemon.
+    /// Connects to the daemon, with the token of the variable or of the host's session if there is one.
     ///
     /// # Errors
     /// Returns an error with a suggested fix if the daemon cannot be reached. With `ssh://`, only the first call
     /// connects.
     pub async fn connect(host: &Host) -> Result<Self> {
+        let (host, token) = crate::token::for_host(host)?;
+        Self::connect_with(&host, token).await
+    }
+
+    /// Connects to the daemon with exactly this token.
+    ///
+    /// # Errors
+    /// Like [`Client::connect`].
+    pub async fn connect_with(host: &Host, token: Option<String>) -> Result<Self> {
         if !matches!(host, Host::Ssh { .. }) {
             // Test the connection here, because this returns the operating system's own error.
             host.open().await.map_err(|e| no_daemon(host, &e))?;
         }
         let to = host.clone();
-        let channel = channel(move || {
-            let to = to.clone();
-            async move { to.open().await }
-        });
-        Ok(Self { daemon: Daemon::new(channel), host: host.clone(), doing: None, in_vain: Arc::default() })
+        let channel = match host {
+            Host::Domain(site) => site.channel()?,
+            _ => channel(move || {
+                let to = to.clone();
+                async move { to.open().await }
+            }),
+        };
+        let daemon = Daemon::new(channel).on_behalf(Behalf { token, ..Behalf::default() });
+        Ok(Self { daemon, host: host.clone(), doing: None, in_vain: Arc::default() })
     }
 
     /// Uses a connection that is already open. If it breaks, all further calls fail.
@@ -177,6 +192,11 @@ impl Client {
     pub fn explain(&self, status: Status) -> Error {
         if let Some(why) = ssh_end() {
             return no_daemon(&self.host, &std::io::Error::other(why));
+        }
+        if let Host::Domain(site) = &self.host
+            && let Some((_, answer)) = NO_GRPC.iter().find_map(|words| status.message().split_once(*words))
+        {
+            return site.unreachable(&std::io::Error::other(format!("the server answers with HTTP status {answer}")));
         }
         let mut source = status.source();
         while let Some(error) = source {
@@ -335,6 +355,7 @@ fn no_daemon(host: &Host, error: &std::io::Error) -> Error {
                 "cannot connect to the daemon at {host}: {error}\n       check that this works: ssh {port}{target} rswarm version"
             ));
         }
+        Host::Domain(site) => return site.unreachable(error),
         Host::Port { port, .. } => return no_port(host, *port, error),
     }
     if error.kind() == std::io::ErrorKind::PermissionDenied {

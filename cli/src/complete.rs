@@ -105,11 +105,12 @@ fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
 }
 
 /// Allowed values of arguments, by the argument's id.
-const CHOICES: [(&str, &[&str]); 17] = [
+const CHOICES: [(&str, &[&str]); 18] = [
     ("drain_policy", &["move", "wait", "leave"]),
     ("backup_consistency", &["pause", "none"]),
     ("availability", &["active", "pause", "drain"]),
     ("role", &["worker", "manager"]),
+    ("roles", &["viewer", "deployer", "admin"]),
     ("control", &["none", "read", "full"]),
     ("mode", &["replicated", "global", "replicated-job", "global-job"]),
     ("endpoint_mode", &["vip", "dnsrr"]),
@@ -144,6 +145,8 @@ enum Kind {
     /// A service, followed by its number of replicas.
     Scaled,
     Stack,
+    Token,
+    User,
     Volume,
 }
 
@@ -162,6 +165,8 @@ impl Kind {
             "SERVICE" | "SERVICE|TASK" => Self::Service,
             "SERVICE=REPLICAS" => Self::Scaled,
             "STACK" => Self::Stack,
+            "TOKEN_NAME" => Self::Token,
+            "USER_NAME" => Self::User,
             "VOLUME" => Self::Volume,
             _ => return None,
         })
@@ -173,6 +178,7 @@ impl Kind {
             Self::Image => ":/@",
             Self::Scaled => "=",
             Self::Context => "+",
+            Self::Token | Self::User => "@",
             _ => "",
         }
     }
@@ -230,6 +236,14 @@ impl Kind {
             Self::Stack => {
                 let label = |spec: pb::ServiceSpec| spec.labels.get(STACK_LABEL).cloned();
                 services(&client).await?.into_iter().filter_map(label).collect()
+            }
+            Self::Token => {
+                let tokens = crate::commands::access_list(&client).await?.tokens.into_iter();
+                tokens.filter(|token| !token.is_session).map(|token| token.name).collect()
+            }
+            Self::User => {
+                let subjects = crate::commands::access_list(&client).await?.subjects.into_iter();
+                subjects.filter(|subject| subject.kind == "user").map(|user| user.name).collect()
             }
             Self::Volume => {
                 let list = client.node(pb::Empty {}, async |mut node, r| node.list_volumes(r).await).await?;
@@ -304,6 +318,8 @@ mod tests {
             ("rswarm attach container", Kind::Container),
             ("rswarm network rm networks", Kind::Network),
             ("rswarm run network", Kind::Network),
+            ("rswarm user passwd name", Kind::User),
+            ("rswarm role grant token", Kind::Token),
         ] {
             assert!(all.contains(&(place.to_owned(), kind)), "{place} is not among {all:#?}");
         }
@@ -358,6 +374,7 @@ mod tests {
             service.find_subcommand("create").unwrap(),
             node.find_subcommand("update").unwrap(),
             tree.find_subcommand("join-token").unwrap(),
+            tree.find_subcommand("role").and_then(|role| role.find_subcommand("grant")).unwrap(),
             tree.find_subcommand("daemon").unwrap(),
             tree.find_subcommand("run").unwrap(),
             tree.find_subcommand("volume").and_then(|volume| volume.find_subcommand("update")).unwrap(),

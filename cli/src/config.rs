@@ -1,5 +1,5 @@
-//! `~/.rswarm/config.json`: the user's registry logins, and contexts for the daemons of other machines. Also reads the
-//! logins of `docker login` from Docker's own file.
+//! `~/.rswarm/config.json`: the user's registry logins and sessions, and contexts for the daemons of other machines.
+//! Also reads the logins of `docker login` from Docker's own file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,6 +41,9 @@ pub struct Config {
     /// Context that commands use by default. If it is empty, they use this machine's daemon.
     #[serde(default, deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
     pub current_context: String,
+    /// Sessions from `rswarm sign-in`, by the URL to which their tokens may be sent.
+    #[serde(default, deserialize_with = "null_is_default", skip_serializing_if = "BTreeMap::is_empty")]
+    pub sessions: BTreeMap<String, Session>,
     #[serde(flatten)]
     others: BTreeMap<String, serde_json::Value>,
 }
@@ -53,6 +56,15 @@ pub struct StoredContext {
     pub proofs: Proofs,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
+}
+
+/// A session at the dashboard's domain. Secret.
+#[derive(Serialize, Deserialize)]
+pub struct Session {
+    pub token: String,
+    /// File with the root certificate of the domain's private authority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
 }
 
 /// Credentials for one registry. Secret.

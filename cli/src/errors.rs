@@ -187,7 +187,7 @@ impl From<Refusal> for Error {
 /// Adds the command that lists the existing objects of this kind to a "not found" message.
 pub fn with_list_of(kind: &str, text: String) -> String {
     let list = match kind {
-        "service" | "node" | "network" | "stack" | "secret" | "config" | "volume" | "image" => {
+        "service" | "node" | "network" | "stack" | "secret" | "config" | "volume" | "image" | "user" | "token" => {
             format!("rswarm {kind} ls")
         }
         "managed volume" | "kept copy" => "rswarm volume ls --cluster".into(),

@@ -1,4 +1,4 @@
-//! The daemon that a command talks to: on this machine, over SSH, or at a TCP port.
+//! The daemon that a command talks to: on this machine, over SSH, at a TCP port, or at the dashboard's domain.
 
 use std::cell::Cell;
 use std::fmt;
@@ -18,6 +18,7 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use crate::config::{self, Config};
 use crate::errors::{Error, Result};
+use crate::https::Site;
 
 /// Default address of the daemon.
 pub const DEFAULT: &str = "unix:///run/rswarm/rswarm.sock";
@@ -55,6 +56,8 @@ pub enum Host {
         /// Do not verify the daemon's certificate.
         skips_verify: bool,
     },
+    /// The dashboard's domain, for clients with a token.
+    Domain(Site),
 }
 
 /// Certificate files for [`Host::Port`]. A file that is not set has the same default path as in Docker's client.
@@ -107,12 +110,13 @@ impl fmt::Display for Host {
             Self::Ssh { target, port: Some(port) } => write!(f, "ssh://{target}:{port}"),
             Self::Port { name, port, .. } if name.contains(':') => write!(f, "tcp://[{name}]:{port}"),
             Self::Port { name, port, .. } => write!(f, "tcp://{name}:{port}"),
+            Self::Domain(site) => write!(f, "{site}"),
         }
     }
 }
 
 impl Host {
-    /// Parses `unix:///run/rswarm/rswarm.sock`, `ssh://root@m1:22` or `tcp://m1:2376`.
+    /// Parses `unix:///run/rswarm/rswarm.sock`, `ssh://root@m1:22`, `tcp://m1:2376` or `https://ui.example.org`.
     ///
     /// # Errors
     /// Returns an error for another scheme, a relative path or a missing host.
@@ -121,7 +125,7 @@ impl Host {
             let is_bare = !text.is_empty() && !text.contains(['/', ':']);
             let meant = if is_bare { format!("; did you mean \"ssh://{text}\"?") } else { String::new() };
             Error::Usage(format!(
-                "invalid host \"{text}\"{meant}\n       allowed: unix:///PATH, or for the daemon of another machine ssh://[USER@]HOST[:PORT] or tcp://HOST[:PORT]"
+                "invalid host \"{text}\"{meant}\n       allowed: unix:///PATH, or for the daemon of another machine ssh://[USER@]HOST[:PORT], tcp://HOST[:PORT] or https://DOMAIN"
             ))
         };
         if let Some(rest) = text.strip_prefix("ssh://") {
@@ -137,6 +141,10 @@ impl Host {
             let (name, port) = split_port(rest).filter(|(name, _)| !name.is_empty()).ok_or_else(wrong)?;
             let (port, certificates) = (port.unwrap_or(PORT), proofs.certificates());
             return Ok(Self::Port { name, port, certificates, skips_verify: proofs.skips_verify });
+        }
+        if let Some(rest) = text.strip_prefix("https://") {
+            let (name, port) = split_port(rest).unwrap_or_default();
+            return Site::new(&name, port, proofs).map(Self::Domain);
         }
         let path = text.strip_prefix("unix://").unwrap_or(text);
         if path.starts_with('/') { Ok(Self::Socket(path.into())) } else { Err(wrong()) }
@@ -212,6 +220,7 @@ impl Host {
                 let dialled = tls::dial_unverified(name, *port, PROTOCOL, identity.ok()).await?;
                 return Ok(Box::new(dialled));
             }
+            Self::Domain(site) => return Ok(Box::new(site.dial().await?)),
             Self::Ssh { target, port } => (target, port),
         };
         let mut command = ssh(target, *port, &[]);
@@ -388,6 +397,7 @@ mod tests {
         for wrong in [
             "http://10.0.0.1:2377",
             "tcp://:1",
+            "https://",
             "unix://a.sock",
             "",
             "ssh://",

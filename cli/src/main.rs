@@ -8,6 +8,7 @@ use rswarm_client::visible;
 use rswarm_docker_api::{docker_json, json, trust, view};
 
 mod args;
+mod browser;
 mod builder;
 mod client;
 mod commands;
@@ -20,6 +21,7 @@ mod errors;
 mod files;
 mod filter;
 mod host;
+mod https;
 mod human;
 mod inspect;
 mod install;
@@ -35,6 +37,7 @@ mod secret;
 mod specs;
 mod table;
 mod template;
+mod token;
 mod volume_wait;
 mod wait;
 

@@ -5,6 +5,7 @@ use std::io::{BufRead, IsTerminal};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::errors::{Error, Result};
+use crate::files::read_password;
 use crate::output::note;
 
 /// Restores the terminal's settings when it is dropped.
@@ -43,6 +44,16 @@ pub fn ask(question: &str, instead: &str) -> Result<String> {
     let _echo = Echo(before);
     tcsetattr(std::io::stdin(), OptionalActions::Flush, &silent).map_err(failed)?;
     read_line()
+}
+
+/// Reads a password from standard input, without its final line break.
+///
+/// # Errors
+/// Returns an error if the input cannot be read, is too long, or is not text.
+pub fn read_all() -> Result<String> {
+    let text = read_password(std::io::stdin().lock());
+    let text = text.map_err(|error| Error::Failed(format!("standard input cannot be read: {error}")))?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Reads a line from standard input.

@@ -95,6 +95,8 @@ pub struct Update {
     #[command(flatten)]
     pub edge: Box<super::edge::Settings>,
     #[command(flatten)]
+    pub ui: Box<super::ui::UiSettings>,
+    #[command(flatten)]
     pub later: Later<LaterUpdate>,
 }
 

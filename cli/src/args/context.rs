@@ -23,7 +23,8 @@ pub struct Settings {
     /// Description of the context
     #[arg(long, value_name = "TEXT")]
     pub description: Option<String>,
-    /// Endpoint: host=unix:///PATH, host=ssh://[USER@]HOST[:PORT], or host=tcp://HOST[:PORT],ca=FILE,cert=FILE,key=FILE
+    /// Endpoint: host=unix:///PATH, host=ssh://[USER@]HOST[:PORT], host=https://DOMAIN[,ca=FILE], or
+    /// host=tcp://HOST[:PORT],ca=FILE,cert=FILE,key=FILE
     #[arg(long, value_name = "KEY=VALUE")]
     pub docker: Vec<String>,
 }

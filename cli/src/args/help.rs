@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use clap::Command as Tree;
 
 /// Common commands by topic, in the order in which new users need them.
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 6] = [
     ("First steps", &["init", "join", "join-token", "status", "doctor", "leave"]),
     (
         "The cluster",
@@ -26,6 +26,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "unlock-key",
         ],
     ),
+    ("Dashboard and teams", &["ui", "audit", "user", "token", "role", "whoami", "sign-in", "sign-out"]),
     (
         "Containers",
         &[

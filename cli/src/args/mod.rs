@@ -6,6 +6,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, Command as Tree, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+pub mod access;
 pub mod backup;
 pub mod backup_target;
 pub mod build;
@@ -33,6 +34,7 @@ pub mod service;
 pub mod service_flags;
 pub mod service_update;
 pub mod stack;
+pub mod ui;
 pub mod volume;
 
 use crate::errors;
@@ -68,14 +70,15 @@ pub struct Cli {
 /// Flags that select the daemon.
 #[derive(Args, Debug)]
 pub struct Addressee {
-    /// Daemon to connect to, e.g. ssh://[USER@]HOST[:PORT] or tcp://HOST[:PORT] for another machine [default:
-    /// DOCKER_HOST, or unix:///run/rswarm/rswarm.sock]
+    /// Daemon to connect to, e.g. ssh://[USER@]HOST[:PORT], tcp://HOST[:PORT], or https://DOMAIN with RSWARM_TOKEN or
+    /// after sign-in [default: DOCKER_HOST, or unix:///run/rswarm/rswarm.sock]
     #[arg(long, short = 'H', env = host::VARIABLE, value_name = "unix:///PATH")]
     pub host: Option<String>,
     /// Context of the daemon to connect to; see "context ls"
     #[arg(long, short, value_name = "CONTEXT")]
     pub context: Option<String>,
-    /// With --host tcp://, the CA certificate of the daemon [default: ca.pem in DOCKER_CERT_PATH or ~/.docker]
+    /// CA certificate of the daemon [default: for tcp://, ca.pem in DOCKER_CERT_PATH or ~/.docker; for https://, those
+    /// of this machine]
     #[arg(long, value_name = "FILE")]
     pub tlscacert: Option<PathBuf>,
     /// Client certificate [default: cert.pem in the same folder]
@@ -138,6 +141,20 @@ pub enum Command {
     /// Manage the domains and certificates of services
     #[command(subcommand)]
     Edge(edge::Edge),
+    Ui(ui::Ui),
+    Audit(Box<access::Audit>),
+    /// Manage users with passwords
+    #[command(subcommand)]
+    User(access::User),
+    /// Manage access tokens for scripts and CI
+    #[command(subcommand)]
+    Token(access::Token),
+    /// Manage the roles of users, groups and tokens
+    #[command(subcommand)]
+    Role(access::Role),
+    Whoami(ui::Whoami),
+    SignIn(ui::SignIn),
+    SignOut(ui::SignOut),
     /// Manage secrets
     #[command(subcommand)]
     Secret(payload::Secret),

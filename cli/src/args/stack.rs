@@ -21,6 +21,7 @@ pub enum Stack {
     Services(Services),
     #[command(visible_aliases = ["remove", "down"])]
     Rm(Rm),
+    Allow(Box<super::access::Allow>),
 }
 
 /// Flags for reading compose files.

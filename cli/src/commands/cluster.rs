@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
 use rswarm_types::NodeId;
+use rswarm_types::access::ui::callback_url;
 use rswarm_types::spec::{Availability, ClusterSpec, Role};
 use tokio::time::sleep;
 
@@ -146,6 +147,18 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
     specs::change_cluster(&args, &mut spec, &surroundings())?;
     send_settings(client, version, &spec).await?;
     line("Swarm updated.")?;
+    let domain = &spec.ui.domain;
+    if args.ui.ui_domain.is_some() && !domain.is_empty() {
+        note(&format!(
+            "The dashboard is at https://{domain} once the name leads to a manager; check with: rswarm edge ls\n"
+        ));
+    }
+    if args.ui.oidc_issuer.as_ref().is_some_and(|issuer| !issuer.is_empty()) {
+        note(&match domain.as_str() {
+            "" => "Sign-ins also need a domain: rswarm swarm update --ui-domain NAME\n".to_owned(),
+            domain => format!("Register this redirect URL at the provider: {}\n", callback_url(domain)),
+        });
+    }
     if spec.autolock && !was_locked {
         autolock::say_key(client).await?;
     }
@@ -161,10 +174,12 @@ pub async fn settings(client: &Client) -> Result<(u64, ClusterSpec)> {
 
 /// Replaces the settings of the cluster, unless they have changed since `version`.
 pub async fn send_settings(client: &Client, version: u64, spec: &ClusterSpec) -> Result<()> {
-    check_nodes(client, ClusterSpec { edge: spec.edge.clone(), ..ClusterSpec::default() }.needs_level()).await?;
+    let newer = ClusterSpec { edge: spec.edge.clone(), ui: spec.ui.clone(), ..ClusterSpec::default() };
+    check_nodes(client, newer.needs_level()).await?;
     let mut spec = spec.to_pb();
-    // Without this field, managers keep the edge's current settings.
+    // Without these fields, managers keep the current settings.
     spec.edge.get_or_insert_default();
+    spec.ui.get_or_insert_default();
     let request = pb::UpdateClusterRequest { version, spec: Some(spec), rotate_unlock_key: false };
     client.change(request, async |mut c, r| c.update_cluster(r).await).await.map(drop)
 }

@@ -64,7 +64,7 @@ fn host(args: &Settings) -> Result<Option<(String, Proofs)>> {
             Some(("skip-tls-verify", value @ ("true" | "false"))) => proofs.skips_verify = value == "true",
             _ => {
                 return Err(Error::Usage(format!(
-                    "invalid --docker \"{setting}\"\n       allowed: host=unix:///PATH, host=ssh://[USER@]HOST[:PORT], or host=tcp://HOST[:PORT] with ca=FILE,cert=FILE,key=FILE"
+                    "invalid --docker \"{setting}\"\n       allowed: host=unix:///PATH, host=ssh://[USER@]HOST[:PORT], host=https://DOMAIN with an optional ca=FILE, or host=tcp://HOST[:PORT] with ca=FILE,cert=FILE,key=FILE"
                 )));
             }
         }

@@ -102,6 +102,8 @@ async fn find(client: &Client, name: &str, kinds: &[Kind]) -> Result<Json> {
             Ok(json) => return Ok(json),
             Err(Error::NotFound(why)) if kinds.len() == 1 => return Err(Error::NotFound(why)),
             Err(Error::NotFound(_)) => {}
+            // Only admins inspect images, which must not turn "not found" into a refusal for other roles.
+            Err(Error::Denied(_)) if *kind == Kind::Image && kinds.len() > 1 && client.daemon().is_limited() => {}
             Err(error) => {
                 is_alone |= matches!(error, Error::NoManager(_));
                 problem.get_or_insert(error);

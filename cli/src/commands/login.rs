@@ -3,11 +3,11 @@
 use rswarm_api::pb;
 use rswarm_image::RegistryAuth;
 
+use super::access;
 use crate::args::image::{Login, Logout};
 use crate::client::Client;
 use crate::config::{self, Config, registry_key};
 use crate::errors::{Error, Result};
-use crate::files::read_password;
 use crate::output::{line, note};
 use crate::secret;
 
@@ -27,7 +27,7 @@ pub async fn login(client: &Client, args: Login) -> Result<()> {
     };
     let password = match (args.password, args.password_stdin) {
         (Some(password), _) => password,
-        (None, true) => read_all()?,
+        (None, true) => secret::read_all()?,
         (None, false) => secret::ask("Password: ", INSTEAD)?,
     };
     if username.is_empty() || password.is_empty() {
@@ -35,6 +35,12 @@ pub async fn login(client: &Client, args: Login) -> Result<()> {
     }
     let auth = RegistryAuth::Password { username: username.clone(), password: password.clone() };
     let request = pb::LoginRequest { registry: host(&registry), registry_auth: auth.to_docker_header() };
+    // Only admins may have a node check a login, but deployers need one for `--with-registry-auth`.
+    if !access::rights(client).await?.is_admin() {
+        config.remember(&registry, &username, &password, "")?;
+        config.save(&path)?;
+        return line("Login stored; the next deploy checks it");
+    }
     let reply = client.node(request, async |mut c, r| c.check_login(r).await).await?;
     config.remember(&registry, &username, &password, &reply.identity_token)?;
     config.save(&path)?;
@@ -56,15 +62,6 @@ pub fn logout(args: &Logout) -> Result<()> {
     }
     config.save(&path)?;
     line(&format!("Removing login credentials for {registry}"))
-}
-
-fn unreadable(error: std::io::Error) -> Error {
-    Error::Failed(format!("standard input cannot be read: {error}"))
-}
-
-fn read_all() -> Result<String> {
-    let text = read_password(std::io::stdin().lock()).map_err(unreadable)?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 const INSTEAD: &str = "use --username and --password-stdin";

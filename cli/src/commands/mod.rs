@@ -22,6 +22,8 @@ use crate::filter::Filters;
 use crate::host::{DEFAULT_CONTEXT, Host, dial_stdio};
 use crate::view::{NodeNames, NodeView, ServiceView, node_names};
 
+mod access;
+mod audit;
 mod autolock;
 mod backup;
 mod backup_target;
@@ -59,11 +61,13 @@ mod root;
 mod service;
 mod service_change;
 mod service_logs;
+mod sign_in;
 mod stack;
 mod stack_build;
 mod stack_diff;
 mod status;
 mod swarm_import;
+mod ui;
 mod volume;
 
 /// Runs a command that talks to the daemon.
@@ -81,8 +85,14 @@ pub async fn run(cli: Cli) -> Result<()> {
         // An SSH client wants this machine's daemon, even if the user has selected another context here.
         return dial_stdio(&Host::of(Some(DEFAULT_CONTEXT), cli.to.host.as_deref(), &cli.to.proofs())?).await;
     }
+    let command = match cli.command {
+        // These commands can name their own host.
+        Command::SignIn(args) => return sign_in::sign_in(&cli.to, args).await,
+        Command::SignOut(args) => return sign_in::sign_out(&cli.to, &args).await,
+        command => command,
+    };
     let host = cli.to.host()?;
-    match cli.command {
+    match command {
         // The following commands also work without a daemon.
         Command::Version(args) => info::version(&host, &args).await,
         Command::Logout(args) => login::logout(&args),
@@ -118,6 +128,12 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Service(args) => service::run(client, *args).await,
         Command::Stack(args) => stack::run(client, args).await,
         Command::Edge(args) => edge::run(client, args).await,
+        Command::Ui(args) => ui::run(client, &args).await,
+        Command::Audit(args) => audit::run(client, &args).await,
+        Command::User(args) => access::users(client, args).await,
+        Command::Token(args) => access::tokens(client, args).await,
+        Command::Role(args) => access::roles(client, args).await,
+        Command::Whoami(args) => access::whoami(client, &args).await,
         Command::Secret(args) => payload::secret(client, args).await,
         Command::Config(args) => payload::config(client, args).await,
         Command::Network(args) => network::run(client, args).await,
@@ -170,6 +186,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         // These commands need no daemon, so `main` and `run` have already handled them.
         Command::Daemon(_) | Command::Context(_) | Command::Version(_) => Ok(()),
         Command::Logout(_) | Command::Completion(_) | Command::Manual(_) => Ok(()),
+        Command::SignIn(_) | Command::SignOut(_) => Ok(()),
     }
 }
 
@@ -234,6 +251,7 @@ async fn on_system(client: &Client, command: System) -> Result<()> {
     }
 }
 
+pub use access::list as access_list;
 pub use backup_target::targets as backup_targets;
 pub use copy::failed as copy_error;
 pub use image_store::store_archive;

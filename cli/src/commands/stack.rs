@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::image::credentials;
 use super::stack_build::{self, Building};
-use super::{edge, names, names_for, nodes, placement, services, stack_diff};
+use super::{access, edge, names, names_for, nodes, placement, services, stack_diff};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::builder::Style;
 use crate::client::{Client, reference};
@@ -54,6 +54,7 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         }
         // `commands::run` has already handled this command, which needs no daemon.
         Stack::Config(args) => config(&args),
+        Stack::Allow(args) => access::allow(client, &args).await,
         Stack::Ls(args) => ls(client, args).await,
         Stack::Ps(args) => ps(client, args).await,
         Stack::Services(args) => stack_services(client, args).await,

@@ -11,7 +11,7 @@ use rswarm_types::spec::Platform;
 
 use crate::builder::{Built, Style, build_services};
 use crate::client::Client;
-use crate::errors::Result;
+use crate::errors::{Error, Result};
 use crate::view::ServiceView;
 
 /// How a stack's images are built.
@@ -35,7 +35,13 @@ pub async fn images(
 ) -> Result<BTreeMap<String, Resolution>> {
     let runs_unbuilt =
         |build: &Build| deployed(build, present).is_some_and(|spec| !spec.labels.contains_key(BUILT_LABEL));
-    let built = build_services(client, &stack.builds, runs_unbuilt, !building.is_trial, building.style).await?;
+    let built = build_services(client, &stack.builds, runs_unbuilt, !building.is_trial, building.style).await;
+    let built = built.map_err(|error| match error {
+        Error::Denied(why) if client.daemon().is_limited() => {
+            Error::Denied(format!("{why}\n       push the images to a registry, and add --no-build"))
+        }
+        other => other,
+    })?;
     for build in stack.builds.iter().filter(|build| built.contains_key(&ImageName::of(&build.image))) {
         if let Some(spec) = stack.services.iter_mut().find(|spec| spec.name == build.service) {
             spec.labels.insert(BUILT_LABEL.into(), "true".into());

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
+use rswarm_types::access::AccessRole;
 use rswarm_types::node::NodeState;
 use rswarm_types::task::Task;
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::{doctor, nodes, services};
+use super::{access, doctor, nodes, services};
 use crate::client::Client;
 use crate::errors::Result;
 use crate::output::{is_coloured, out};
@@ -44,6 +45,10 @@ pub async fn run(client: &Client) -> Result<()> {
         out(&status::section("Volumes", &found.volumes, problems, is_coloured()))?;
     }
     if nodes.iter().filter(|view| view.node.status.state == NodeState::Ready).count() < 2 {
+        return Ok(());
+    }
+    // The refusal of the check would be in the audit log each time.
+    if !access::rights(client).await?.has(AccessRole::Viewer, None) {
         return Ok(());
     }
     waits_for("checking the links between the nodes");

@@ -51,7 +51,7 @@ async fn get(from: &Host, path: &str) -> Result<Value> {
 
 async fn read(from: &str) -> Result<Plan> {
     let from = Host::parse(from, &Proofs::default())?;
-    if matches!(from, Host::Ssh { .. }) {
+    if matches!(from, Host::Ssh { .. } | Host::Domain(_)) {
         return Err(Error::Usage(
             "--from takes the socket of a manager's Docker, e.g. unix:///var/run/docker.sock, or its port, tcp://HOST:2376"
                 .into(),

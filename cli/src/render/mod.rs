@@ -1,5 +1,7 @@
 //! Formats objects as rows of listings, and as text for people. Pure functions.
 
+pub mod access;
+pub mod audit;
 pub mod backup_target;
 pub mod build_cache;
 pub mod cluster_volume;

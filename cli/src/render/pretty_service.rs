@@ -163,10 +163,12 @@ fn revisions(page: &mut Page, service: &Service, now: TimestampMs) {
         return;
     }
     page.line("Revision:", service.revision);
-    for Revision { number, spec, replaced_at, .. } in service.revisions.iter().rev() {
+    page.some("Author:", &service.author);
+    for Revision { number, spec, replaced_at, author, .. } in service.revisions.iter().rev() {
         let image = image_name(&spec.task.container.image);
         let ago = duration(now.since(*replaced_at)).to_lowercase();
-        page.line(&format!(" {number}:"), format!("{image}, until {ago} ago"));
+        let by = if author.is_empty() { String::new() } else { format!(", by {author}") };
+        page.line(&format!(" {number}:"), format!("{image}, until {ago} ago{by}"));
     }
 }
 

@@ -486,6 +486,23 @@ fn networks_of_this_node_are_local_and_pruned_unless_they_are_kept() {
 }
 
 #[test]
+fn revisions_name_their_authors_if_they_have_one() {
+    let view = service(1, "web", |s| {
+        let revision = |number, author: &str| pb::Revision {
+            number,
+            spec: s.spec.clone(),
+            author: author.into(),
+            ..Default::default()
+        };
+        let revisions = vec![revision(1, ""), revision(2, "ana")];
+        (s.revision, s.author, s.revisions) = (3, "ci".into(), revisions);
+    });
+    let text = super::pretty_service::text(&view, &Default::default(), TimestampMs(1_000_000));
+    assert!(text.contains("Author:         ci\n") && text.contains("ago, by ana\n"), "{text}");
+    assert_eq!(text.matches(", by ").count(), 1, "{text}");
+}
+
+#[test]
 fn pretty_output_has_the_expected_layout() {
     let view = service(1, "web", |s| {
         s.update = Some(pb::UpdateStatus {

@@ -7,7 +7,7 @@ use rswarm_types::parse::parse_duration;
 use rswarm_types::spec::{Availability, ClusterSpec};
 use rswarm_types::{limits, validate};
 
-use super::{Problems, Surroundings, choice, edge};
+use super::{Problems, Surroundings, access, choice, edge};
 use crate::args::cluster::{Init, Update};
 use crate::errors::Result;
 
@@ -98,7 +98,8 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     let mut problems = Problems::default();
     let texts = (&args.cert_expiry, &args.dispatcher_heartbeat);
     let numbers = (args.task_history_limit, args.balance.auto_rebalance);
-    if texts == (&None, &None) && numbers == (None, None) && args.autolock.is_none() && args.edge == Box::default() {
+    let keeps_domains = args.edge == Box::default() && args.ui == Box::default();
+    if texts == (&None, &None) && numbers == (None, None) && args.autolock.is_none() && keeps_domains {
         problems.say("nothing to change: add a flag; rswarm swarm update --help lists them");
     }
     if let Some(expiry) = problems.read("--cert-expiry", args.cert_expiry.as_ref(), parse_duration) {
@@ -111,6 +112,7 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     spec.moves_per_hour = args.balance.auto_rebalance.unwrap_or(spec.moves_per_hour);
     spec.autolock = args.autolock.unwrap_or(spec.autolock);
     edge::change_edge(&args.edge, &mut spec.edge, around, &mut problems);
+    access::change_ui(&args.ui, &mut spec.ui);
     problems.broken(validate::cluster_spec(spec));
     problems.finish()
 }

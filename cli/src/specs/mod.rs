@@ -8,6 +8,7 @@ use rswarm_types::validate::Violation;
 
 use crate::errors::{Error, Result};
 
+mod access;
 mod cluster;
 mod create;
 mod edge;
@@ -21,6 +22,7 @@ mod run;
 mod update;
 mod volume;
 
+pub use access::{allowances, check_roles, lifetime_ms};
 pub use cluster::{change_cluster, cluster_spec, given_settings};
 pub use create::service_spec;
 pub use exec::exec_order;

@@ -2,6 +2,7 @@
 //! deployer cannot do, the read-only socket, and the audit log.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod commands;
 mod docker;
 mod grpc;
 
@@ -159,6 +160,8 @@ fn tokens_have_only_their_roles_and_the_audit_log_names_them() {
     team.removing_a_token_ends_its_streams();
     team.a_client_cannot_choose_its_name();
     team.the_read_only_socket_only_reads();
+    team.commands_manage_users_tokens_and_allowances();
+    team.ui_serves_the_dashboard_until_it_is_stopped();
     team.a_dying_leader_loses_no_entry();
 }
 

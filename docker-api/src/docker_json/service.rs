@@ -52,12 +52,17 @@ pub fn service_with(service: &Service, networks: &Networks, defaults: Defaults) 
         .with_some("Rebalance", service.rebalance.as_ref().map(rebalance))
         .with_some("JobStatus", service.spec.mode.is_job().then(|| job_status(service)))
         .with_some("Revision", service.revision)
+        .with_some("RevisionAuthor", &service.author)
         .with_some(
             "Revisions",
             list(&service.revisions, |revision| {
-                let Revision { number, spec: former, replaced_at, .. } = revision;
+                let Revision { number, spec: former, replaced_at, author, .. } = revision;
                 let replaced_at = rfc3339(*replaced_at);
-                Object::new().with("Number", *number).with("ReplacedAt", replaced_at).with("Spec", spec(former))
+                Object::new()
+                    .with("Number", *number)
+                    .with("ReplacedAt", replaced_at)
+                    .with_some("Author", author)
+                    .with("Spec", spec(former))
             }),
         )
         .into()

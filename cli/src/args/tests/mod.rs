@@ -240,6 +240,15 @@ fn a_timeout_is_seconds_or_a_duration() {
 }
 
 #[test]
+fn a_role_goes_to_exactly_one_holder() {
+    assert!(parse_line("rswarm role grant --oidc-user 17 viewer deployer:shop").is_ok());
+    for line in ["role grant viewer", "role revoke --user a --group b viewer", "role grant --user a", "token create ci"]
+    {
+        assert_eq!(parse_line(&format!("rswarm {line}")).unwrap_err().exit_code(), 2, "{line}");
+    }
+}
+
+#[test]
 fn leave_is_never_suggested_for_a_typo() {
     for word in ["leaf", "leve", "save", "leav"] {
         let error = parse_line(&format!("rswarm {word}")).unwrap_err().to_string();
