@@ -143,6 +143,10 @@ fn full_spec() -> ServiceSpec {
             force_update: 11,
         },
         mode: ServiceMode::Replicated { replicas: 4 },
+        autoscale: rswarm_types::parse::parse_autoscale(
+            "min=2,max=9,cpu=3,requests=4,active=5,at=@daily:6,time-zone=UTC,idle=7m",
+        )
+        .unwrap(),
         update: Some(UpdateConfig { parallelism: 0, order: UpdateOrder::StartFirst, ..UpdateConfig::default() }),
         rollback: Some(UpdateConfig::default()),
         endpoint: EndpointSpec {
@@ -431,6 +435,7 @@ fn commands_survive() {
                 version: 2,
                 status: UpdateStatus { state: UpdateState::RollbackPaused, ..Default::default() },
             },
+            Change::Scale { service: ServiceId(1), version: 2, from: 3, to: 4, reason: "r".into() },
             Change::SetRebalance {
                 service: ServiceId(1),
                 version: 2,

@@ -24,6 +24,58 @@ fn publishing(name: &str, ports: &[PortConfig]) -> ServiceSpec {
     spec
 }
 
+fn scaling(cell: &mut Cell, settings: &str) -> ServiceId {
+    let autoscale = rswarm_types::parse::parse_autoscale(settings).expect("valid");
+    cell.service(50, ServiceSpec { autoscale, mode: ServiceMode::Replicated { replicas: 1 }, ..spec("web") })
+}
+
+/// Returns the number of tasks after the change.
+fn scale(cell: &mut Cell, service: ServiceId, version: u64, from: u64, to: u64) -> u64 {
+    cell.reconcile(vec![Change::Scale { service, version, from, to, reason: "load".into() }]);
+    get(cell, service).spec.autoscaled().expect("it scales").1
+}
+
+#[test]
+fn autoscaling_changes_only_the_number_and_updates_and_rollbacks_keep_it() {
+    let mut cell = Cell::new();
+    let web = scaling(&mut cell, "min=2,max=9,cpu=70");
+    cell.update(web, |spec| spec.task.container.image = "nginx:2".into()).expect("accepted");
+    let before = get(&cell, web);
+    let version = before.meta.version;
+    for (version, from, to) in [(version - 1, 2, 5), (version, 3, 5), (version, 2, 10), (version, 2, 1)] {
+        assert_eq!(scale(&mut cell, web, version, from, to), 2, "outdated, or out of range");
+    }
+    for _ in 0..6 {
+        assert_eq!((scale(&mut cell, web, version, 2, 7), scale(&mut cell, web, version, 7, 2)), (7, 2));
+    }
+    assert_eq!(scale(&mut cell, web, version, 2, 7), 7);
+    let after = get(&cell, web);
+    assert_eq!((after.scalings.len(), after.scalings[9].to), (10, 7));
+    assert_eq!(Service { spec: Arc::clone(&before.spec), scalings: Vec::new(), ..after }, before);
+
+    cell.update(web, |spec| spec.mode = ServiceMode::Replicated { replicas: 1 }).expect("accepted");
+    cell.rollback(web).expect("accepted");
+    let back = get(&cell, web).spec;
+    assert_eq!(back.mode, ServiceMode::Replicated { replicas: 7 });
+    assert_ne!(back.task.container.image, "nginx:2");
+}
+
+#[test]
+fn a_sleeping_service_wakes_once_and_for_a_new_version() {
+    let mut cell = Cell::new();
+    let web = scaling(&mut cell, "min=0,max=3,idle=1m");
+    let version = get(&cell, web).meta.version;
+    assert_eq!(scale(&mut cell, web, version, 1, 0), 0);
+    let wake = get(&cell, web).wake().expect("it sleeps");
+    cell.reconcile(vec![wake.clone(), wake]);
+    assert_eq!((get(&cell, web).wake(), get(&cell, web).scalings.len()), (None, 2));
+    assert_eq!(scale(&mut cell, web, version, 1, 0), 0);
+    cell.update(web, |spec| drop(spec.labels.insert("a".into(), "b".into()))).expect("accepted");
+    assert!(get(&cell, web).spec.is_asleep());
+    cell.update(web, |spec| spec.task.force_update += 1).expect("accepted");
+    assert!(!get(&cell, web).spec.is_asleep());
+}
+
 #[test]
 fn a_port_clash_names_the_service_and_what_to_do() {
     let mut cell = Cell::new();

@@ -299,6 +299,13 @@ impl Wire for Change {
             Self::StartRun { service, version } => {
                 Pb::StartRun(m::StartRun { service: service.to_pb(), version: *version })
             }
+            Self::Scale { service, version, from, to, reason } => Pb::Scale(m::Scale {
+                service: service.to_pb(),
+                version: *version,
+                from: *from,
+                to: *to,
+                reason: reason.clone(),
+            }),
             Self::SetRebalance { service, version, rebalance } => Pb::SetRebalance(m::SetRebalance {
                 service: service.to_pb(),
                 version: *version,
@@ -339,6 +346,9 @@ impl Wire for Change {
                 Self::RollBack { service: Wire::from_pb(m.service)?, version: m.version, reason: m.reason }
             }
             Pb::StartRun(m) => Self::StartRun { service: Wire::from_pb(m.service)?, version: m.version },
+            Pb::Scale(m::Scale { service, version, from, to, reason }) => {
+                Self::Scale { service: Wire::from_pb(service)?, version, from, to, reason }
+            }
             Pb::SetRebalance(m) => Self::SetRebalance {
                 service: Wire::from_pb(m.service)?,
                 version: m.version,

@@ -8,7 +8,7 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Service, SlotFailure, UpdateState, UpdateStatus, VirtualIp,
+    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, UpdateState, UpdateStatus, VirtualIp,
 };
 use rswarm_types::task::{Attachment, EndpointState, Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -80,9 +80,10 @@ wire_struct!(UpdateStatus => pb::UpdateStatus {
 });
 wire_struct!(Rebalance => pb::Rebalance { started, limit, moved, is_over, message });
 wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spec });
+wire_struct!(Scaling => pb::Scaling { at, from, to, reason });
 wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
 wire_struct!(Service => pb::Service {
-    id, previous, spec_version, revision, revisions, last_run, ports, vips, update, rebalance, removing,
+    id, previous, spec_version, revision, revisions, last_run, scalings, ports, vips, update, rebalance, removing,
     registry_auth, author; meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {

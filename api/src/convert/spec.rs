@@ -69,8 +69,11 @@ wire_struct!(EndpointSpec => pb::EndpointSpec { mode, balance, ports });
 wire_struct!(Dependency => pb::Dependency { service, condition });
 wire_enum!(Overlap { Wait = 0, Replace = 1 });
 wire_struct!(Schedule => pb::Schedule { cron, time_zone, overlap });
+wire_struct!(ScheduledMin => pb::ScheduledMin { cron, min });
+wire_struct!(Autoscale => pb::Autoscale { min, max, cpu, requests, active, at, time_zone, idle });
 wire_struct!(ServiceSpec => pb::ServiceSpec {
-    name, labels, update, rollback, depends_on, schedule, is_stateful, as_given, shows_uname; task, mode, endpoint
+    name, labels, autoscale, update, rollback, depends_on, schedule, is_stateful, as_given, shows_uname;
+    task, mode, endpoint
 });
 
 /// The default value is omitted from the message.

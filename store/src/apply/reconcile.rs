@@ -26,6 +26,9 @@ impl Draft {
             }
             Change::RollBack { service, version, reason } => self.roll_back(*service, *version, reason),
             Change::StartRun { service, version } => self.start_run(*service, *version),
+            Change::Scale { service, version, from, to, reason } => {
+                self.scale(*service, *version, (*from, *to), reason)
+            }
             Change::SetRebalance { service, version, rebalance } => {
                 self.set_rebalance(*service, *version, rebalance);
             }

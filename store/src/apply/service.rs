@@ -8,9 +8,10 @@ use std::sync::Arc;
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
+use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::network::DEFAULT_BRIDGE;
-use rswarm_types::service::{Rebalance, RegistryAuth, Service, UpdateState, UpdateStatus};
-use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceSpec, TaskSpec};
+use rswarm_types::service::{Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
+use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceMode, ServiceSpec, TaskSpec};
 use rswarm_types::{Refusal, ServiceId, TimestampMs};
 
 use super::{Draft, check_version, revisions};
@@ -56,6 +57,18 @@ fn with_uname(mut spec: Arc<ServiceSpec>, shows_uname: bool) -> Arc<ServiceSpec>
     spec
 }
 
+/// Gives a spec with autoscaling the current number of tasks. A sleeping service wakes up to try a new version.
+fn with_number(mut spec: Arc<ServiceSpec>, current: Option<&ServiceSpec>) -> Arc<ServiceSpec> {
+    let mode = spec.mode_after(current);
+    if spec.mode != mode {
+        Arc::make_mut(&mut spec).mode = mode;
+    }
+    if spec.is_asleep() && current.is_some_and(|current| !makes_same_tasks(current, &spec)) {
+        Arc::make_mut(&mut spec).mode = ServiceMode::Replicated { replicas: 1 };
+    }
+    spec
+}
+
 impl Draft {
     pub(super) fn create_service(
         &mut self,
@@ -72,6 +85,7 @@ impl Draft {
         }
         self.check_replicas_names(id, spec)?;
         let spec = with_uname(self.resolved(spec)?, self.state.level() >= 3);
+        let spec = with_number(spec, None);
         let ports = self.published_ports(id, &spec, &[])?;
         let vips = self.virtual_ips(&spec, &[])?;
         self.put_service(Service {
@@ -84,6 +98,7 @@ impl Draft {
             author: self.author.clone(),
             revisions: Vec::new(),
             last_run: TimestampMs(0),
+            scalings: Vec::new(),
             ports,
             vips,
             update: None,
@@ -148,6 +163,7 @@ impl Draft {
     ) -> Result<bool, Refusal> {
         let mut service = self.service(id)?;
         let spec = with_uname(self.resolved(spec)?, service.spec.shows_uname);
+        let spec = with_number(spec, Some(&service.spec));
         if let Some(auth) = auth.filter(|auth| **auth != service.registry_auth) {
             service.registry_auth = auth.clone();
             self.put_service(service.clone());
@@ -189,6 +205,22 @@ impl Draft {
         self.touch(&mut service.meta);
         self.put_service(service);
         Ok(true)
+    }
+
+    /// Changes the number of tasks of a service that scales automatically. The version and the previous spec stay, so
+    /// that a user's update is not refused, and a rollback still undoes the user's last change.
+    pub(super) fn scale(&mut self, id: ServiceId, version: u64, (from, to): (u64, u64), reason: &str) {
+        let Ok(mut service) = self.service(id) else { return };
+        let Some((autoscale, tasks)) = service.spec.autoscaled() else { return };
+        if service.meta.version != version || tasks != from || tasks == to || autoscale.within(to) != to {
+            return;
+        }
+        Arc::make_mut(&mut service.spec).mode = ServiceMode::Replicated { replicas: to };
+        service.scalings.push(Scaling { at: self.wall, from, to, reason: reason.to_owned() });
+        if service.scalings.len() > SCALINGS_KEPT {
+            service.scalings.remove(0);
+        }
+        self.put_service(service);
     }
 
     /// Starts the next run of a scheduled job.

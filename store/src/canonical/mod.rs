@@ -21,8 +21,9 @@ use rswarm_types::node::{
 };
 use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec, Version};
 use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Service, SlotFailure, UpdateState, UpdateStatus, VirtualIp,
+    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, UpdateState, UpdateStatus, VirtualIp,
 };
+use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
     Availability, Balance, BindOptions, ClusterSpec, ContainerSpec, Control, Dependency, DependencyCondition,
@@ -82,11 +83,16 @@ wrappers!(
     UnlockKey
 );
 
+/// The options after a semicolon have no bytes if they are `None`, so that older states keep their digests.
 macro_rules! records {
-    ($($type:ty { $($field:ident),* $(,)? })*) => { $(impl Canonical for $type {
+    ($($type:ty { $($field:ident),* $(,)? $(; $($option:ident),*)? })*) => { $(impl Canonical for $type {
         fn write(&self, out: &mut Vec<u8>) {
-            let Self { $($field),* } = self;
+            let Self { $($field,)* $($($option),*)? } = self;
             $($field.write(out);)*
+            $($(if let Some(value) = $option {
+                stringify!($option).write(out);
+                value.write(out);
+            })*)?
         }
     })* };
 }
@@ -418,10 +424,14 @@ records! {
     EndpointSpec { mode, balance, ports }
     Dependency { service, condition }
     Schedule { cron, time_zone, overlap }
+    ScheduledMin { cron, min }
+    Autoscale { min, max, cpu, requests, active, at, time_zone, idle }
     ServiceSpec {
-        name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname,
+        name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
+        autoscale
     }
 
+    Scaling { at, from, to, reason }
     SlotFailure { slot, at }
     Rebalance { started, limit, moved, is_over, message }
     UpdateStatus { state, message, started, last_slot, started_at, completed_at, failures }
@@ -462,6 +472,7 @@ impl Canonical for WithSpec<'_, Service> {
             author,
             revisions,
             last_run,
+            scalings,
             ports,
             vips,
             update,
@@ -487,6 +498,10 @@ impl Canonical for WithSpec<'_, Service> {
         let authors = || revisions.iter().map(|revision| &revision.author).chain([author]);
         if authors().any(|name| !name.is_empty()) {
             authors().for_each(|name| name.write(out));
+        }
+        if !scalings.is_empty() {
+            "scalings".write(out);
+            scalings.write(out);
         }
     }
 }

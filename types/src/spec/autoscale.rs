@@ -94,7 +94,9 @@ impl ServiceSpec {
     pub fn mode_after(&self, current: Option<&Self>) -> ServiceMode {
         match (self.autoscaled(), current.map_or(self.mode, |current| current.mode)) {
             (Some((autoscale, _)), ServiceMode::Replicated { replicas }) => {
-                ServiceMode::Replicated { replicas: autoscale.within(replicas) }
+                // Only a task shows whether the service works, and which port its image has.
+                let least = u64::from(!current.is_some_and(Self::can_sleep));
+                ServiceMode::Replicated { replicas: autoscale.within(replicas.max(least)) }
             }
             _ => self.mode,
         }
@@ -127,6 +129,8 @@ mod tests {
         for (current, new, expected) in [
             (None, spec(1, range), 2),
             (None, spec(4, range), 4),
+            (None, spec(0, "min=0,idle=1m"), 1),
+            (Some(spec(0, "min=0,idle=1m")), spec(1, "min=0,idle=2m"), 0),
             (Some(spec(7, range)), spec(3, range), 7),
             (Some(spec(7, "none")), spec(1, range), 7),
             (Some(spec(7, range)), spec(3, "max=5,cpu=70"), 5),
