@@ -21,6 +21,7 @@ use crate::engine::Engine;
 use crate::environment::Environment;
 use crate::feed::Feed;
 use crate::leader::lead;
+use crate::leader::scaling::Verdicts;
 use crate::liveness::Liveness;
 use crate::load::Loads;
 use crate::machine::Snapshot;
@@ -44,6 +45,7 @@ pub struct Core {
     pub givers: Givers,
     pub examinations: Examinations,
     pub(crate) loads: Loads,
+    pub(crate) scaling: Verdicts,
     pub(crate) mirrors: Mirrors,
     /// How far each manager's log is behind the leader's.
     pub standings: Standings,
@@ -80,6 +82,7 @@ impl Core {
             givers: Givers::default(),
             examinations: Examinations::default(),
             loads: Loads::default(),
+            scaling: Verdicts::default(),
             mirrors: Mirrors::default(),
             standings: Standings::default(),
             announcements: Announcements::default(),

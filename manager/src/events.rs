@@ -27,7 +27,7 @@ pub fn is_told(body: &Body) -> bool {
     let is_object = |change: &Change| {
         let is_of_service =
             matches!(change, Change::SetUpdateStatus { .. } | Change::RollBack { .. } | Change::ForgetService { .. });
-        is_of_service || matches!(change, Change::ForgetNetwork { .. } | Change::Volume(_))
+        is_of_service || matches!(change, Change::Scale { .. } | Change::ForgetNetwork { .. } | Change::Volume(_))
     };
     match body {
         Body::Report { .. } | Body::Tick => false,
@@ -129,6 +129,9 @@ fn service_changes(old: &Service, new: &Service) -> Option<Attributes> {
         (&old.spec.mode, &new.spec.mode)
     {
         differ(&mut found, "replicas", before, now);
+    }
+    if let Some(scaling) = new.scalings.last().filter(|_| old.scalings != new.scalings) {
+        found.insert("reason".into(), scaling.reason.clone());
     }
     let update = |service: &Service| service.update.as_ref().map(|update| update.state.to_string()).unwrap_or_default();
     differ(&mut found, "updatestate", update(old), update(new));

@@ -16,10 +16,10 @@ use rswarm_api::pb::managers_client::ManagersClient;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_raft::{MESSAGE_BYTES, MemberId, SLOWEST_BYTES_PER_MS, Transport, TransportError};
-use rswarm_types::NodeId;
 use rswarm_types::command::Command;
 use rswarm_types::examination::ExamineRequest;
 use rswarm_types::session::StreamRequest;
+use rswarm_types::{NodeId, ServiceId};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -193,6 +193,20 @@ impl GrpcPeers {
         let mut client =
             ManagersClient::new(self.credentials.bulk_channel(to)).max_decoding_message_size(LOGS_BYTES_MAX);
         client.open_logs(message).await.map(tonic::Response::into_inner)
+    }
+
+    /// Asks the leader why these services have their number of tasks.
+    ///
+    /// # Errors
+    /// Returns an error if the leader does not reply in time.
+    pub async fn scaling_verdicts(
+        &self,
+        to: SocketAddr,
+        services: &[ServiceId],
+    ) -> Result<Vec<pb::ScalingVerdict>, PeerError> {
+        let mut client = self.client_on(to, Lane::Long);
+        let request = pb::ExplainScalingRequest { services: services.iter().map(Wire::to_pb).collect() };
+        Ok(within(to, READ_TIMEOUT, client.explain_scaling(request)).await?.verdicts)
     }
 
     /// Examines a node whose session is with another manager.

@@ -5,6 +5,7 @@ pub mod admission;
 pub mod announce;
 mod assign;
 pub mod autolock;
+mod autoscale;
 pub mod ca;
 pub mod cluster_backup;
 pub mod consensus;

@@ -36,20 +36,40 @@ pub fn next(schedule: &Schedule, after: TimestampMs) -> Option<TimestampMs> {
     let first = after.to_zoned(zone.clone()).date();
     (0..DAYS_SEARCHED).find_map(|days| {
         let date: Date = first.checked_add(days.days()).ok()?;
-        let [month, day, weekday] =
-            [date.month(), date.day(), date.weekday().to_sunday_zero_offset()].map(|n| u32::try_from(n).unwrap_or(0));
-        let moment = cron.has_day(month, day, weekday).then(|| next_on(date, &cron, &zone, after)).flatten()?;
+        let moment = has_day(&cron, date).then(|| next_on(date, &cron, &zone, after)).flatten()?;
         u64::try_from(moment.as_millisecond()).ok().map(TimestampMs)
     })
 }
 
-/// Returns the first scheduled time on a day after `after`.
-fn next_on(date: Date, cron: &Cron, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+/// Returns the latest scheduled time up to `wall`.
+pub fn previous(cron: &str, zone: &str, wall: TimestampMs) -> Option<Timestamp> {
+    let (cron, zone) = (Cron::parse(cron).ok()?, time_zone(zone).ok()?);
+    let wall = Timestamp::from_millisecond(i64::try_from(wall.0).ok()?).ok()?;
+    let last = wall.to_zoned(zone.clone()).date();
+    (0..DAYS_SEARCHED).find_map(|days| {
+        let date: Date = last.checked_sub(days.days()).ok().filter(|date| has_day(&cron, *date))?;
+        let moments = times_on(date, &cron, &zone).into_iter().filter_map(|time| time.compatible().ok());
+        moments.filter(|moment| *moment <= wall).max()
+    })
+}
+
+fn has_day(cron: &Cron, date: Date) -> bool {
+    let [month, day, weekday] =
+        [date.month(), date.day(), date.weekday().to_sunday_zero_offset()].map(|n| u32::try_from(n).unwrap_or(0));
+    cron.has_day(month, day, weekday)
+}
+
+fn times_on(date: Date, cron: &Cron, zone: &TimeZone) -> Vec<AmbiguousTimestamp> {
     let times = cron.times().filter_map(|(hour, minute)| {
         let time = Time::new(i8::try_from(hour).ok()?, i8::try_from(minute).ok()?, 0, 0).ok()?;
         Some(zone.to_ambiguous_timestamp(date.to_datetime(time)))
     });
-    let times: Vec<AmbiguousTimestamp> = times.collect();
+    times.collect()
+}
+
+/// Returns the first scheduled time on a day after `after`.
+fn next_on(date: Date, cron: &Cron, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+    let times = times_on(date, cron, zone);
     let mut moments = times.iter().filter_map(|time| time.compatible().ok());
     // If daylight saving time skips a time of day, the job runs later by the skipped period.
     let first = moments.find(|moment| *moment > after);

@@ -466,6 +466,13 @@ impl pb::managers_server::Managers for ManagersService {
         Ok(Response::new(self.core.take_load_request(request.into_inner())?.map(Ok).boxed()))
     }
 
+    async fn explain_scaling(&self, request: Request<pb::ExplainScalingRequest>) -> Answer<pb::ScalingVerdicts> {
+        manager_of(&self.core, &request)?;
+        let services: Vec<rswarm_types::ServiceId> =
+            Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
+        Ok(Response::new(pb::ScalingVerdicts { verdicts: self.core.scaling.of(&services) }))
+    }
+
     async fn give_way(&self, request: Request<pb::GiveWayRequest>) -> Answer<pb::GiveWayReply> {
         let caller = bearer_of(&request)?;
         let managers = request.into_inner().managers.iter().filter_map(|address| address.parse().ok()).collect();

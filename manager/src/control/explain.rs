@@ -77,9 +77,11 @@ impl ControlService {
     pub(super) async fn explain(&self, request: Request<pb::ListTasksRequest>) -> Result<pb::ExplanationList, Status> {
         let permit = self.permit(&request, "ExplainTasks")?;
         let state = self.read().await?.state;
-        let tasks = selected(&state, &request.into_inner(), &permit)?;
+        let wanted = request.into_inner();
+        let scaling = self.explain_scaling(&state, &wanted, &permit).await?;
+        let tasks = selected(&state, &wanted, &permit)?;
         let now = self.core.consensus.now();
-        Ok(pb::ExplanationList { explanations: explanations(&state, &tasks, now), tasks: tasks.len() as u64 })
+        Ok(pb::ExplanationList { explanations: explanations(&state, &tasks, now), tasks: tasks.len() as u64, scaling })
     }
 }
 

@@ -16,6 +16,7 @@ mod edge;
 mod enter;
 mod events;
 mod explain;
+mod explain_scaling;
 mod grpc;
 mod images;
 mod load;

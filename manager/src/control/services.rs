@@ -52,6 +52,9 @@ pub(super) fn prepare(
     if let Some(Err(message)) = spec.schedule.as_ref().map(|schedule| schedule::time_zone(&schedule.time_zone)) {
         violations.push(validate::Violation { field: "--time-zone".into(), message });
     }
+    if let Some(Err(message)) = spec.autoscale.as_ref().map(|autoscale| schedule::time_zone(&autoscale.time_zone)) {
+        violations.push(validate::Violation { field: "autoscale".into(), message });
+    }
     for attachment in &mut spec.task.networks {
         if let Some(id) = own(&attachment.target) {
             attachment.target = id;

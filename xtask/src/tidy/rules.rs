@@ -34,6 +34,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("domains/src/table", &[]),
     ("domains/src/status", &[]),
     ("domains/src/certificates/plan", &[]),
+    ("manager/src/autoscale", &[]),
     ("manager/src/orchestrate", &[]),
     ("manager/src/preview", &[]),
     ("node/src/life", &[]),
