@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use rswarm_cluster_tests::sim::{Act, Events, Outcome, Story, command, recovery, run, volumes};
+use rswarm_cluster_tests::sim::{Act, Events, Outcome, Story, command, recovery, run, scaling, volumes};
 
 /// Number of lines to show from a failed run without --verbose.
 const LINES_SHOWN: usize = 30;
@@ -25,6 +25,9 @@ struct Arguments {
     /// Let the cluster lose its managers, and recover it
     #[arg(long, conflicts_with = "quick")]
     recovery: bool,
+    /// Let a service follow its load
+    #[arg(long, conflicts_with_all = ["quick", "recovery", "volumes"])]
+    scaling: bool,
     /// Move, fail over and restore a database with a managed volume
     #[arg(long, conflicts_with_all = ["quick", "recovery"])]
     volumes: bool,
@@ -36,6 +39,7 @@ struct Arguments {
 impl Arguments {
     fn story(&self) -> Story {
         match (self.recovery, self.quick) {
+            _ if self.scaling => Story::Scaling,
             _ if self.volumes => Story::Volumes,
             (true, _) => Story::Recovery,
             (_, true) => Story::Quick,
@@ -56,6 +60,7 @@ fn main() -> ExitCode {
         let outcome = match arguments.story() {
             Story::Faults | Story::Quick => run(seed, arguments.quick),
             Story::Recovery => recovery(seed),
+            Story::Scaling => scaling(seed),
             Story::Volumes => volumes(seed, &Act::of_seed(seed), None),
         };
         print(&outcome, &arguments);

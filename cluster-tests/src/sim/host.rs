@@ -182,6 +182,7 @@ impl Host {
             cpus: CPUS,
             memory: MEMORY,
             engine_version: "sim".into(),
+            feature_range: (1, rswarm_types::limits::FEATURE_LEVEL),
             data_path_address: Some(self.id.ip()),
             control_address: Some(self.id.address()),
             ..NodeDescription::default()

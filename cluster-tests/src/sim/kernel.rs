@@ -8,9 +8,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use rswarm_api::pb;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::examination::{Examination, ExamineRequest};
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{PortConfig, Protocol, PublishMode};
 use rswarm_types::units::TimestampMs;
@@ -419,6 +421,14 @@ impl Host for Handle {
 
     async fn examine(&self, _: &ExamineRequest) -> Examination {
         Examination { at: self.wall(), ..Examination::default() }
+    }
+
+    async fn samples(&self, question: &LoadQuestion) -> pb::NodeSamples {
+        let (cluster, state) = (self.kernel.inner.witness.newest(), self.kernel.lock());
+        let running = state.containers.values().filter(|unit| unit.container.is_running()).map(|unit| &unit.task);
+        let wanted = running.filter(|task| question.has_tasks && question.services.contains(&task.service));
+        let tasks = wanted.filter_map(|task| super::scaling::sample(&cluster, task.id, task.service)).collect();
+        pb::NodeSamples { tasks, complete_steps: 1, ..pb::NodeSamples::default() }
     }
 
     fn volumes(self: Arc<Self>) -> Option<Arc<dyn VolumeHost>> {

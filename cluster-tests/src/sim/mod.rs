@@ -6,7 +6,7 @@
 //! cluster must converge.
 
 mod run;
-pub use run::{Outcome, Story, absence, command, recovery, run, volumes};
+pub use run::{Outcome, Story, absence, command, recovery, run, scaling, volumes};
 pub use trace::{Event, Events};
 pub use volumes::Act;
 
@@ -25,6 +25,7 @@ mod moves;
 mod network;
 mod owner;
 mod recovery;
+mod scaling;
 mod user;
 mod volumes;
 mod witness;

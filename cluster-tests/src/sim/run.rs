@@ -58,6 +58,8 @@ pub enum Story {
     Quick,
     /// See [`recovery`].
     Recovery,
+    /// See [`scaling`].
+    Scaling,
     /// See [`volumes`].
     Volumes,
 }
@@ -68,6 +70,7 @@ pub fn command(seed: u64, story: Story) -> String {
         Story::Faults => "",
         Story::Quick => " --quick",
         Story::Recovery => " --recovery",
+        Story::Scaling => " --scaling",
         Story::Volumes => " --volumes",
     };
     format!("cargo run -p rswarm-cluster-tests --bin swarmsim -- --seed {seed}{flag} --verbose")
@@ -100,6 +103,14 @@ pub fn absence(seed: u64) -> (Outcome, Option<Duration>) {
 /// Panics if the tokio runtime cannot be created.
 pub fn recovery(seed: u64) -> Outcome {
     block_on(seed, async |cluster| recovered(cluster).await)
+}
+
+/// Runs a simulation in which a service scales up during faults, and down after a change of the leader.
+///
+/// # Panics
+/// Panics if the tokio runtime cannot be created.
+pub fn scaling(seed: u64) -> Outcome {
+    block_on(seed, async |cluster| super::scaling::play(cluster).await)
 }
 
 /// Runs a simulation in which a database with a managed volume goes through these acts, with all invariants of volumes
