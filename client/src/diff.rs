@@ -81,8 +81,8 @@ impl Settings {
     fn of(spec: &ServiceSpec, names: &NetworkNames) -> Self {
         #[rustfmt::skip]
         let ServiceSpec {
-            name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given: _,
-            shows_uname: _,
+            name, labels, task, mode, autoscale, update, rollback, endpoint, depends_on, schedule, is_stateful,
+            as_given: _, shows_uname: _,
         } = spec;
         let TaskSpec {
             container,
@@ -103,6 +103,7 @@ impl Settings {
         };
         all.one("Mode", mode);
         all.one("Replicas", &replicas);
+        all.list("Autoscaling", autoscale.iter().map(ToString::to_string).collect());
         all.when("Concurrent tasks", at_once > 0, &at_once);
         all.flag("Stateful", *is_stateful);
         all.list(

@@ -28,8 +28,11 @@ impl Action {
     /// Returns the request that applies the action to this version of a service.
     ///
     /// # Errors
-    /// Returns the message for the user if a global service is scaled.
+    /// Returns the message for the user if a service is scaled that is global or scales automatically.
     pub fn request(self, service: &Service) -> Result<pb::UpdateServiceRequest, String> {
+        if let (Self::Scale(_), Some(why)) = (self, service.spec.objection_to_scaling()) {
+            return Err(why);
+        }
         let mut spec = service.spec.as_ref().clone();
         let mut revision = None;
         match self {
@@ -89,6 +92,16 @@ impl Daemon {
     pub async fn plan_service(&self, name: &str, action: Action) -> Result<pb::PlannedService, Status> {
         let request = self.request_for(name, action).await?;
         self.read(request, |mut c, r| async move { c.plan_service(r).await }).await
+    }
+
+    /// Returns why a service has its number of tasks. `None`: it does not scale automatically.
+    ///
+    /// # Errors
+    /// If the service does not exist, or the managers do not answer.
+    pub async fn explain_scaling(&self, name: &str) -> Result<Option<pb::Explanation>, Status> {
+        let request = pb::ListTasksRequest { service: name.to_owned(), ..Default::default() };
+        let mut list = self.read(request, |mut c, r| async move { c.explain_tasks(r).await }).await?;
+        Ok(list.scaling.pop())
     }
 
     async fn request_for(&self, name: &str, action: Action) -> Result<pb::UpdateServiceRequest, Status> {

@@ -321,7 +321,7 @@ pub struct ShowVersion {
 /// Flags for lists of tasks.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TaskList {
-    /// Explain why tasks are waiting, failed or were moved, and suggest fixes
+    /// Explain why tasks are waiting, failed, were moved or were scaled, and suggest fixes
     #[arg(long, conflicts_with_all = ["filter", "format", "quiet"])]
     pub explain: bool,
     /// Filter by id, name, node or desired-state

@@ -76,6 +76,9 @@ pub struct SpecFlags {
     /// Number of tasks, or for a job, number of tasks that must complete
     #[arg(long, value_name = "N")]
     pub replicas: Option<u64>,
+    /// Scale by load or schedule, e.g. min=2,max=10,cpu=70; other keys: requests, active, at, time-zone, idle; none = off
+    #[arg(long, value_name = "SETTINGS")]
+    pub autoscale: Option<String>,
     /// Maximum number of tasks per node; 0 = no limit
     #[arg(long, value_name = "N")]
     pub replicas_max_per_node: Option<u64>,

@@ -28,7 +28,7 @@ pub async fn explain(client: &Client, requests: impl IntoIterator<Item = pb::Lis
             Ok(list) => {
                 answers += 1;
                 tasks += list.tasks;
-                text.extend(list.explanations.iter().map(explanation));
+                text.extend(list.scaling.iter().chain(&list.explanations).map(explanation));
             }
             Err(error) => missing.push(error),
         }

@@ -166,7 +166,7 @@ impl Tracker {
         let is_changed = self.version.is_some_and(|version| version < service.meta.version);
         let has_same_tasks = |asked: &Arc<ServiceSpec>| {
             let spec = &service.spec;
-            (&asked.task, asked.mode, &asked.endpoint) == (&spec.task, spec.mode, &spec.endpoint)
+            (&asked.task, asked.mode_after(Some(spec)), &asked.endpoint) == (&spec.task, spec.mode, &spec.endpoint)
         };
         is_changed && !self.asked.as_ref().is_some_and(has_same_tasks)
     }

@@ -82,6 +82,9 @@ fn mode(page: &mut Page, service: &Service, now: TimestampMs) {
         ServiceMode::Replicated { replicas } => {
             page.line("Service Mode:", "Replicated");
             page.line(" Replicas:", replicas);
+            if let Some(autoscale) = &spec.autoscale {
+                page.line(" Autoscaling:", autoscale);
+            }
         }
         ServiceMode::Global => page.line("Service Mode:", "Global"),
         ServiceMode::ReplicatedJob { completions, max_concurrent } => {

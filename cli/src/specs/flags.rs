@@ -5,7 +5,8 @@ use std::time::Duration;
 use rswarm_types::device::{is_class, parse_gpus};
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::{
-    ParseError, parse_bytes, parse_cpus, parse_duration, parse_label, parse_ratio, parse_user, split_words,
+    ParseError, parse_autoscale, parse_bytes, parse_cpus, parse_duration, parse_label, parse_ratio, parse_user,
+    split_words,
 };
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{
@@ -58,6 +59,7 @@ pub fn apply(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Problems)
     set!(spec.endpoint.balance.by_client, affinity.map(|word| word == AffinityWord::ClientIp));
     let prefer = problems.read("--endpoint-prefer", flags.endpoint_prefer.as_ref(), choice::<PreferWord>);
     set!(spec.endpoint.balance.prefers_local, prefer.map(|word| word == PreferWord::Local));
+    set!(spec.autoscale, problems.read("--autoscale", flags.autoscale.as_ref(), parse_autoscale));
     counts(flags, &mut spec.mode, problems);
     schedule(flags, &mut spec.schedule, problems);
     update(&flags.update, &mut spec.update, problems);

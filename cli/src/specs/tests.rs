@@ -595,6 +595,19 @@ fn a_service_says_how_long_it_waits_for_its_volumes() {
 }
 
 #[test]
+fn replicas_only_set_the_first_number_of_a_service_that_scales_automatically() {
+    let web = created("--replicas 3 --autoscale min=2,max=10,cpu=70");
+    assert_eq!(web.autoscaled().map(|(autoscale, tasks)| (autoscale.max, tasks)), Some((10, 3)));
+    assert_eq!(update(&web, "--force").unwrap().autoscale, web.autoscale);
+    let error = update(&web, "--replicas 5").unwrap_err().to_string();
+    assert!(error.contains("invalid --replicas: service \"web\" scales automatically from 2 to 10"), "{error}");
+    let fixed = update(&web, "--autoscale none --replicas 5").unwrap();
+    assert_eq!((fixed.autoscale, fixed.mode), (None, ServiceMode::Replicated { replicas: 5 }));
+    let asleep = created("--replicas 0 --domain a.example.com --autoscale min=0,idle=1m");
+    assert_eq!(update(&asleep, "--autoscale none").unwrap().mode, ServiceMode::Replicated { replicas: 1 });
+}
+
+#[test]
 fn a_stateful_service_has_volumes_for_each_replica_and_keeps_those_that_it_has() {
     let sources = |spec: &ServiceSpec| -> Vec<String> {
         spec.task.container.mounts.iter().map(|mount| mount.source.clone()).collect()

@@ -8,7 +8,7 @@ use rswarm_types::parse::{
 };
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{FileRef, HostEntry, PortConfig, Protocol, ServiceSpec, share_address};
+use rswarm_types::spec::{FileRef, HostEntry, PortConfig, Protocol, ServiceMode, ServiceSpec, share_address};
 use rswarm_types::validate;
 
 use super::create::{address, last_of_each};
@@ -45,7 +45,14 @@ pub fn change_service(
     if args.force {
         spec.task.force_update += 1;
     }
+    if spec.is_asleep() {
+        // With `--autoscale none`, nothing would wake the service any more. Otherwise, managers ignore the number.
+        spec.mode = ServiceMode::Replicated { replicas: 1 };
+    }
     flags::apply(&args.flags, spec, &mut problems);
+    if let Some(why) = args.flags.replicas.and(spec.objection_to_scaling()) {
+        problems.say(format!("invalid --replicas: {why}"));
+    }
     stateful(args, spec);
     problems.broken(validate::service_spec(spec));
     problems.finish()?;

@@ -122,6 +122,7 @@ pub(super) fn spec(spec: &ServiceSpec, defaults: Defaults) -> Object {
         .with_some("UpdateConfig", config(&spec.update))
         .with_some("RollbackConfig", config(&spec.rollback))
         .with("EndpointSpec", endpoint_spec(spec))
+        .with_some("Autoscale", spec.autoscale.as_ref().map(ToString::to_string))
         .with_some("Stateful", spec.is_stateful)
         .with_some(
             "Schedule",

@@ -128,7 +128,11 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
         revision: 0,
     };
     let changed = engine.daemon.change(request, |mut c, r| async move { c.update_service(r).await }).await;
-    let changed = changed.map_err(|status| not_stored(status, &spec.task.resources).into_invalid())?;
+    let mut changed = changed.map_err(|status| not_stored(status, &spec.task.resources).into_invalid())?;
+    // An error would also stop `docker stack deploy`, which sends the same request as `docker service scale`.
+    if let Some(why) = spec.objection_to_scaling().filter(|_| spec.mode != now.mode) {
+        changed.warnings.push(format!("the number of replicas has no effect: {why}"));
+    }
     let warnings = if changed.warnings.is_empty() { Json::Null } else { Json::from(&changed.warnings) };
     Ok(ok(Object::new().with("Warnings", warnings)))
 }

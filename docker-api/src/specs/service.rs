@@ -71,8 +71,8 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     // The patterns name every field, so that a new one does not compile until somebody has decided whether it stays.
     #[rustfmt::skip]
     let ServiceSpec {
-        name: _, labels: _, task, mode: _, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given: _,
-        shows_uname: _,
+        name: _, labels: _, task, mode: _, autoscale, update, rollback, endpoint, depends_on, schedule, is_stateful,
+        as_given: _, shows_uname: _,
     } = now;
     #[rustfmt::skip]
     let TaskSpec {
@@ -101,6 +101,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     let EndpointSpec {
         mode: _, balance, ports,
     } = endpoint;
+    spec.autoscale.clone_from(autoscale);
     spec.depends_on.clone_from(depends_on);
     spec.is_stateful = *is_stateful;
     let container = &mut spec.task.container;
@@ -604,6 +605,7 @@ mod tests {
         spec.update.as_mut().unwrap().progress_deadline = Duration::from_secs(90);
         (spec.task.container.files[0].version, spec.task.container.files[0].on_update) = (3, OnUpdate::Keep);
         spec.is_stateful = true;
+        spec.autoscale = rswarm_types::parse::parse_autoscale("max=3,cpu=70").unwrap();
         spec.task.container.devices = vec!["nvidia.com/gpu=0".into()];
         assert_eq!(sent_back(&spec, Some(&spec)), spec);
         let mode = ServiceMode::GlobalJob;

@@ -11,6 +11,7 @@ use crate::keys;
 use crate::report::{Report, is_extension};
 use crate::tree::{Node, Value};
 
+mod autoscale;
 pub mod build;
 pub mod container;
 mod depend;

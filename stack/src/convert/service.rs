@@ -6,13 +6,15 @@ use rswarm_types::edge::domain;
 use rswarm_types::host_access::is_usual_runtime;
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::format_duration;
-use rswarm_types::spec::{Balance, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait};
+use rswarm_types::spec::{
+    Autoscale, Balance, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait,
+};
 use rswarm_types::validate::{self, Violation};
 
 use super::networks::Networks;
 use super::payloads::{self, Names};
 use super::volumes::{Volumes, mounts};
-use super::{Context, EXTENSION, build, container, deploy, devices, domains, environment, labels, ports};
+use super::{Context, EXTENSION, autoscale, build, container, deploy, devices, domains, environment, labels, ports};
 use crate::IMAGE_LABEL;
 use crate::keys;
 use crate::report::{Report, is_extension};
@@ -91,6 +93,7 @@ pub fn service(
     spec.labels.insert(IMAGE_LABEL.into(), spec.task.container.image.clone());
     own.domains.iter().for_each(|text| domain::add(&mut spec.labels, text));
     spec.mode = deploy.mode;
+    spec.autoscale = own.autoscale;
     spec.endpoint = EndpointSpec { mode: deploy.endpoint, balance: own.balance, ..spec.endpoint };
     spec.task.placement = Placement { volume_wait: own.volume_wait, ..deploy.placement };
     spec.task.resources = deploy.resources;
@@ -139,6 +142,7 @@ fn is_usual(entry: &Entry) -> bool {
 /// The settings from [`EXTENSION`].
 #[derive(Default)]
 struct Extension {
+    autoscale: Option<Autoscale>,
     balance: Balance,
     volume_wait: Option<Duration>,
     progress_deadline: Option<Duration>,
@@ -150,10 +154,11 @@ struct Extension {
 
 /// Reads `{affinity: none|client-ip|cookie, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
 /// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL, domain: DOMAINS,
-/// drain: DURATION}`.
+/// drain: DURATION, autoscale: SETTINGS}`.
 fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
-    const KEYS: [&str; 10] = [
+    const KEYS: [&str; 11] = [
         "affinity",
+        "autoscale",
         "domain",
         "drain",
         "prefer",
@@ -175,6 +180,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
                 for_domains.extend(report.duration(&path, value).map(|d| format!("drain={}", format_duration(d))))
             }
             "affinity" => own.balance.by_client = report.choice(&path, value) == Some(AffinityWord::ClientIp),
+            "autoscale" => own.autoscale = autoscale::autoscale(&path, value, report),
             "prefer" => own.balance.prefers_local = report.choice(&path, value) == Some(PreferWord::Local),
             "progress_deadline" => own.progress_deadline = report.duration(&path, value),
             "schedule" => schedule.cron = report.text(&path, value).unwrap_or_default(),
@@ -260,6 +266,7 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "image" => &["image"],
         "label" => &["deploy", "labels"],
         "replicas" => &["deploy", "replicas"],
+        "autoscale" => &[EXTENSION, "autoscale"],
         "update-config" => &["deploy", "update_config"],
         "rollback-config" => &["deploy", "rollback_config"],
         "domain" => &[EXTENSION, "domain"],

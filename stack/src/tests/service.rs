@@ -209,6 +209,25 @@ fn settings_that_compose_lacks_are_read_from_our_extension_key() {
 }
 
 #[test]
+fn autoscaling_is_a_mapping_or_the_text_of_the_flag() {
+    let read = |value: &str| service(&format!("x-rswarm: {{autoscale: {value}}}")).autoscale.map(|all| all.to_string());
+    let mapping = "{max: 9, cpu: 70, at: [{schedule: '0 8 * * mon-fri', min: 5}], time_zone: Asia/Tokyo}";
+    assert_eq!(read(mapping).unwrap(), "min=1,max=9,cpu=70,at=0 8 * * mon-fri:5,time-zone=Asia/Tokyo");
+    assert_eq!(read("'min=2,max=3,cpu=50'").unwrap(), "min=2,max=3,cpu=50");
+    assert_eq!(read("none"), None);
+    for (value, expected) in [
+        ("{cpu: 70}", "need max"),
+        ("{min: 3, max: 2, cpu: 70}", "min is 3; must be 0-2"),
+        ("{max: 2, memory: 70}", "memory"),
+        ("{max: 5000000000, cpu: 70}", "too large"),
+        ("{at: [{min: 2}]}", "each entry needs schedule and min"),
+    ] {
+        let found = complaints(&[&web(&format!("x-rswarm: {{autoscale: {value}}}"))]);
+        assert!(found.len() == 1 && found[0].contains(expected), "{value}: {found:?}");
+    }
+}
+
+#[test]
 fn replicas_of_a_stateful_service_have_names_and_volumes_of_their_own() {
     let spec = service("x-rswarm: {stateful: true}\nvolumes: [/srv:/srv]");
     assert!(spec.is_stateful && spec.task.container.hostname == "web-{{.Task.Slot}}");
