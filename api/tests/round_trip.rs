@@ -291,6 +291,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             node: NodeId(3),
             node_number: 4,
             slot: Slot::Number(5),
+            spec_version: 6,
             state: EndpointState::Ready,
             addresses: vec![(NetworkId(1), six(4).into())],
             hostname: "db-1".into(),
@@ -647,6 +648,15 @@ fn edge_messages_survive_a_round_trip() {
     };
     let edge = Arc::new(EdgeTable {
         routes: vec![route],
+        splits: vec![(
+            ServiceId(2),
+            rswarm_types::service::Split {
+                spec_version: 3,
+                percent: Some(0),
+                header: Some(("a".into(), "b".into())),
+                cookie: Some(("c".into(), "d".into())),
+            },
+        )],
         certificates: vec![table::Certificate { names: vec![text()], chain: vec![key().0], key: key() }],
         challenges: vec![Challenge { kind: ChallengeKind::TlsAlpn01, ..Challenge::default() }],
         ..EdgeTable::default()

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use ring::digest::{Context, SHA256};
 use rswarm_store::State;
+use rswarm_types::ServiceId;
 use rswarm_types::edge::certificate::{ManagedCertificate, Method};
 use rswarm_types::edge::domain::Tls;
 use rswarm_types::edge::table::{
     Certificate, Challenge, ChallengeKind, DEFAULT_CERTIFICATE, EdgeTable, Middleware, PortState,
 };
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::service::Split;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
 
@@ -42,6 +44,7 @@ impl Edge {
             certificates: certificates(state, &routing),
             challenges: proofs.filter_map(|record| challenge(record)).chain(probes).collect(),
             trusted: cluster.spec.edge.trusted.clone(),
+            splits: splits(state, &routing),
         };
         let numbered = |table: EdgeTable| Arc::new(EdgeTable { version: version(&table), ..table });
         let Some(entry) = routing.dashboard() else {
@@ -87,6 +90,20 @@ pub(crate) fn edge_nodes(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes().map(AsRef::as_ref).filter(|node| node.status.state == NodeState::Ready).filter(is_edge)
 }
 
+/// Returns the splits of the services that answer routes or check their logins.
+fn splits(state: &State, routing: &Routing) -> Vec<(ServiceId, Split)> {
+    let mut used = BTreeSet::new();
+    for route in routing.entries.iter().filter_map(|entry| entry.route.as_ref()) {
+        used.extend(route.backend.as_ref().map(|backend| backend.service));
+        for middleware in &route.middlewares {
+            if let Middleware::ForwardAuth(auth) | Middleware::ExtendedForwardAuth(auth, _) = middleware {
+                used.extend(auth.service);
+            }
+        }
+    }
+    used.into_iter().filter_map(|id| Some((id, state.service(id)?.traffic_split()?))).collect()
+}
+
 fn certificates(state: &State, routing: &Routing) -> Vec<Certificate> {
     let issued = |name: &str| {
         let issued = state.certificate(name)?.issued.as_ref()?;
@@ -126,6 +143,7 @@ fn version(table: &EdgeTable) -> u64 {
             hash.update(&auth.users.0);
         }
     }
+    table.splits.iter().for_each(|split| hash.update(format!("{split:?}").as_bytes()));
     for certificate in &table.certificates {
         hash.update(certificate.names.join(",").as_bytes());
         certificate.chain.iter().for_each(|der| hash.update(der));

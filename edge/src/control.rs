@@ -11,7 +11,7 @@ use rswarm_types::edge::table::EdgeTable;
 use serde::{Deserialize, Serialize};
 
 use crate::access_log::{Page, Query};
-use crate::counts::Counts;
+use crate::counts::{Counts, SplitCounts};
 use crate::endpoints::Endpoints;
 use crate::proxy::Port;
 
@@ -31,6 +31,8 @@ pub enum Request {
     Log(Query),
     /// Asks for the requests of each service and task. The edge of version 0.3.0 closes the connection instead.
     Counts,
+    /// Asks for the attempts at canaries and old tasks. The edge of version 0.3.0 closes the connection instead.
+    SplitCounts,
     /// Makes the process stop accepting connections, and end after its last one.
     Retire,
 }
@@ -48,6 +50,7 @@ pub enum Response {
     Metrics(String),
     Log(Page),
     Counts(Counts),
+    SplitCounts(Vec<SplitCounts>),
     Done,
     Refused(String),
 }

@@ -38,6 +38,17 @@ pub struct TaskCounts {
     pub open: u64,
 }
 
+/// Attempts at one port of a service since its split began.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitCounts {
+    /// Id of the service.
+    pub service: String,
+    /// Version of the canaries.
+    pub spec_version: u64,
+    pub canaries: TaskCounts,
+    pub old: TaskCounts,
+}
+
 impl ServiceCounts {
     /// Adds what was counted between `before` and `now`. Counters can fall, because they end with their route.
     pub(crate) fn add_between(&mut self, before: &Self, now: &Self) {

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use rswarm_types::assignment::Assignments;
 use rswarm_types::edge::network::EDGE_NETWORK;
+use rswarm_types::service::Split;
 use rswarm_types::task::EndpointState;
 use rswarm_types::{ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,10 @@ pub struct Endpoint {
     pub task: String,
     pub address: IpAddr,
     pub state: Readiness,
+    /// Version of the task's spec if the task is a canary, otherwise 0. A canary gets no request without a split, so it
+    /// does not matter that the endpoints reach the edge before the table.
+    #[serde(default)]
+    pub canary_version: u64,
 }
 
 /// State of a task for load balancing.
@@ -35,7 +40,7 @@ pub enum Readiness {
 
 impl Endpoints {
     /// Collects the endpoints in a node's orders. `muted` contains the tasks that are dead according to gossip.
-    pub fn of(assignments: &Assignments, muted: &BTreeSet<TaskId>) -> Self {
+    pub fn of(assignments: &Assignments, muted: &BTreeSet<TaskId>, splits: &[(ServiceId, Split)]) -> Self {
         let mut found = Self::default();
         for endpoint in &assignments.endpoints {
             let attachment = endpoint.addresses.iter().find(|(network, _)| *network == EDGE_NETWORK);
@@ -46,7 +51,10 @@ impl Endpoints {
                 EndpointState::Draining => Readiness::Draining,
                 EndpointState::Dead => continue,
             };
-            found.add(endpoint.service, Endpoint { task: endpoint.task.to_string(), address, state });
+            let is_canary =
+                splits.iter().any(|(id, split)| (*id, split.spec_version) == (endpoint.service, endpoint.spec_version));
+            let canary_version = if is_canary { endpoint.spec_version } else { 0 };
+            found.add(endpoint.service, Endpoint { task: endpoint.task.to_string(), address, state, canary_version });
         }
         found
     }
@@ -57,5 +65,35 @@ impl Endpoints {
 
     pub(crate) fn of_service(&self, service: ServiceId) -> &[Endpoint] {
         self.0.get(&service.to_string()).map_or(&[], Vec::as_slice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::{NodeId, assignment};
+
+    use super::*;
+
+    #[test]
+    fn only_tasks_with_the_version_of_their_services_split_are_canaries() {
+        let endpoint = |(task, service, spec_version)| assignment::Endpoint {
+            task: TaskId(task),
+            service: ServiceId(service),
+            node: NodeId(1),
+            node_number: 1,
+            slot: Default::default(),
+            spec_version,
+            state: EndpointState::Ready,
+            addresses: vec![(EDGE_NETWORK, std::net::Ipv4Addr::LOCALHOST.into())],
+            ingress: Default::default(),
+            hostname: String::new(),
+        };
+        // After a rollback, the old tasks have a higher version than the canaries.
+        let endpoints = [(1, 1, 4), (2, 1, 5), (3, 1, 6), (4, 2, 5)].map(endpoint).into();
+        let split = Split { spec_version: 5, percent: Some(0), header: None, cookie: None };
+        let orders = Assignments { endpoints, ..Assignments::default() };
+        let found = Endpoints::of(&orders, &BTreeSet::new(), &[(ServiceId(1), split)]);
+        let versions = |id| found.of_service(ServiceId(id)).iter().map(|it| it.canary_version).collect::<Vec<_>>();
+        assert_eq!((versions(1), versions(2)), (vec![0, 5, 0], vec![0]));
     }
 }

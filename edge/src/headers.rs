@@ -26,6 +26,12 @@ pub fn items(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<
     items.map(|item| str::from_utf8(item.trim_ascii()).unwrap_or_default())
 }
 
+/// Returns the names and values of a request's cookies.
+pub fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    let cookies = headers.get_all(COOKIE).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='))
+}
+
 /// Returns whether a list in a header contains a word.
 pub fn has_item(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
     items(headers, name).any(|item| item.eq_ignore_ascii_case(word))

@@ -34,11 +34,11 @@ mod sys;
 
 pub use access_log::{Page, Query};
 pub use control::{decode_table, encode_table};
-pub use counts::{Counts, ServiceCounts, TaskCounts};
+pub use counts::{Counts, ServiceCounts, SplitCounts, TaskCounts};
 pub use ports::Published;
 pub use process::main;
 pub use proxy::{Port, Proxy};
-pub use supervisor::{CountReader, Launch, LogReader, Supervisor, Wanted};
+pub use supervisor::{CountReader, Launch, LogReader, Supervisor, Wanted, split_counts};
 
 /// Locks a mutex. The data stays usable after a panic, because no holder leaves it half changed.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

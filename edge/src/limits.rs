@@ -64,6 +64,8 @@ pub const THREADS_MAX: usize = 16;
 pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time for the edge to report its numbers of requests. The node's sample of its load waits for them.
 pub const COUNTS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the edge to report the counts of its canaries. The leader waits 2 s for the node.
+pub const SPLIT_COUNTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a port of another program must be free before the edge takes it. The program may only be restarting.
 pub const PORT_REST: Duration = Duration::from_secs(10);
 

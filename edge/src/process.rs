@@ -140,6 +140,7 @@ impl Edge {
                 Request::Metrics => Response::Metrics(self.proxy.metrics()),
                 Request::Log(query) => Response::Log(self.proxy.log(&query)),
                 Request::Counts => Response::Counts(self.proxy.counts()),
+                Request::SplitCounts => Response::SplitCounts(self.proxy.split_counts()),
                 Request::Retire => {
                     self.retire();
                     Response::Done

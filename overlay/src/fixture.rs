@@ -183,6 +183,7 @@ impl Cluster {
             node: self.peers[placed.node].id,
             node_number: self.peers[placed.node].number,
             slot: placed.task.slot,
+            spec_version: 0,
             state: placed.state,
             addresses: {
                 let known = placed.task.attachments.iter().filter(|a| has(a.network));

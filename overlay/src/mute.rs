@@ -91,6 +91,7 @@ mod tests {
             node,
             node_number: 1,
             slot: Slot::default(),
+            spec_version: 0,
             state,
             addresses: vec![],
             hostname: String::new(),

@@ -108,6 +108,8 @@ pub struct Endpoint {
     /// Number of the node; see [`crate::node::Node::number`].
     pub node_number: u16,
     pub slot: Slot,
+    /// See [`crate::task::Task::spec_version`]; 0 = unknown. The edge recognises canaries by it.
+    pub spec_version: u64,
     pub state: EndpointState,
     /// Addresses of the task in the networks of this node.
     pub addresses: Vec<(NetworkId, Addresses)>,

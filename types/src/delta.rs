@@ -141,6 +141,7 @@ mod tests {
             node: NodeId(1),
             node_number: *number,
             slot: Default::default(),
+            spec_version: 0,
             state: Default::default(),
             addresses: Vec::new(),
             hostname: String::new(),

@@ -38,6 +38,8 @@ pub struct LoadQuestion {
     pub services: Vec<ServiceId>,
     /// Also asks for the latest step of each task of the selected services.
     pub has_tasks: bool,
+    /// Asks only for the edge's current counts of the canaries of `services`, instead of samples.
+    pub is_of_splits: bool,
 }
 
 impl LoadQuestion {

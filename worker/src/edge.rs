@@ -8,17 +8,20 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures::stream::{self, BoxStream, StreamExt as _};
+use rswarm_api::{Wire as _, pb};
 use rswarm_edge::endpoints::Endpoints;
 use rswarm_edge::{Launch, LogReader, Published, Query, Supervisor, Wanted, decode_table, encode_table};
+use rswarm_edge::{SplitCounts, TaskCounts, split_counts};
 use rswarm_overlay::Overlay;
 use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
 use rswarm_types::edge::network::{EDGE_NETWORK, EDGE_NETWORK_NAME, edge_of};
 use rswarm_types::edge::table::{EdgeStatus, EdgeTable};
+use rswarm_types::service::Split;
 use rswarm_types::session::{LogBatch, LogLine, StreamRequest};
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Attachment;
 use rswarm_types::task_state::DesiredState;
-use rswarm_types::{NodeId, Table, TaskId, edge};
+use rswarm_types::{NodeId, ServiceId, Table, TaskId, edge};
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
@@ -49,8 +52,9 @@ pub struct Edge {
 struct State {
     supervisor: Supervisor,
     endpoints: Arc<Endpoints>,
-    /// Input of `endpoints`.
+    /// Input of `endpoints`, like `splits`.
     basis: (Table<Endpoint>, BTreeSet<TaskId>),
+    splits: Vec<(ServiceId, Split)>,
 }
 
 /// Returns the address of a node's edge, if it has one and is not down.
@@ -88,6 +92,7 @@ impl Edge {
                 supervisor: Supervisor::new(launch),
                 endpoints: Arc::default(),
                 basis: Default::default(),
+                splits: Vec::new(),
             }),
         }
     }
@@ -140,8 +145,9 @@ impl Edge {
             return;
         }
         let basis = (orders.endpoints.clone(), self.overlay.muted(&orders));
-        if basis != state.basis {
-            state.endpoints = Arc::new(Endpoints::of(&orders, &basis.1));
+        if basis != state.basis || table.splits != state.splits {
+            state.endpoints = Arc::new(Endpoints::of(&orders, &basis.1, &table.splits));
+            state.splits.clone_from(&table.splits);
         }
         state.basis = basis;
         let netns = self.overlay.sandbox_path(edge_of(orders.node.id));
@@ -172,6 +178,21 @@ impl Edge {
             }
             self.apply().await;
         }
+    }
+
+    /// Returns what the edge has counted since the splits of these services began, or `None` if it does not answer.
+    pub async fn split_samples(&self, services: &[ServiceId]) -> Option<pb::SplitSamples> {
+        let all = split_counts(&self.run_dir).await;
+        let all = all.inspect_err(|error| tracing::warn!(%error, "cannot read the edge's counts of canaries")).ok()?;
+        let attempts = |TaskCounts { requests, errors, unanswered, .. }| {
+            Some(pb::split_samples::Attempts { requests, errors, unanswered })
+        };
+        let entry = |counts: SplitCounts| {
+            let service = counts.service.parse::<ServiceId>().ok().filter(|id| services.contains(id))?.to_pb();
+            let (canaries, old) = (attempts(counts.canaries), attempts(counts.old));
+            Some(pb::split_samples::Entry { service, spec_version: counts.spec_version, canaries, old })
+        };
+        Some(pb::SplitSamples { entries: all.into_iter().filter_map(entry).collect() })
     }
 
     /// Returns how long a task waits for the edges to close their connections, or `None` if no edge can reach it.

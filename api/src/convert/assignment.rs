@@ -16,7 +16,9 @@ wire_struct!(AssignedNetwork => pb::AssignedNetwork {
     id, name, driver, vni, blocks, internal, ingress, mtu, encrypted, is_isolating, parent, config_from
 });
 wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, is_stateful });
-wire_struct!(Endpoint => pb::Endpoint { task, service, node, node_number, state, addresses, ingress, hostname; slot });
+wire_struct!(Endpoint => pb::Endpoint {
+    task, service, node, node_number, spec_version, state, addresses, ingress, hostname; slot
+});
 wire_struct!(Peer => pb::Peer { id, number, address, addresses, is_up, ingress, tunnel_keys, path_mtu });
 wire_struct!(NodeOrders => pb::NodeOrders {
     id, number, ingress, role, member, control, data_path_port, encrypted_port, cluster, level

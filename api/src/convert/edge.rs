@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use rswarm_types::ServiceId;
 use rswarm_types::access::ui::UiSpec;
 use rswarm_types::edge::certificate::*;
 use rswarm_types::edge::settings::{AcmeSpec, EdgeSpec};
 use rswarm_types::edge::table::*;
+use rswarm_types::service::Split;
 
 use crate::pb;
 use crate::wire::{Wire, WireError, required, wire_enum, wire_struct};
@@ -74,16 +76,32 @@ impl Wire for UiSpec {
     }
 }
 
+impl Wire for (ServiceId, Split) {
+    type Pb = pb::EdgeSplit;
+    fn to_pb(&self) -> Self::Pb {
+        let Split { spec_version, percent, header, cookie } = self.1.clone();
+        let [header, cookie] =
+            [header, cookie].map(|pair| pair.map(|(name, value)| pb::middleware::Header { name, value }));
+        pb::EdgeSplit { service: self.0.to_pb(), spec_version, percent: percent.to_pb(), header, cookie }
+    }
+    fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
+        let [header, cookie] = [pb.header, pb.cookie].map(|pair| pair.map(|pair| (pair.name, pair.value)));
+        let split = Split { spec_version: pb.spec_version, percent: Wire::from_pb(pb.percent)?, header, cookie };
+        Ok((Wire::from_pb(pb.service)?, split))
+    }
+}
+
 /// The default value is omitted from the message.
 impl Wire for EdgeTable {
     type Pb = Option<pb::EdgeTable>;
     fn to_pb(&self) -> Self::Pb {
-        let Self { version, routes, certificates, challenges, trusted } = self;
+        let Self { version, routes, certificates, challenges, trusted, splits } = self;
         (*self != Self::default()).then(|| pb::EdgeTable {
             version: *version,
             routes: routes.to_pb(),
             certificates: certificates.to_pb(),
             challenges: challenges.to_pb(),
+            splits: splits.to_pb(),
             trusted: trusted.to_pb(),
         })
     }
@@ -94,6 +112,7 @@ impl Wire for EdgeTable {
             routes: Wire::from_pb(pb.routes)?,
             certificates: Wire::from_pb(pb.certificates)?,
             challenges: Wire::from_pb(pb.challenges)?,
+            splits: Wire::from_pb(pb.splits)?,
             trusted: Wire::from_pb(pb.trusted)?,
         })
     }

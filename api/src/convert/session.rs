@@ -24,7 +24,7 @@ wire_enum!(KernelKind {
     Namespace = 7,
     Netd = 8
 });
-wire_struct!(LoadQuestion => pb::LoadQuestion { steps, is_long, is_of_host, is_of_all, services, has_tasks });
+wire_struct!(LoadQuestion => pb::LoadQuestion { steps, is_long, is_of_host, is_of_all, services, has_tasks, is_of_splits });
 wire_struct!(ExamineRequest => pb::ExamineRequest { run, node, peers, managers });
 wire_struct!(ExaminePeer => pb::ExaminePeer { node, address, ingress });
 wire_struct!(Examination => pb::Examination {

@@ -241,7 +241,11 @@ impl Context<'_> {
         let published = targets.next().filter(|first| targets.all(|other| other == *first));
         let exposed = || {
             let started = self.state.tasks_of_service(service.id).filter(|task| task.running_since.0 != 0);
-            let newest = started.max_by_key(|task| (task.spec_version, task.running_since))?;
+            // A canary with another port must not cut the old tasks off.
+            let canaries = service.traffic_split().filter(|split| split.percent != Some(100));
+            let is_old = |version| canaries.as_ref().is_none_or(|split| split.spec_version != version);
+            let newest =
+                started.max_by_key(|task| (is_old(task.spec_version), task.spec_version, task.running_since))?;
             Some(newest.status.image_port).filter(|port| *port != 0)
         };
         published.or_else(exposed).unwrap_or(80)

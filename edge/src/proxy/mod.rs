@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::access_log::{AccessLog, Page, Query};
-use crate::counts::Counts;
+use crate::counts::{Counts, SplitCounts};
 use crate::endpoints::Endpoints;
 use crate::limits::{ACCEPT_PAUSE, Timeouts};
 use crate::memory::Memory;
@@ -90,6 +90,7 @@ impl Proxy {
     /// Uses this table for new requests, and returns its problems. Open requests are not affected.
     pub fn set_table(&self, table: &EdgeTable) -> Vec<String> {
         let mut errors = Vec::new();
+        self.upstreams.set_splits(&table.splits);
         let routes = Routes::new(table, &self.routes.load(), &self.upstreams, &self.metrics, &mut errors);
         let certificates = Certificates::new(table, &self.certificates.load(), &mut errors);
         self.routes.store(Arc::new(routes));
@@ -110,6 +111,11 @@ impl Proxy {
     /// Returns the requests of each service and task so far.
     pub fn counts(&self) -> Counts {
         self.upstreams.counts()
+    }
+
+    /// Returns the attempts at canaries and old tasks since each split began.
+    pub fn split_counts(&self) -> Vec<SplitCounts> {
+        self.upstreams.split_counts()
     }
 
     /// Returns lines of the access log.

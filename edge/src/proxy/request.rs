@@ -34,6 +34,7 @@ use crate::memory::Charge;
 use crate::metrics::{Kind, Open};
 use crate::middleware::{Visit, compress};
 use crate::routes::{Arrival, Backend, Found, Route};
+use crate::upstream::sticky::Affinity;
 use crate::upstream::{Answer, Owner, Target, Unanswered};
 
 const GRPC: &str = "application/grpc";
@@ -420,15 +421,16 @@ async fn forward(
     let switching = request.extensions_mut().remove::<OnUpgrade>().filter(|_| request.headers().contains_key(UPGRADE));
     let of_cookie = backend.sticky.as_ref().and_then(|sticky| sticky.wanted(request.headers()));
     let logged_in = client.logged_in_task.get();
-    let wanted = of_cookie.or(logged_in.map(|mark| mark.load(Relaxed)));
+    let of_login = logged_in.map(|mark| mark.load(Relaxed)).filter(|mark| *mark != 0);
+    let wanted = of_cookie.or(of_login.map(|mark| Affinity { mark, canary_version: 0 }));
     let Answer { mut response, lease } = match backend.upstream.send(request, wanted, owner).await {
         Ok(answer) => answer,
         Err(problem) => return problem.response(),
     };
     let target = Arc::clone(&lease.target);
     logged_in.inspect(|mark| mark.store(target.mark, Relaxed));
-    if let Some(sticky) = backend.sticky.as_ref().filter(|_| of_cookie != Some(target.mark)) {
-        sticky.cookie(target.mark).map(|cookie| response.headers_mut().append(SET_COOKIE, cookie));
+    if let Some(sticky) = backend.sticky.as_ref().filter(|_| of_cookie != Some(target.affinity())) {
+        sticky.cookie(target.affinity()).map(|cookie| response.headers_mut().append(SET_COOKIE, cookie));
     }
     // The upstream learns that its tasks drain for as long as something holds it, even after its route is gone.
     let end = |target: Arc<Target>| {

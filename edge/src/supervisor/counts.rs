@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::link::ask_once;
 use crate::control::{self, Request, Response};
-use crate::counts::{Counts, ServiceCounts};
-use crate::limits::COUNTS_TIMEOUT;
+use crate::counts::{Counts, ServiceCounts, SplitCounts};
+use crate::limits::{COUNTS_TIMEOUT, SPLIT_COUNTS_TIMEOUT};
 
 /// Start of the lines with response times on the page of metrics.
 const BUCKET_LINE: &str = "traefik_service_request_duration_seconds_bucket{";
@@ -64,6 +64,24 @@ impl CountReader {
         }
         *last = Some(now);
     }
+}
+
+/// Returns what all processes have counted since each split began.
+///
+/// # Errors
+/// If a process runs, but does not answer in time.
+pub async fn split_counts(run_dir: &Path) -> io::Result<Vec<SplitCounts>> {
+    let asking = async {
+        let mut all = Vec::new();
+        for number in control::numbers(run_dir) {
+            let socket = control::socket(run_dir, number);
+            if let Some(Response::SplitCounts(counts)) = ask_once(&socket, &Request::SplitCounts).await? {
+                all.extend(counts);
+            }
+        }
+        Ok::<_, io::Error>(all)
+    };
+    timeout(SPLIT_COUNTS_TIMEOUT, asking).await?
 }
 
 /// Returns `None` if the process has ended.
@@ -177,6 +195,22 @@ mod tests {
         fast.send_replace(5);
         let counts = reader.read(&table()).await;
         assert_eq!((counts[&WEB].errors, counts[&WEB].buckets), (0, [2, 0, 0, 0, 0, 0, 0, 0, 0, 0]));
+    }
+
+    #[tokio::test]
+    async fn the_counts_of_splits_come_from_all_processes_that_have_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let (canaries, old) = (Default::default(), Default::default());
+        let counts = SplitCounts { service: WEB.to_string(), spec_version: 5, canaries, old };
+        start(folder.path(), 1, |_| None);
+        for number in [2, 3] {
+            let counts = counts.clone();
+            start(folder.path(), number, move |_| Some(Response::SplitCounts(vec![counts.clone()])));
+        }
+        assert_eq!(split_counts(folder.path()).await.unwrap(), [counts.clone(), counts]);
+
+        let _silent = UnixListener::bind(control::socket(folder.path(), 4)).unwrap();
+        assert_eq!(split_counts(folder.path()).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
-pub use counts::CountReader;
+pub use counts::{CountReader, split_counts};
 use dashboard::{Dashboard, last_line};
 use link::Link;
 pub use log::LogReader;

@@ -1,6 +1,7 @@
 //! Selects a task for each request, and retries on another one if that is safe.
 
 mod socket;
+mod split;
 pub mod sticky;
 mod target;
 
@@ -9,18 +10,21 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use arc_swap::ArcSwap;
-use http::{Method, Request, Response, StatusCode};
+use arc_swap::{ArcSwap, ArcSwapOption};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::{Body as _, Incoming};
 use rswarm_types::ServiceId;
 use rswarm_types::edge::table::Scheme;
+use rswarm_types::service::Split;
 use tokio::time::{Instant, sleep};
 
+use split::{Side, Splitter};
+use sticky::Affinity;
 pub use target::{Connector, Lease, Target};
 use target::{Failure, Location};
 
 use crate::body::{Download, Upload, failure, text};
-use crate::counts::{Counts, ServiceCounters};
+use crate::counts::{Counts, ServiceCounters, SplitCounts};
 use crate::endpoints::{Endpoint, Endpoints};
 use crate::limits::HOLD_PAUSE;
 use crate::lock;
@@ -34,6 +38,7 @@ pub struct Upstreams {
 #[derive(Default)]
 struct Known {
     endpoints: Endpoints,
+    splits: HashMap<ServiceId, Split>,
     of_services: HashMap<(ServiceId, u16, Scheme), Weak<Upstream>>,
     outside: Vec<Weak<Upstream>>,
 }
@@ -42,7 +47,9 @@ struct Known {
 pub struct Upstream {
     connector: Arc<Connector>,
     targets: ArcSwap<Vec<Arc<Target>>>,
-    turn: AtomicUsize,
+    splitter: ArcSwapOption<Splitter>,
+    /// The canaries have the second counter, so that the requests of one side make the other skip no task.
+    turns: [AtomicUsize; 2],
     /// Time at which the tasks last changed. Soon after that, requests wait for a task instead of failing.
     changed_at: Mutex<Option<Instant>>,
     pub answers: ServiceCounters,
@@ -103,6 +110,7 @@ impl Upstreams {
         known.of_services.get(&(service, port, scheme)).and_then(Weak::upgrade).unwrap_or_else(|| {
             let upstream = self.upstream(Vec::new());
             upstream.follow(known.endpoints.of_service(service), port, scheme);
+            upstream.set_split(known.splits.get(&service));
             known.of_services.insert((service, port, scheme), Arc::downgrade(&upstream));
             upstream
         })
@@ -127,7 +135,8 @@ impl Upstreams {
         Arc::new(Upstream {
             connector: Arc::clone(&self.connector),
             targets: ArcSwap::from_pointee(targets),
-            turn: AtomicUsize::new(0),
+            splitter: ArcSwapOption::empty(),
+            turns: Default::default(),
             changed_at: Mutex::new(None),
             answers: ServiceCounters::default(),
         })
@@ -143,6 +152,33 @@ impl Upstreams {
             }
         }
         known.endpoints = endpoints;
+    }
+
+    /// Applies the splits of a new table. Each one takes effect in one step.
+    pub fn set_splits(&self, splits: &[(ServiceId, Split)]) {
+        let mut known = lock(&self.known);
+        known.splits = splits.iter().cloned().collect();
+        for ((service, ..), upstream) in &known.of_services {
+            let Some(upstream) = upstream.upgrade() else { continue };
+            upstream.set_split(known.splits.get(service));
+        }
+    }
+
+    /// Returns the attempts since each split began. A service has one entry for each port.
+    pub fn split_counts(&self) -> Vec<SplitCounts> {
+        let mut all = Vec::new();
+        for ((service, ..), upstream) in &lock(&self.known).of_services {
+            let Some(splitter) = upstream.upgrade().and_then(|upstream| upstream.splitter.load_full()) else {
+                continue;
+            };
+            all.push(SplitCounts {
+                service: service.to_string(),
+                spec_version: splitter.split.spec_version,
+                canaries: splitter.counters(true).read(),
+                old: splitter.counters(false).read(),
+            });
+        }
+        all
     }
 
     /// Returns the requests of each service and task so far.
@@ -177,6 +213,7 @@ impl Upstream {
             let location = Location::Task((endpoint.address, port).into());
             let known = left.remove(&*endpoint.task).cloned();
             let target = known.unwrap_or_else(|| Arc::new(Target::new(&endpoint.task, location, scheme)));
+            target.set_canary_version(endpoint.canary_version);
             target.set_state(endpoint.state);
             targets.push(target);
         }
@@ -187,27 +224,58 @@ impl Upstream {
         left.values().for_each(|target| target.remove());
     }
 
+    fn set_split(&self, split: Option<&Split>) {
+        let last = self.splitter.load_full();
+        if last.as_ref().map(|last| &last.split) != split {
+            self.splitter.store(split.map(|split| Arc::new(Splitter::new(split, last.as_deref()))));
+        }
+    }
+
+    /// Decides which tasks may get a request. A service without a split has only old tasks.
+    fn side(&self, splitter: Option<&Splitter>, request: &HeaderMap, wanted: Option<Affinity>) -> Side {
+        let Some(splitter) = splitter else { return Side::Old };
+        let had_canary = wanted.map(|wanted| {
+            wanted.canary_version == splitter.split.spec_version
+                || self.targets.load().iter().any(|target| target.mark == wanted.mark && target.is_canary())
+        });
+        splitter.side(request, had_canary)
+    }
+
+    fn pick(&self, side: Side, wanted: Option<Affinity>, tried: &[u64]) -> Option<Arc<Target>> {
+        let among = |canaries| self.pick_among(canaries, wanted.map(|wanted| wanted.mark), tried);
+        let (old, canary) = (|| among(Some(false)), || among(Some(true)));
+        match side {
+            Side::Any => among(None),
+            Side::Old => old(),
+            Side::OldFirst => old().or_else(canary),
+            Side::CanariesFirst => canary().or_else(old),
+            Side::Share => canary().filter(|target| !target.has_failed_lately()).or_else(old),
+        }
+    }
+
     /// Selects a ready task that is not in `tried`: the one with the mark `wanted`, or else the next in turn.
-    fn pick(&self, wanted: Option<u64>, tried: &[u64]) -> Option<Arc<Target>> {
+    /// `canaries` says whether it must be a canary or must not; `None` = either.
+    fn pick_among(&self, canaries: Option<bool>, wanted: Option<u64>, tried: &[u64]) -> Option<Arc<Target>> {
         let targets = self.targets.load();
-        let usable = || targets.iter().filter(|target| target.is_ready() && !tried.contains(&target.mark));
+        let fits = |target: &Target| target.is_ready() && canaries.is_none_or(|wanted| target.is_canary() == wanted);
+        let usable = || targets.iter().filter(|target| fits(target) && !tried.contains(&target.mark));
         if let Some(target) = wanted.and_then(|mark| usable().find(|target| target.mark == mark)) {
             return Some(Arc::clone(target));
         }
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = self.turns[usize::from(canaries == Some(true))].fetch_add(1, Ordering::Relaxed);
         let good = || usable().filter(|target| !target.has_failed_lately());
         let next = turn.checked_rem(good().count()).and_then(|position| good().nth(position));
         next.or_else(|| usable().next()).cloned()
     }
 
-    /// Sends a request, preferably to the task with the mark `wanted`.
+    /// Sends a request, preferably to the task `wanted`.
     ///
     /// A request that has not left the edge goes to the next task. One that got no response is sent once more if its
     /// method is safe and it has no body. While tasks start or stop, a request waits for one that accepts it.
     pub async fn send(
         &self,
         mut request: Request<Upload>,
-        wanted: Option<u64>,
+        wanted: Option<Affinity>,
         owner: Option<Owner>,
     ) -> Result<Answer, Unanswered> {
         let hold = self.connector.timeouts.hold;
@@ -215,8 +283,15 @@ impl Upstream {
         let is_safe = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
         let mut spare = (is_safe && request.body().is_end_stream()).then(|| without_body(&request));
         let (mut tried, mut problem) = (Vec::new(), Unanswered::NoTask);
+        let (mut splitter, mut side) = (None::<Arc<Splitter>>, Side::Old);
         loop {
-            let Some(target) = self.pick(wanted, &tried) else {
+            // A promotion or a rollback also applies to requests that wait or are retried.
+            let current = self.splitter.load_full();
+            if current.as_ref().map(Arc::as_ptr) != splitter.as_ref().map(Arc::as_ptr) {
+                side = self.side(current.as_deref(), request.headers(), wanted);
+                splitter = current;
+            }
+            let Some(target) = self.pick(side, wanted, &tried) else {
                 let is_changing = lock(&self.changed_at).is_some_and(|at| at.elapsed() < hold);
                 if !is_changing || began.elapsed() >= hold {
                     return Err(problem);
@@ -227,7 +302,15 @@ impl Upstream {
             };
             let pooled = self.connector.timeouts.pooled;
             let idle_max = if spare.is_some() { pooled } else { pooled / 4 };
-            request = match target.send(&self.connector, request, idle_max, owner).await {
+            let of_side = splitter.as_deref().map(|splitter| splitter.counters(target.is_canary()));
+            let sent = target.send(&self.connector, request, idle_max, owner).await;
+            match (of_side, &sent) {
+                (Some(counters), Ok(answer)) => counters.count(answer.response.status()),
+                (Some(counters), Err(Failure::Unsent(..) | Failure::Unanswered(_))) => counters.count_unanswered(),
+                _ => {}
+            }
+            side = side.after_failure();
+            request = match sent {
                 Ok(answer) => return Ok(answer),
                 Err(Failure::Unsent(request, cause)) => {
                     target.counters.count_unanswered();

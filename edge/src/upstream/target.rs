@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::socket::Socket;
+use super::sticky::Affinity;
 use super::{Answer, Owner};
 use crate::body::{Upload, UploadError};
 use crate::counts::TaskCounters;
@@ -62,6 +63,7 @@ pub struct Target {
     location: Location,
     scheme: Scheme,
     is_ready: AtomicBool,
+    canary_version: AtomicU64,
     pool: Mutex<Pool>,
     draining: CancellationToken,
     removed: CancellationToken,
@@ -128,6 +130,7 @@ impl Target {
             mark: hash.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes),
             counters: TaskCounters::default(),
             is_ready: AtomicBool::new(!matches!(location, Location::Task(_))),
+            canary_version: AtomicU64::new(0),
             location,
             scheme,
             pool: Mutex::default(),
@@ -138,6 +141,19 @@ impl Target {
 
     pub fn is_ready(&self) -> bool {
         self.is_ready.load(Ordering::Relaxed)
+    }
+
+    pub fn is_canary(&self) -> bool {
+        self.affinity().canary_version != 0
+    }
+
+    /// See [`crate::endpoints::Endpoint::canary_version`].
+    pub fn set_canary_version(&self, version: u64) {
+        self.canary_version.store(version, Ordering::Relaxed);
+    }
+
+    pub fn affinity(&self) -> Affinity {
+        Affinity { mark: self.mark, canary_version: self.canary_version.load(Ordering::Relaxed) }
     }
 
     pub fn has_failed_lately(&self) -> bool {

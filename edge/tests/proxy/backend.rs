@@ -7,6 +7,7 @@
 //! | `/events` | an event stream without an end |
 //! | `/socket` | switches to the requested protocol, and returns all bytes |
 //! | `/login` | 200 with `remote-user` if the request has the cookie `user=ann`, else a redirect |
+//! | `/fail` | 500 |
 //! | `/die` | none: the server closes the connection |
 //! | others | the request's line and headers |
 
@@ -73,6 +74,7 @@ async fn answer(mut request: Request<Incoming>, name: String) -> io::Result<Resp
             .header("set-cookie", "a=1")
             .body(text(String::new())),
         "/login" => response.status(302).header("location", "/form").body(text(head(&request))),
+        "/fail" => response.status(500).body(text(String::new())),
         "/die" => return Err(io::ErrorKind::ConnectionAborted.into()),
         _ => response.body(text(head(&request))),
     };

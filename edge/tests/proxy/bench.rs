@@ -135,9 +135,16 @@ impl Bench {
     }
 
     pub fn set_tasks(&self, tasks: &[(u8, Readiness)]) {
+        self.set_canaries(tasks, &[], 0);
+    }
+
+    pub fn set_canaries(&self, old: &[(u8, Readiness)], canaries: &[(u8, Readiness)], version: u64) {
         let mut endpoints = Endpoints::default();
-        for &(task, state) in tasks {
-            endpoints.add(SERVICE, Endpoint { task: task.to_string(), address: address(task), state });
+        for (tasks, canary_version) in [(old, 0), (canaries, version)] {
+            for &(task, state) in tasks {
+                endpoints
+                    .add(SERVICE, Endpoint { task: task.to_string(), address: address(task), state, canary_version });
+            }
         }
         self.proxy.set_endpoints(endpoints);
     }

@@ -5,6 +5,7 @@ mod backend;
 mod bench;
 mod client;
 
+mod canaries;
 mod middlewares;
 mod protocols;
 mod refusals;

@@ -227,6 +227,7 @@ pub fn endpoint(state: &State, task: &Task, service: ServiceId, networks: &Table
         node: node.id,
         node_number: node.number,
         slot: task.slot,
+        spec_version: if state.level() >= level::CANARY_LEVEL { task.spec_version } else { 0 },
         state: endpoint_state,
         addresses: places.map(|place| (place.network, place.addresses)).collect(),
         ingress: task.ingress,

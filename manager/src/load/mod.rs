@@ -1,6 +1,7 @@
 //! Asks the nodes for the samples of their load. Nothing goes into the log, so this works without a leader too.
 
 mod cache;
+mod split;
 mod sum;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use crate::core::Core;
 use crate::dispatcher::Replies;
 use crate::grpc_peers::GrpcPeers;
 use cache::Cache;
+pub use split::{Outcomes, SplitLoad, of_split};
 
 /// Maximum time to wait for one node, and for all of them.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -113,7 +113,7 @@ mod tests {
             complete_steps: points.len() as u64,
             points,
             services: services.iter().map(service).collect(),
-            tasks: Vec::new(),
+            ..pb::NodeSamples::default()
         }
     }
 

@@ -282,8 +282,10 @@ impl Draft {
 
     fn put_service(&mut self, service: Service) {
         self.changed.services.insert(service.id);
-        // A route can name any service for its logins, so it matters whether a service without labels exists.
-        let is_plain = |service: &Service| !service.removing && !has_labels(&service.spec);
+        // A route can name any service for its logins, so it matters whether a service without labels exists or
+        // has canaries.
+        let is_plain =
+            |service: &Service| !service.removing && !has_labels(&service.spec) && service.traffic_split().is_none();
         self.changed.routes |= !(is_plain(&service) && self.state.service(service.id).is_some_and(|old| is_plain(old)));
         self.state.put_service(service);
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::id::ServiceId;
+use crate::service::Split;
 
 /// Everything that the edge of a node serves. Without routes and challenges, the edge opens no port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct EdgeTable {
     pub challenges: Vec<Challenge>,
     /// Networks of load balancers in front of the edge. Only they may send `X-Forwarded-*` and PROXY headers.
     pub trusted: Vec<IpNet>,
+    /// Services with canaries. The splits are not part of the routes, because a changed route forgets its rate limits.
+    pub splits: Vec<(ServiceId, Split)>,
 }
 
 impl EdgeTable {

@@ -90,6 +90,7 @@ fn ready_endpoint(orders: &Assignments, task: TaskId, service: ServiceId, slot: 
         node: orders.node.id,
         node_number: orders.node.number,
         slot,
+        spec_version: 0,
         state: EndpointState::Ready,
         addresses: Vec::new(),
         hostname: String::new(),

@@ -566,6 +566,10 @@ impl Host for RealHost {
     }
 
     async fn samples(&self, question: &LoadQuestion) -> pb::NodeSamples {
+        if question.is_of_splits {
+            let splits = self.edge.split_samples(&question.services).await;
+            return pb::NodeSamples { splits, ..pb::NodeSamples::default() };
+        }
         self.samples.answer(question).await
     }
 
