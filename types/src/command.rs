@@ -185,6 +185,11 @@ pub enum Body {
         /// For a rollback: revision to return to; 0 = the spec before the last change.
         revision: u64,
     },
+    /// Continues the update whose canaries have this version of the spec.
+    PromoteService {
+        id: ServiceId,
+        spec_version: u64,
+    },
     RemoveService {
         id: ServiceId,
     },

@@ -94,6 +94,9 @@ pub const IMAGE_NAMES_LEVEL: u32 = 4;
 /// Level from which a replacement can keep the spec of its predecessor, and slots remember the last runs of jobs.
 pub const HEALING_LEVEL: u32 = 4;
 
+/// Level from which updates can start with canaries.
+pub const CANARY_LEVEL: u32 = 4;
+
 /// Level from which volumes can be managed, and a drain takes them along.
 pub const VOLUMES_LEVEL: u32 = 4;
 
@@ -183,6 +186,7 @@ impl Body {
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
+            Self::PromoteService { .. } => CANARY_LEVEL,
             Self::Volume(_) => VOLUMES_LEVEL,
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Scale { .. })) => AUTOSCALE_LEVEL,
@@ -239,8 +243,8 @@ impl ServiceSpec {
         // The patterns name every field, so that a new one does not compile until somebody has chosen its level.
         #[rustfmt::skip]
         let ServiceSpec {
-            name: _, labels, task, mode, autoscale, update, rollback, endpoint, depends_on, schedule: _, is_stateful,
-            as_given, shows_uname: _,
+            name: _, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule: _,
+            is_stateful, as_given, shows_uname: _,
         } = self;
         #[rustfmt::skip]
         let TaskSpec {
@@ -309,6 +313,7 @@ impl ServiceSpec {
         match is_new {
             _ if domain::of_labels(labels).iter().any(domain::Domain::is_extended) => EXTENDED_LEVEL,
             _ if autoscale.is_some() => AUTOSCALE_LEVEL,
+            _ if canary.is_some() => CANARY_LEVEL,
             _ if domain::labels(labels).next().is_some() => 3,
             _ if mounts.iter().any(is_unnamed) || *shares_users => 3,
             _ if !as_given.is_empty() || ports.iter().any(|port| port.range.is_some()) => 3,
@@ -374,7 +379,7 @@ mod tests {
     fn new_fields_of_a_service_wait_for_nodes_that_know_them() {
         type Edit = fn(&mut ServiceSpec);
         let secret = |s: &mut ServiceSpec| s.task.container.files.push(FileRef::new(PayloadKind::Secret, "key"));
-        let cases: [(Edit, u32); 20] = [
+        let cases: [(Edit, u32); 21] = [
             (|_| {}, 1),
             (|s| s.task.container.command = vec!["sh".into()], 1),
             (|s| s.task.container.command = no_entrypoint(), 2),
@@ -382,6 +387,7 @@ mod tests {
             (|s| s.update = Some(UpdateConfig::default()), 1),
             (|s| s.update.get_or_insert_default().failure_action = FailureAction::Rollback, 2),
             (|s| s.mode = ServiceMode::GlobalJob, 2),
+            (|s| s.canary = Some(Default::default()), 4),
             (|s| s.task.resources.swappiness = Some(0), 2),
             (secret, 2),
             (|s| s.is_stateful = true, 2),

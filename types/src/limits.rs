@@ -141,6 +141,17 @@ pub const OLD_TASK_WAIT_MS: u64 = 60_000;
 pub const MOVE_WAIT_MS: u64 = 5 * 60 * 1_000;
 /// Time without progress after which an update counts as stalled, in milliseconds. Most tasks start much faster.
 pub const UPDATE_STALL_MS: u64 = 30_000;
+/// Maximum number of canaries, except with `tasks=all`. A larger number is probably a mistake.
+pub const CANARY_TASKS_MAX: u32 = 1_000;
+/// Range of the time for which canaries are tried, in milliseconds. The leader judges them once a second.
+pub const CANARY_DURATION_MIN_MS: u64 = 1_000;
+pub const CANARY_DURATION_MAX_MS: u64 = 7 * 24 * 3_600 * 1_000;
+/// Default for how far the canaries' share of errors may exceed that of the old tasks, in millionths.
+pub const CANARY_MAX_ERRORS_MILLIONTHS: u32 = 10_000;
+/// Number of requests below which the canaries' share of errors proves nothing: one error is more than 5 % of them.
+pub const CANARY_REQUESTS_MIN: u64 = 20;
+/// Maximum length of the name and of the value of the header or cookie that selects canaries, in bytes.
+pub const CANARY_MATCH_LENGTH_MAX: usize = 128;
 /// Delay between restarts, in milliseconds (Swarm's default).
 pub const RESTART_DELAY_MS: u64 = 5_000;
 /// A service with at least this restart delay counts as periodic, in milliseconds. Swarm has no schedules, so people run

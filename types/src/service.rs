@@ -6,8 +6,9 @@ use std::sync::Arc;
 use crate::cluster::Meta;
 use crate::command::Change;
 use crate::id::{NetworkId, ServiceId};
+use crate::limits::CANARY_REQUESTS_MIN;
 use crate::network::Addresses;
-use crate::spec::{PortConfig, ServiceSpec};
+use crate::spec::{Canary, CanaryTasks, PortConfig, ServiceSpec};
 use crate::task::Slot;
 use crate::units::TimestampMs;
 
@@ -53,6 +54,75 @@ pub struct UpdateStatus {
     pub completed_at: TimestampMs,
     /// Slots whose new task has failed since `started`, in the order in which the managers noticed the failures.
     pub failures: Vec<SlotFailure>,
+    /// Set if the update began with canaries.
+    pub trial: Option<Trial>,
+    /// Spec versions of canaries that were not promoted and still have tasks, oldest first.
+    pub rejected: Vec<u64>,
+}
+
+impl UpdateStatus {
+    /// Ends the trial of the canaries, so that the update replaces the old tasks.
+    pub fn promote(&mut self) {
+        let Some(trial) = &mut self.trial else { return };
+        trial.is_promoted = true;
+        self.message = format!("update in progress; the canaries were promoted: {}", trial.evidence());
+    }
+}
+
+/// The first phase of an update with canaries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Trial {
+    pub is_promoted: bool,
+    /// Cluster time from which all canaries were running; 0 = not yet.
+    pub since: TimestampMs,
+    /// Cluster time at which the leader last stored the numbers of requests.
+    pub counted_at: TimestampMs,
+    pub canaries: Tally,
+    pub old: Tally,
+}
+
+impl Trial {
+    /// Describes the requests during the trial, and says if they are too few.
+    pub fn evidence(&self) -> String {
+        let Self { canaries, old, .. } = self;
+        let doubt = if canaries.requests < CANARY_REQUESTS_MIN { "; too few requests to prove anything" } else { "" };
+        format!("{canaries} requests to canaries failed, and {old} to old tasks{doubt}")
+    }
+}
+
+/// Requests that the edge has sent to some tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub requests: u64,
+    /// Requests that got a status from 500 on, or no answer.
+    pub errors: u64,
+}
+
+impl Tally {
+    /// Returns the share of errors, from 0 to 1.
+    pub fn share(self) -> f64 {
+        self.errors.min(self.requests) as f64 / self.requests.max(1) as f64
+    }
+}
+
+/// Prints `3 of 40 (7.5%)`.
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}", self.errors, self.requests)?;
+        if self.errors > 0 { write!(f, " ({:.1}%)", self.share() * 100.0) } else { Ok(()) }
+    }
+}
+
+/// How the edge divides a service's requests between the canaries and all other tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Split {
+    /// Version of the canaries.
+    pub spec_version: u64,
+    /// The canaries' share; `None` = each gets as many requests as any other task.
+    pub percent: Option<u8>,
+    /// See [`Canary::header`].
+    pub header: Option<(String, String)>,
+    pub cookie: Option<(String, String)>,
 }
 
 /// Slot whose new task failed during an update.
@@ -142,6 +212,41 @@ pub struct Service {
 }
 
 impl Service {
+    /// Returns the settings and the progress of the canaries, until they are promoted or rolled back.
+    pub fn trial(&self) -> Option<(&Canary, &Trial)> {
+        let trial = self.update.as_ref()?.trial.as_ref().filter(|trial| !trial.is_promoted)?;
+        Some((self.spec.canary.as_ref()?, trial))
+    }
+
+    /// Returns the settings of the canaries, until they are promoted or rolled back.
+    pub fn canary(&self) -> Option<&Canary> {
+        self.trial().map(|(canary, _)| canary)
+    }
+
+    /// Returns how the edge divides the requests. `None`: it treats all tasks alike.
+    pub fn traffic_split(&self) -> Option<Split> {
+        let status = self.update.as_ref()?;
+        let only = |spec_version, percent| Split { spec_version, percent: Some(percent), ..Split::default() };
+        let has_switched = self.spec.canary.as_ref().is_some_and(|canary| canary.tasks == CanaryTasks::All);
+        match (status.state, self.canary()) {
+            (UpdateState::Updating, Some(canary)) => Some(Split {
+                spec_version: self.spec_version,
+                percent: canary.percent(),
+                header: canary.header.clone(),
+                cookie: canary.cookie.clone(),
+            }),
+            // The canaries have failed, but the service could not be rolled back.
+            (_, Some(_)) => Some(only(self.spec_version, 0)),
+            (UpdateState::Updating, None) if status.trial.is_some() => {
+                has_switched.then(|| only(self.spec_version, 100))
+            }
+            (UpdateState::Updating | UpdateState::RollbackStarted, None) => {
+                status.rejected.last().map(|version| only(*version, 0))
+            }
+            (_, None) => None,
+        }
+    }
+
     /// Returns the change that gives a sleeping service its first task.
     pub fn wake(&self) -> Option<Change> {
         let (service, version) = (self.id, self.meta.version);
@@ -157,5 +262,42 @@ pub struct RegistryAuth(pub String);
 impl fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.0.is_empty() { "none" } else { "(secret)" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::parse_canary;
+
+    /// Returns the version, the share and whether a header selects the canaries. The current version is 9.
+    fn split(canary: &str, state: UpdateState, is_promoted: Option<bool>) -> Option<(u64, Option<u8>, bool)> {
+        let spec = Arc::new(ServiceSpec { canary: parse_canary(canary).unwrap(), ..ServiceSpec::default() });
+        let trial = is_promoted.map(|is_promoted| Trial { is_promoted, ..Trial::default() });
+        let update = Some(UpdateStatus { state, trial, rejected: vec![3, 5], ..UpdateStatus::default() });
+        let split = Service { spec, spec_version: 9, update, ..Service::default() }.traffic_split()?;
+        Some((split.spec_version, split.percent, split.header.is_some()))
+    }
+
+    #[test]
+    fn the_split_follows_the_phases_of_an_update() {
+        use UpdateState::{Completed, Paused, RollbackCompleted, RollbackStarted, Updating};
+        assert_eq!(split("traffic=10%,header=a:b", Updating, Some(false)), Some((9, Some(10), true)));
+        assert_eq!(split("tasks=2", Updating, Some(false)), Some((9, None, false)));
+        assert_eq!(split("tasks=all", Updating, Some(false)), Some((9, Some(0), false)));
+        assert_eq!(split("traffic=10%,header=a:b", Paused, Some(false)), Some((9, Some(0), false)));
+        assert_eq!(split("traffic=10%", Updating, Some(true)), None);
+        assert_eq!(split("tasks=all,header=a:b", Updating, Some(true)), Some((9, Some(100), false)));
+        assert_eq!(split("tasks=all", Completed, Some(true)), None);
+        assert_eq!(split("header=a:b", RollbackStarted, None), Some((5, Some(0), false)));
+        assert_eq!(split("header=a:b", RollbackCompleted, None), None);
+    }
+
+    #[test]
+    fn the_evidence_has_the_numbers_and_says_if_they_are_too_few() {
+        let old = Tally { requests: 360, errors: 0 };
+        let evidence = |requests| Trial { canaries: Tally { requests, errors: 3 }, old, ..Trial::default() }.evidence();
+        assert_eq!(evidence(40), "3 of 40 (7.5%) requests to canaries failed, and 0 of 360 to old tasks");
+        assert!(evidence(CANARY_REQUESTS_MIN - 1).ends_with("; too few requests to prove anything"));
     }
 }

@@ -76,6 +76,12 @@ impl Ratio {
     pub fn is_exceeded(self, part: usize, whole: usize) -> bool {
         part as u128 * u128::from(Self::ALL.0) > whole as u128 * u128::from(self.0)
     }
+
+    /// Formats the fraction as a percentage, such as `0.5%`.
+    #[must_use]
+    pub fn in_percent(self) -> String {
+        format!("{}%", NanoCpus(u64::from(self.0) * 100_000))
+    }
 }
 
 impl fmt::Display for Ratio {

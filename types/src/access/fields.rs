@@ -58,6 +58,9 @@ impl Fields {
         }
         fields.rollout("Update", spec.update);
         fields.rollout("Rollback", spec.rollback);
+        fields.show("Canaries", &joined(&shown.canary));
+        let selectors = spec.canary.iter().flat_map(|canary| canary.header.iter().chain(&canary.cookie));
+        fields.options("Canary value of", &selectors.cloned().collect_tree());
         fields.show("Endpoint mode", &spec.endpoint.mode);
         fields.show("Affinity", &spec.endpoint.balance.affinity());
         fields.show("Preferred tasks", &spec.endpoint.balance.prefer());

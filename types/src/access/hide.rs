@@ -87,8 +87,8 @@ fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
     let mut shown = spec.clone();
     #[rustfmt::skip]
     let ServiceSpec {
-        name: _, labels, task, mode: _, autoscale: _, update: _, rollback: _, endpoint: _, depends_on: _, schedule: _,
-        is_stateful: _, as_given, shows_uname: _,
+        name: _, labels, task, mode: _, autoscale: _, update: _, rollback: _, canary, endpoint: _, depends_on: _,
+        schedule: _, is_stateful: _, as_given, shows_uname: _,
     } = &mut shown;
     #[rustfmt::skip]
     let TaskSpec {
@@ -102,6 +102,10 @@ fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
         init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files: _, devices: _,
     } = container;
     as_given.clear();
+    if let Some(canary) = canary {
+        // These values let anybody reach a version that is not public yet.
+        canary.header.iter_mut().chain(&mut canary.cookie).for_each(|(_, value)| *value = HIDDEN.to_owned());
+    }
     if hides_labels {
         hide_labels(labels);
         hide_labels(container_labels);

@@ -3,6 +3,7 @@
 //! All parsers are pure. If a value may come from the environment, the caller passes a lookup function.
 
 pub mod autoscale;
+pub mod canary;
 pub mod choice;
 pub mod cron;
 pub mod csv;
@@ -25,6 +26,7 @@ pub mod user;
 pub mod words;
 
 pub use autoscale::parse_autoscale;
+pub use canary::parse_canary;
 pub use duration::{format_duration, parse_duration};
 pub use env::{EnvFileError, parse_env, parse_env_file};
 pub use file::parse_file;

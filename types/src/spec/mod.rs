@@ -1,6 +1,7 @@
 //! Specs: the settings that users request. Only autoscaling changes a spec by itself: its number of replicas.
 
 pub mod autoscale;
+pub mod canary;
 pub mod cluster;
 pub mod container;
 pub mod data;
@@ -10,6 +11,7 @@ pub mod node;
 pub mod service;
 
 pub use autoscale::{Autoscale, ScheduledMin};
+pub use canary::{Canary, CanaryTasks};
 pub use cluster::ClusterSpec;
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::autoscale::Autoscale;
+use super::canary::Canary;
 use super::container::ContainerSpec;
 use crate::limits;
 use crate::task_state::TaskState;
@@ -23,6 +24,8 @@ pub struct ServiceSpec {
     /// `None` = Swarm's defaults.
     pub update: Option<UpdateConfig>,
     pub rollback: Option<UpdateConfig>,
+    /// With these settings, an update first tries its version beside the old tasks.
+    pub canary: Option<Canary>,
     pub endpoint: EndpointSpec,
     /// Services that must reach a certain state before new tasks of this service start.
     pub depends_on: Vec<Dependency>,

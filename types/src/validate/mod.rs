@@ -6,6 +6,7 @@ use crate::parse::ParseError;
 
 mod autoscale;
 mod backup_target;
+mod canary;
 mod cluster;
 mod container;
 mod edge;

@@ -122,8 +122,8 @@ impl<'a> Review<'a> {
     pub fn service(&mut self, spec: &ServiceSpec) {
         #[rustfmt::skip]
         let ServiceSpec {
-            name, labels, task, mode: _, autoscale: _, update: _, rollback: _, endpoint, depends_on, schedule: _,
-            is_stateful: _, as_given: _, shows_uname: _,
+            name, labels, task, mode: _, autoscale: _, update: _, rollback: _, canary: _, endpoint, depends_on,
+            schedule: _, is_stateful: _, as_given: _, shows_uname: _,
         } = spec;
         self.owned(name, labels);
         self.domain_labels(labels);
