@@ -185,6 +185,11 @@ pub enum Body {
         /// For a rollback: revision to return to; 0 = the spec before the last change.
         revision: u64,
     },
+    /// Continues the update whose canaries have this version of the spec.
+    PromoteService {
+        id: ServiceId,
+        spec_version: u64,
+    },
     RemoveService {
         id: ServiceId,
     },
@@ -316,6 +321,15 @@ pub enum Change {
     StartRun {
         service: ServiceId,
         version: u64,
+    },
+    /// Changes the number of tasks of a service that scales automatically. Ignored unless the service has `from` tasks,
+    /// and `to` is within its range.
+    Scale {
+        service: ServiceId,
+        version: u64,
+        from: u64,
+        to: u64,
+        reason: String,
     },
     /// Starts, continues or ends the rebalancing of a service.
     SetRebalance {

@@ -141,6 +141,17 @@ pub const OLD_TASK_WAIT_MS: u64 = 60_000;
 pub const MOVE_WAIT_MS: u64 = 5 * 60 * 1_000;
 /// Time without progress after which an update counts as stalled, in milliseconds. Most tasks start much faster.
 pub const UPDATE_STALL_MS: u64 = 30_000;
+/// Maximum number of canaries, except with `tasks=all`. A larger number is probably a mistake.
+pub const CANARY_TASKS_MAX: u32 = 1_000;
+/// Range of the time for which canaries are tried, in milliseconds. The leader judges them once a second.
+pub const CANARY_DURATION_MIN_MS: u64 = 1_000;
+pub const CANARY_DURATION_MAX_MS: u64 = 7 * 24 * 3_600 * 1_000;
+/// Default for how far the canaries' share of errors may exceed that of the old tasks, in millionths.
+pub const CANARY_MAX_ERRORS_MILLIONTHS: u32 = 10_000;
+/// Number of requests below which the canaries' share of errors proves nothing: one error is more than 5 % of them.
+pub const CANARY_REQUESTS_MIN: u64 = 20;
+/// Maximum length of the name and of the value of the header or cookie that selects canaries, in bytes.
+pub const CANARY_MATCH_LENGTH_MAX: usize = 128;
 /// Delay between restarts, in milliseconds (Swarm's default).
 pub const RESTART_DELAY_MS: u64 = 5_000;
 /// A service with at least this restart delay counts as periodic, in milliseconds. Swarm has no schedules, so people run
@@ -233,6 +244,18 @@ pub const OIDC_SETTING_BYTES_MAX: usize = 512;
 pub const OIDC_SCOPES_MAX: usize = 16;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
+/// Highest target for autoscaling by processor use, in percent: a task may use many times its reservation.
+pub const AUTOSCALE_CPU_MAX_PERCENT: u64 = 10_000;
+/// Highest target for autoscaling by requests, per task. No task handles more.
+pub const AUTOSCALE_REQUESTS_MAX: u64 = 1_000_000;
+/// Maximum number of scheduled minimums per service: one for each hour of a day.
+pub const AUTOSCALE_SCHEDULES_MAX: usize = 24;
+/// Shortest time without requests before a service sleeps, in milliseconds. Nodes count requests in steps of this length.
+pub const AUTOSCALE_IDLE_MIN_MS: u64 = crate::load::STEP_MS;
+/// Longest time without requests before a service sleeps, in milliseconds: a week. Each new leader starts to count anew.
+pub const AUTOSCALE_IDLE_MAX_MS: u64 = 7 * 24 * 3_600_000;
+/// Number of automatic changes of its number of tasks that a service remembers, for `service ps --explain`.
+pub const SCALINGS_KEPT: usize = 10;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.
 pub const MEMORY_LIMIT_MIN_BYTES: u64 = 6 * 1_024 * 1_024;
 /// Minimum CPU limit (Swarm's): a quota of 1 ms in a period of 1 s.

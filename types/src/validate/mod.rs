@@ -4,7 +4,9 @@ use std::fmt;
 
 use crate::parse::ParseError;
 
+mod autoscale;
 mod backup_target;
+mod canary;
 mod cluster;
 mod container;
 mod edge;
