@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn canaries_see_each_request_of_a_repeated_series() {
         for (percent, length) in [(10, 10), (10, 5), (10, 2), (50, 2), (25, 4), (1, 10)] {
-            let mut seen = vec![0; length];
+            let mut seen = vec![0_usize; length];
             (1..=20_000).filter(|n| is_canary_turn(*n as u64, percent)).for_each(|n: usize| seen[n % length] += 1);
             let fair = 200 * usize::from(percent) / length;
             assert!(seen.iter().all(|count| count.abs_diff(fair) <= fair / 4), "{seen:?} at {percent}%");

@@ -85,7 +85,7 @@ impl Trial {
 #[tokio::test]
 async fn canaries_have_at_most_their_share_after_each_request() {
     let trial = Trial::with(share(10)).await;
-    let mut tasks = Vec::new();
+    let mut tasks: Vec<u8> = Vec::new();
     for _ in 0..40 {
         tasks.extend(trial.tasks(5, &[]).await);
         // Other changes of the table and of the tasks must not restart the count.
@@ -204,7 +204,7 @@ async fn a_promotion_switches_all_clients_in_one_step_without_a_failure() {
     let trial = Trial::with(share(0)).await;
     let mut socket = trial.bench.plain().await.websocket("shop.test").await;
     let client = async || {
-        let mut tasks = Vec::new();
+        let mut tasks: Vec<u8> = Vec::new();
         while tasks.iter().filter(|task| is_canary(task)).count() < 20 {
             tasks.extend(trial.tasks(5, &[]).await);
         }
