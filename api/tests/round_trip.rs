@@ -642,6 +642,7 @@ fn edge_messages_survive_a_round_trip() {
             scheme: Scheme::H2c,
             sticky: Some(StickyCookie::default()),
             socket: text(),
+            can_sleep: true,
             ..Backend::default()
         }),
     };

@@ -31,6 +31,9 @@ pub enum Request {
     Log(Query),
     /// Asks for the requests of each service and task. The edge of version 0.3.0 closes the connection instead.
     Counts,
+    /// Asks which sleeping services need a task. The response comes when there is one. The edge of version 0.3.0 closes
+    /// the connection instead.
+    Wakes,
     /// Makes the process stop accepting connections, and end after its last one.
     Retire,
 }
@@ -48,6 +51,8 @@ pub enum Response {
     Metrics(String),
     Log(Page),
     Counts(Counts),
+    /// Ids of services.
+    Wakes(Vec<String>),
     Done,
     Refused(String),
 }

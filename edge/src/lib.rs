@@ -38,7 +38,7 @@ pub use counts::{Counts, ServiceCounts, TaskCounts};
 pub use ports::Published;
 pub use process::main;
 pub use proxy::{Port, Proxy};
-pub use supervisor::{CountReader, Launch, LogReader, Supervisor, Wanted};
+pub use supervisor::{CountReader, Launch, LogReader, Processes, Supervisor, Wanted};
 
 /// Locks a mutex. The data stays usable after a panic, because no holder leaves it half changed.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -38,6 +38,13 @@ pub const IDLE_CONNECTIONS_MAX: usize = 1_024;
 pub const AVOID_PERIOD: Duration = Duration::from_secs(2);
 /// Time between two attempts while a request waits for a task.
 pub const HOLD_PAUSE: Duration = Duration::from_millis(50);
+/// Maximum number of requests that wait for one port of a sleeping service.
+pub const HELD_REQUESTS_MAX: usize = 1_000;
+/// Time after which the edge asks again for a task of a sleeping service, in case the question was lost.
+pub const WAKE_PERIOD: Duration = Duration::from_secs(1);
+/// Shortest and longest time between two attempts of a held request to connect to a task that does not listen yet.
+pub const KNOCK_PAUSE_MIN: Duration = Duration::from_millis(2);
+pub const KNOCK_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Pause after `accept` failed, for example because no descriptor is free.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Idle time after which the kernel checks whether the other end of a connection still exists.
@@ -83,6 +90,8 @@ pub struct Timeouts {
     pub pooled: Duration,
     /// Time for which a request waits for a task to start.
     pub hold: Duration,
+    /// Like `hold`, for a service that can sleep.
+    pub wake: Duration,
     /// Time for a task to answer `Expect: 100-continue`. Then it gets the body anyway.
     pub proceed: Duration,
     /// Time for which an HTTP/2 client may go on sending a body that the edge has refused.
@@ -99,6 +108,7 @@ impl Default for Timeouts {
             connect: seconds(3),
             pooled: seconds(4),
             hold: seconds(15),
+            wake: seconds(30),
             proceed: seconds(1),
             unread: seconds(1),
         }

@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use rswarm_netd::descriptors;
 use rswarm_netd::protocol::{read_frame, write_frame};
 use rustls::RootCertStore;
+use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -140,6 +141,12 @@ impl Edge {
                 Request::Metrics => Response::Metrics(self.proxy.metrics()),
                 Request::Log(query) => Response::Log(self.proxy.log(&query)),
                 Request::Counts => Response::Counts(self.proxy.counts()),
+                Request::Wakes => tokio::select! {
+                    biased;
+                    // The daemon sends nothing while it waits, so it has closed the connection.
+                    _ = stream.read_u8() => return Ok(()),
+                    services = self.proxy.wakes() => Response::Wakes(services.iter().map(ToString::to_string).collect()),
+                },
                 Request::Retire => {
                     self.retire();
                     Response::Done

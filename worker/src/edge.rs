@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use rswarm_edge::endpoints::Endpoints;
-use rswarm_edge::{Launch, LogReader, Published, Query, Supervisor, Wanted, decode_table, encode_table};
+use rswarm_edge::{Launch, LogReader, Processes, Published, Query, Supervisor, Wanted, decode_table, encode_table};
 use rswarm_overlay::Overlay;
 use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
 use rswarm_types::edge::network::{EDGE_NETWORK, EDGE_NETWORK_NAME, edge_of};
@@ -43,6 +43,8 @@ pub struct Edge {
     /// The orders for which the networks were last updated.
     orders: watch::Sender<Option<Arc<Assignments>>>,
     status: watch::Sender<EdgeStatus>,
+    /// The processes that may hold requests for sleeping services.
+    holders: watch::Sender<Processes>,
     state: Mutex<State>,
 }
 
@@ -84,6 +86,7 @@ impl Edge {
             table: watch::Sender::new(Arc::new(saved.unwrap_or_default())),
             orders: watch::Sender::default(),
             status: watch::Sender::default(),
+            holders: watch::Sender::default(),
             state: Mutex::new(State {
                 supervisor: Supervisor::new(launch),
                 endpoints: Arc::default(),
@@ -105,6 +108,10 @@ impl Edge {
 
     pub fn table(&self) -> Arc<EdgeTable> {
         Arc::clone(&self.table.borrow())
+    }
+
+    pub fn holders(&self) -> watch::Receiver<Processes> {
+        self.holders.subscribe()
     }
 
     pub fn is_serving(&self) -> bool {
@@ -148,6 +155,8 @@ impl Edge {
         let wanted =
             Wanted { table, endpoints: Arc::clone(&state.endpoints), published: Published::of(&orders), netns };
         self.status.send_replace(state.supervisor.apply(&wanted).await);
+        let holders = wanted.table.sleepers().next().map(|_| state.supervisor.processes()).unwrap_or_default();
+        self.holders.send_if_modified(|known| std::mem::replace(known, holders.clone()) != holders);
     }
 
     /// Restarts the process if it ends, takes ports that become free, applies gossip, and reports the status. Runs

@@ -116,6 +116,10 @@ pub const NEWEST_RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub const NEWEST_REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two checks whether the managers know a new name.
 pub const NEWEST_POLL: Duration = Duration::from_millis(10);
+/// Maximum time for a manager to accept that a service wakes up. The edge repeats its question anyway.
+pub const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of such questions that are under way.
+pub const WAKES_AT_ONCE: usize = 16;
 /// Maximum number of attempts to attach a standalone container to networks of the cluster while a user waits.
 pub const PLACE_TRIES: usize = 6;
 /// Interval for checking whether a container has stopped.

@@ -12,7 +12,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::examination::Examination;
 use rswarm_types::session::{Down, LogBatch, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
-use rswarm_types::{NetworkId, Refusal, RequestId};
+use rswarm_types::{NetworkId, Refusal, RequestId, ServiceId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -73,6 +73,11 @@ pub trait Link: Send + Sync + 'static {
     /// Sends a manager the samples that it has asked for.
     async fn report_load(&self, _manager: SocketAddr, _run: u128, _samples: pb::NodeSamples) -> Result<(), String> {
         Err("this node cannot report its load".to_owned())
+    }
+
+    /// Asks for a task of each of these services that sleeps.
+    async fn wake(&self, _manager: SocketAddr, _services: Vec<ServiceId>) -> Result<(), String> {
+        Err("this node cannot wake services".to_owned())
     }
 
     /// Attaches a standalone container to networks of the cluster or detaches it, and returns these networks. Repeated
@@ -254,6 +259,11 @@ impl Link for GrpcLink {
         let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
         let request = pb::ReportLoadRequest { run: run.to_pb(), samples: Some(samples) };
         client.report_load(request).await.map(drop).map_err(|status| words(&status))
+    }
+
+    async fn wake(&self, manager: SocketAddr, services: Vec<ServiceId>) -> Result<(), String> {
+        let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
+        client.wake(pb::WakeRequest { services: services.to_pb() }).await.map(drop).map_err(|status| words(&status))
     }
 
     async fn set_place(

@@ -273,6 +273,8 @@ impl Worker {
             let sampling =
                 samples.keep(worker.clone(), config.runtime.clone(), Arc::clone(&edge), config.run_dir.clone());
             worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sampling).boxed());
+            let waking = crate::wake::keep(worker.clone(), edge.holders());
+            worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(waking).boxed());
         }
         worker.follow_surroundings(config, keeper, overlay, edge);
         Ok((worker, events))

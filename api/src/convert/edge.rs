@@ -32,7 +32,9 @@ wire_struct!(ForwardAuth => pb::middleware::ForwardAuth { address, service, requ
 wire_struct!(AuthOptions => pb::middleware::AuthOptions { headers_pattern, cookies, keeps_method });
 wire_struct!(Rewrite => pb::middleware::Rewrite { pattern, replacement });
 wire_struct!(Compression => pb::middleware::Compression { min_bytes, included, excluded });
-wire_struct!(Backend => pb::EdgeBackend { service, name, port, scheme, replaces_host, sticky, drain, socket });
+wire_struct!(Backend => pb::EdgeBackend {
+    service, name, port, scheme, replaces_host, sticky, drain, socket, can_sleep
+});
 wire_struct!(StickyCookie => pb::StickyCookie { name, is_secure, is_http_only, same_site });
 wire_struct!(Certificate => pb::EdgeCertificate { names, chain, key });
 wire_struct!(Challenge => pb::EdgeChallenge { kind, name, token, key_authorization });

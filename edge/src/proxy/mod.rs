@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
+use rswarm_types::ServiceId;
 use rswarm_types::edge::table::EdgeTable;
 use rustls::RootCertStore;
 use serde::{Deserialize, Serialize};
@@ -92,6 +93,7 @@ impl Proxy {
         let mut errors = Vec::new();
         let routes = Routes::new(table, &self.routes.load(), &self.upstreams, &self.metrics, &mut errors);
         let certificates = Certificates::new(table, &self.certificates.load(), &mut errors);
+        self.upstreams.set_sleepers(table);
         self.routes.store(Arc::new(routes));
         self.certificates.store(Arc::new(certificates));
         errors
@@ -100,6 +102,12 @@ impl Proxy {
     /// Applies new endpoints. When this returns, only ready tasks get new requests.
     pub fn set_endpoints(&self, endpoints: Endpoints) {
         self.upstreams.set_endpoints(endpoints);
+    }
+
+    /// Waits until the proxy holds requests for sleeping services, and returns these services. It returns each one
+    /// again every second until it has a task.
+    pub async fn wakes(&self) -> Vec<ServiceId> {
+        self.upstreams.wakes().await
     }
 
     /// Returns the metrics in Prometheus' text format.

@@ -4,6 +4,7 @@ mod counts;
 mod dashboard;
 mod link;
 mod log;
+mod wakes;
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
@@ -26,6 +27,7 @@ use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
+pub use wakes::Processes;
 
 use crate::confine::Context as _;
 use crate::control::{self, Request, Response};

@@ -1,5 +1,6 @@
 //! Selects a task for each request, and retries on another one if that is safe.
 
+mod held;
 mod socket;
 pub mod sticky;
 mod target;
@@ -8,27 +9,31 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use http::{Method, Request, Response, StatusCode};
+use http::header::RETRY_AFTER;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::{Body as _, Incoming};
 use rswarm_types::ServiceId;
 use rswarm_types::edge::table::Scheme;
 use tokio::time::{Instant, sleep};
 
+use held::{Sleeper, Wakes};
 pub use target::{Connector, Lease, Target};
 use target::{Failure, Location};
 
 use crate::body::{Download, Upload, failure, text};
 use crate::counts::{Counts, ServiceCounters};
 use crate::endpoints::{Endpoint, Endpoints};
-use crate::limits::HOLD_PAUSE;
+use crate::limits::{HELD_REQUESTS_MAX, HOLD_PAUSE, Timeouts};
 use crate::lock;
 
 /// All servers that routes or open requests use.
 pub struct Upstreams {
     connector: Arc<Connector>,
     known: Mutex<Known>,
+    wakes: Wakes,
 }
 
 #[derive(Default)]
@@ -45,6 +50,7 @@ pub struct Upstream {
     turn: AtomicUsize,
     /// Time at which the tasks last changed. Soon after that, requests wait for a task instead of failing.
     changed_at: Mutex<Option<Instant>>,
+    sleeper: Sleeper,
     pub answers: ServiceCounters,
 }
 
@@ -67,6 +73,10 @@ pub struct Answer {
 #[derive(Debug)]
 pub enum Unanswered {
     NoTask,
+    /// A sleeping service got no task within this time.
+    NotAwake(Duration),
+    /// Too many requests already wait for a sleeping service.
+    Crowded,
     /// Like `Broken`, with the cause for the access log.
     Unreachable(String),
     Broken(String),
@@ -78,6 +88,16 @@ impl Unanswered {
     pub fn response(self) -> Response<Download> {
         match self {
             Self::NoTask => text(StatusCode::SERVICE_UNAVAILABLE, "the service has no running task\n"),
+            Self::NotAwake(waited) => {
+                let cause = format!("no task was ready within {waited:?}; see: rswarm status");
+                failure(StatusCode::SERVICE_UNAVAILABLE, "the service did not start in time\n", cause)
+            }
+            Self::Crowded => {
+                let cause = format!("{HELD_REQUESTS_MAX} requests already wait for a task");
+                let mut response = failure(StatusCode::SERVICE_UNAVAILABLE, "the service is starting\n", cause);
+                response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+                response
+            }
             Self::Unreachable(cause) => {
                 failure(StatusCode::BAD_GATEWAY, "the service does not accept connections\n", cause)
             }
@@ -95,7 +115,7 @@ impl Unanswered {
 
 impl Upstreams {
     pub fn new(connector: Connector) -> Self {
-        Self { connector: Arc::new(connector), known: Mutex::default() }
+        Self { connector: Arc::new(connector), known: Mutex::default(), wakes: Wakes::default() }
     }
 
     pub fn of_service(&self, service: ServiceId, port: u16, scheme: Scheme) -> Arc<Upstream> {
@@ -129,6 +149,7 @@ impl Upstreams {
             targets: ArcSwap::from_pointee(targets),
             turn: AtomicUsize::new(0),
             changed_at: Mutex::new(None),
+            sleeper: Sleeper::default(),
             answers: ServiceCounters::default(),
         })
     }
@@ -185,6 +206,7 @@ impl Upstream {
         }
         self.targets.store(Arc::new(targets));
         left.values().for_each(|target| target.remove());
+        self.sleeper.release();
     }
 
     /// Selects a ready task that is not in `tried`: the one with the mark `wanted`, or else the next in turn.
@@ -204,19 +226,26 @@ impl Upstream {
     ///
     /// A request that has not left the edge goes to the next task. One that got no response is sent once more if its
     /// method is safe and it has no body. While tasks start or stop, a request waits for one that accepts it.
+    /// It also waits if the service sleeps.
     pub async fn send(
         &self,
         mut request: Request<Upload>,
         wanted: Option<u64>,
         owner: Option<Owner>,
     ) -> Result<Answer, Unanswered> {
-        let hold = self.connector.timeouts.hold;
+        let Timeouts { hold, wake, .. } = self.connector.timeouts;
+        let mut held = None;
         let began = Instant::now();
         let is_safe = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
         let mut spare = (is_safe && request.body().is_end_stream()).then(|| without_body(&request));
         let (mut tried, mut problem) = (Vec::new(), Unanswered::NoTask);
         loop {
             let Some(target) = self.pick(wanted, &tried) else {
+                if self.sleeper.can_sleep() {
+                    problem = self.hold(&mut held, began, problem).await?;
+                    tried.clear();
+                    continue;
+                }
                 let is_changing = lock(&self.changed_at).is_some_and(|at| at.elapsed() < hold);
                 if !is_changing || began.elapsed() >= hold {
                     return Err(problem);
@@ -228,7 +257,12 @@ impl Upstream {
             let pooled = self.connector.timeouts.pooled;
             let idle_max = if spare.is_some() { pooled } else { pooled / 4 };
             request = match target.send(&self.connector, request, idle_max, owner).await {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    if held.is_some() {
+                        self.sleeper.release();
+                    }
+                    return Ok(answer);
+                }
                 Err(Failure::Unsent(request, cause)) => {
                     target.counters.count_unanswered();
                     tried.push(target.mark);
@@ -241,7 +275,8 @@ impl Upstream {
                     spare.take().ok_or(Unanswered::Broken(cause))?
                 }
             };
-            if !tried.is_empty() && began.elapsed() >= hold {
+            let patience = if held.is_some() { wake } else { hold };
+            if !tried.is_empty() && began.elapsed() >= patience {
                 return Err(problem);
             }
         }

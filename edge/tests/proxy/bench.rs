@@ -43,6 +43,7 @@ pub fn patient() -> Timeouts {
         connect: LONG,
         pooled: LONG,
         hold: LONG,
+        wake: LONG,
         proceed: LONG,
         unread: LONG,
     }

@@ -8,6 +8,7 @@ mod client;
 mod middlewares;
 mod protocols;
 mod refusals;
+mod sleep;
 mod standards;
 mod tasks;
 

@@ -28,6 +28,12 @@ impl EdgeTable {
     pub fn is_empty(&self) -> bool {
         self.routes.is_empty() && self.challenges.is_empty()
     }
+
+    /// Returns the services that can scale to zero, once for each of their routes.
+    pub fn sleepers(&self) -> impl Iterator<Item = ServiceId> {
+        let backends = self.routes.iter().filter_map(|route| route.backend.as_ref());
+        backends.filter(|backend| backend.can_sleep).map(|backend| backend.service)
+    }
 }
 
 /// Rule that selects requests, and what happens to them.
@@ -235,6 +241,8 @@ pub struct Backend {
     pub drain: Duration,
     /// Unix socket in the edge's root folder that answers instead of tasks; empty = none. Only the dashboard has one.
     pub socket: String,
+    /// The service scales to zero. Without a task, the edge holds requests and asks for one (feature level 4).
+    pub can_sleep: bool,
 }
 
 /// Protocol between the edge and a task.
