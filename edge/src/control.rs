@@ -33,6 +33,9 @@ pub enum Request {
     Counts,
     /// Asks for the attempts at canaries and old tasks. The edge of version 0.3.0 closes the connection instead.
     SplitCounts,
+    /// Asks which sleeping services need a task. The response comes when there is one. The edge of version 0.3.0 closes
+    /// the connection instead.
+    Wakes,
     /// Makes the process stop accepting connections, and end after its last one.
     Retire,
 }
@@ -51,6 +54,8 @@ pub enum Response {
     Log(Page),
     Counts(Counts),
     SplitCounts(Vec<SplitCounts>),
+    /// Ids of services.
+    Wakes(Vec<String>),
     Done,
     Refused(String),
 }

@@ -10,7 +10,7 @@ use std::{fs, io};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use rswarm_api::{Wire as _, pb};
 use rswarm_edge::endpoints::Endpoints;
-use rswarm_edge::{Launch, LogReader, Published, Query, Supervisor, Wanted, decode_table, encode_table};
+use rswarm_edge::{Launch, LogReader, Processes, Published, Query, Supervisor, Wanted, decode_table, encode_table};
 use rswarm_edge::{SplitCounts, TaskCounts, split_counts};
 use rswarm_overlay::Overlay;
 use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
@@ -46,6 +46,8 @@ pub struct Edge {
     /// The orders for which the networks were last updated.
     orders: watch::Sender<Option<Arc<Assignments>>>,
     status: watch::Sender<EdgeStatus>,
+    /// The processes that may hold requests for sleeping services.
+    holders: watch::Sender<Processes>,
     state: Mutex<State>,
 }
 
@@ -88,6 +90,7 @@ impl Edge {
             table: watch::Sender::new(Arc::new(saved.unwrap_or_default())),
             orders: watch::Sender::default(),
             status: watch::Sender::default(),
+            holders: watch::Sender::default(),
             state: Mutex::new(State {
                 supervisor: Supervisor::new(launch),
                 endpoints: Arc::default(),
@@ -110,6 +113,10 @@ impl Edge {
 
     pub fn table(&self) -> Arc<EdgeTable> {
         Arc::clone(&self.table.borrow())
+    }
+
+    pub fn holders(&self) -> watch::Receiver<Processes> {
+        self.holders.subscribe()
     }
 
     pub fn is_serving(&self) -> bool {
@@ -154,6 +161,8 @@ impl Edge {
         let wanted =
             Wanted { table, endpoints: Arc::clone(&state.endpoints), published: Published::of(&orders), netns };
         self.status.send_replace(state.supervisor.apply(&wanted).await);
+        let holders = wanted.table.sleepers().next().map(|_| state.supervisor.processes()).unwrap_or_default();
+        self.holders.send_if_modified(|known| std::mem::replace(known, holders.clone()) != holders);
     }
 
     /// Restarts the process if it ends, takes ports that become free, applies gossip, and reports the status. Runs

@@ -9,6 +9,7 @@ mod canaries;
 mod middlewares;
 mod protocols;
 mod refusals;
+mod sleep;
 mod standards;
 mod tasks;
 
