@@ -11,7 +11,7 @@ use rswarm_types::edge::table::EdgeTable;
 use serde::{Deserialize, Serialize};
 
 use crate::access_log::{Page, Query};
-use crate::counts::Counts;
+use crate::counts::{Counts, SplitCounts};
 use crate::endpoints::Endpoints;
 use crate::proxy::Port;
 
@@ -31,6 +31,11 @@ pub enum Request {
     Log(Query),
     /// Asks for the requests of each service and task. The edge of version 0.3.0 closes the connection instead.
     Counts,
+    /// Asks for the attempts at canaries and old tasks. The edge of version 0.3.0 closes the connection instead.
+    SplitCounts,
+    /// Asks which sleeping services need a task. The response comes when there is one. The edge of version 0.3.0 closes
+    /// the connection instead.
+    Wakes,
     /// Makes the process stop accepting connections, and end after its last one.
     Retire,
 }
@@ -48,6 +53,9 @@ pub enum Response {
     Metrics(String),
     Log(Page),
     Counts(Counts),
+    SplitCounts(Vec<SplitCounts>),
+    /// Ids of services.
+    Wakes(Vec<String>),
     Done,
     Refused(String),
 }

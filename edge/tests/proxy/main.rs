@@ -5,9 +5,11 @@ mod backend;
 mod bench;
 mod client;
 
+mod canaries;
 mod middlewares;
 mod protocols;
 mod refusals;
+mod sleep;
 mod standards;
 mod tasks;
 
