@@ -250,9 +250,9 @@ pub const AUTOSCALE_CPU_MAX_PERCENT: u64 = 10_000;
 pub const AUTOSCALE_REQUESTS_MAX: u64 = 1_000_000;
 /// Maximum number of scheduled minimums per service: one for each hour of a day.
 pub const AUTOSCALE_SCHEDULES_MAX: usize = 24;
-/// Shortest time without requests before a service sleeps, in milliseconds. Nodes count requests in steps of this length.
+/// Shortest time without requests before a service sleeps, in milliseconds: one step of the nodes' samples.
 pub const AUTOSCALE_IDLE_MIN_MS: u64 = crate::load::STEP_MS;
-/// Longest time without requests before a service sleeps, in milliseconds: a week. Each new leader starts to count anew.
+/// Longest time without requests before a service sleeps, in milliseconds: a week. A new leader starts from zero.
 pub const AUTOSCALE_IDLE_MAX_MS: u64 = 7 * 24 * 3_600_000;
 /// Number of automatic changes of its number of tasks that a service remembers, for `service ps --explain`.
 pub const SCALINGS_KEPT: usize = 10;

@@ -76,7 +76,7 @@ pub struct SpecFlags {
     /// Number of tasks, or for a job, number of tasks that must complete
     #[arg(long, value_name = "N")]
     pub replicas: Option<u64>,
-    /// Scale by load or schedule, e.g. min=2,max=10,cpu=70; other keys: requests, active, at, time-zone, idle; none = off
+    /// Scale automatically, e.g. min=2,max=10,cpu=70; other keys: requests, active, at, time-zone, idle; none = off
     #[arg(long, value_name = "SETTINGS")]
     pub autoscale: Option<String>,
     /// Maximum number of tasks per node; 0 = no limit

@@ -106,8 +106,8 @@ impl ServiceSpec {
     pub fn objection_to_scaling(&self) -> Option<String> {
         let (Autoscale { min, max, .. }, _) = self.autoscaled()?;
         Some(format!(
-            "service \"{}\" scales automatically from {min} to {max} tasks; change the range with --autoscale, or set a \
-             fixed number with --autoscale none --replicas N",
+            "service \"{}\" scales automatically from {min} to {max} tasks; change the range with --autoscale, or set \
+             a fixed number with --autoscale none --replicas N",
             self.name
         ))
     }
