@@ -128,7 +128,7 @@ pub fn mode(view: &ServiceView) -> &'static str {
 }
 
 /// Formats the number of running and desired tasks: `2/3`, with the maximum per node if there is one. For jobs, adds
-/// the number of completed tasks: `1/2 (5/10 completed)`.
+/// the number of completed tasks: `1/2 (5/10 completed)`. A service that has scaled to zero has `0/0 (asleep)`.
 pub fn replicas(view: &ServiceView) -> String {
     let counts = format!("{}/{}", view.running, view.desired);
     let completed = view.completed;
@@ -137,6 +137,7 @@ pub fn replicas(view: &ServiceView) -> String {
             format!("{counts} ({completed}/{completions} completed)")
         }
         (ServiceMode::GlobalJob, _) => format!("{counts} ({completed}/{} completed)", completed + view.desired),
+        _ if view.service.spec.is_asleep() => format!("{counts} (asleep)"),
         (_, 0) => counts,
         (_, max) => format!("{counts} (max {max} per node)"),
     }

@@ -145,7 +145,7 @@ impl Edge {
                     biased;
                     // The daemon sends nothing while it waits, so it has closed the connection.
                     _ = stream.read_u8() => return Ok(()),
-                    services = self.proxy.wakes() => Response::Wakes(services.iter().map(ToString::to_string).collect()),
+                    ids = self.proxy.wakes() => Response::Wakes(ids.iter().map(ToString::to_string).collect()),
                 },
                 Request::Retire => {
                     self.retire();

@@ -51,6 +51,7 @@ pub mod token;
 pub mod troubles;
 mod volume_relay;
 mod volumes;
+mod wake;
 
 pub use assign::SentTable;
 pub use core::Core;

@@ -271,6 +271,14 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
         Ok(Response::new(pb::ReportLoadReply {}))
     }
 
+    async fn wake(&self, request: Request<pb::WakeRequest>) -> Answer<pb::WakeReply> {
+        node_of(&self.core, &request)?;
+        let services = Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
+        let woken = crate::wake::wake(&self.core.consensus, services).await;
+        woken.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(pb::WakeReply {}))
+    }
+
     async fn set_place(&self, request: Request<pb::SetPlaceRequest>) -> Answer<pb::SetPlaceReply> {
         let identity = node_of(&self.core, &request)?;
         let id = crate::control::request_id(&request)?;

@@ -133,6 +133,8 @@ pub struct Service {
     pub ports: Vec<PortConfig>,
     /// Virtual IPs in the order of the networks. Empty in endpoint mode dnsrr.
     pub vips: Vec<VirtualIp>,
+    /// Port that the image of the last removed task exposed; 0 = none. Only services that can sleep record it.
+    pub image_port: u16,
     pub update: Option<UpdateStatus>,
     pub rebalance: Option<Rebalance>,
     /// The service is being removed. The cluster deletes it after its last task.

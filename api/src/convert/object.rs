@@ -83,7 +83,7 @@ wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spe
 wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
 wire_struct!(Service => pb::Service {
     id, previous, spec_version, revision, revisions, last_run, ports, vips, update, rebalance, removing,
-    registry_auth, author; meta, spec
+    image_port, registry_auth, author; meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port

@@ -144,6 +144,16 @@ fn service_ls_shows_the_progress_of_jobs() {
 }
 
 #[test]
+fn a_sleeping_service_is_marked_and_is_no_problem() {
+    let mut view = ServiceView { running: 0, desired: 0, ..service(1, "web", |_| {}) };
+    let spec = std::sync::Arc::make_mut(&mut view.service.spec);
+    spec.mode = rswarm_types::spec::ServiceMode::Replicated { replicas: 0 };
+    spec.autoscale = rswarm_types::parse::parse_autoscale("min=0,idle=1m").unwrap();
+    assert_eq!(super::service::replicas(&view), "0/0 (asleep)");
+    assert_eq!(rswarm_client::status::of_service(&view, None), None);
+}
+
+#[test]
 fn service_ls_counts_replicas_and_shows_ports() {
     let global = service(2, "agent", |s| {
         let spec = s.spec.as_mut().unwrap();

@@ -232,7 +232,8 @@ impl Context<'_> {
             return Err(format!("the edge cannot reach tasks on the network {}", alone.spec.name));
         }
         let port = if port == 0 { self.default_port(service) } else { port };
-        Ok(Backend { service: service.id, name: service.spec.name.clone(), port, ..Backend::default() })
+        let (name, can_sleep) = (service.spec.name.clone(), service.spec.can_sleep());
+        Ok(Backend { service: service.id, name, port, can_sleep, ..Backend::default() })
     }
 
     /// Returns the target of the only published TCP port, else the only TCP port that the image exposes, else 80.
@@ -241,8 +242,8 @@ impl Context<'_> {
         let published = targets.next().filter(|first| targets.all(|other| other == *first));
         let exposed = || {
             let started = self.state.tasks_of_service(service.id).filter(|task| task.running_since.0 != 0);
-            let newest = started.max_by_key(|task| (task.spec_version, task.running_since))?;
-            Some(newest.status.image_port).filter(|port| *port != 0)
+            let newest = started.max_by_key(|task| (task.spec_version, task.running_since));
+            Some(newest.map_or(service.image_port, |task| task.status.image_port)).filter(|port| *port != 0)
         };
         published.or_else(exposed).unwrap_or(80)
     }

@@ -4,7 +4,13 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rswarm_types::TaskId;
+use rswarm_types::command::{Body, Change, NewTask};
 use rswarm_types::edge::table::{Compression, EdgeStatus, EntryPoints, PortState};
+use rswarm_types::parse::parse_autoscale;
+use rswarm_types::spec::ServiceMode;
+use rswarm_types::task::{Slot, TaskStatus};
+use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::*;
 use crate::Edge;
@@ -27,6 +33,40 @@ fn only_entry(labels: &[&str]) -> Entry {
 
 fn route(entry: &Entry) -> &Route {
     entry.route.as_ref().expect("the entry has a route")
+}
+
+#[test]
+fn a_service_keeps_its_table_while_it_sleeps_and_wakes_up() {
+    let mut fixture = Fixture::new();
+    let (labels, autoscale) = ([("rswarm.domain".into(), "a.org".into())].into(), parse_autoscale("min=0,idle=1m"));
+    let mode = ServiceMode::Replicated { replicas: 1 };
+    let spec = ServiceSpec { name: "web".into(), labels, mode, autoscale: autoscale.unwrap(), ..Default::default() };
+    let (service, task, node) = (fixture.create(spec).unwrap(), TaskId(1), NODES[0]);
+    let Service { spec_version, meta, .. } = Service::clone(fixture.state.service(service).unwrap());
+    let (slot, desired) = (Slot::Number(1), DesiredState::Running);
+    let new = NewTask { id: task, service, spec_version, slot, desired, ..NewTask::default() };
+    fixture.must(Body::Reconcile(vec![Change::CreateTask(Box::new(new)), Change::AllocateTask { task }]));
+    let version = fixture.state.task(task).unwrap().meta.version;
+    fixture.must(Body::Reconcile(vec![Change::AssignTask { task, version, node }]));
+    let epoch = fixture.state.node(node).unwrap().session_epoch;
+    let report = |state| {
+        let status = TaskStatus { state, image_port: 3_000, sandbox_gone: true, ..TaskStatus::default() };
+        Body::Report { node, epoch, statuses: vec![(task, status)] }
+    };
+    fixture.must(report(TaskState::Running));
+    let awake = Edge::of(&fixture.state);
+    let backend = route(&awake.routing.entries[0]).backend.as_ref().unwrap();
+    assert_eq!((backend.port, backend.can_sleep), (3_000, true));
+
+    let sleep = Change::Scale { service, version: meta.version, from: 1, to: 0, reason: String::new() };
+    fixture.must(Body::Reconcile(vec![sleep]));
+    fixture.must(report(TaskState::Failed));
+    fixture.must(Body::Reconcile(vec![Change::RemoveTask { task }]));
+    assert!(fixture.state.task(task).is_none());
+    assert_eq!(Edge::of(&fixture.state).table, awake.table);
+    let wake = fixture.state.service(service).unwrap().wake().expect("the service sleeps");
+    fixture.must(Body::Reconcile(vec![wake]));
+    assert_eq!(Edge::of(&fixture.state).table, awake.table);
 }
 
 #[test]

@@ -54,7 +54,7 @@ impl ControlService {
             .filter_map(|record| record.issued.as_ref())
             .any(|issued| issued.authority == directory);
         let is_new = !has_certificate && edge.routing.sources.values().any(|source| *source == Source::Acme);
-        let domains = all.into_iter().map(|(entry, status)| view(entry, status));
+        let domains = all.into_iter().map(|(entry, status)| view(state, entry, status));
         pb::DomainList {
             domains: domains
                 .map(|view| pb::DomainView { detail: permit.without_others(&view.detail), ..view })
@@ -101,7 +101,10 @@ impl ControlService {
     }
 }
 
-fn view(entry: &Entry, status: status::Status) -> pb::DomainView {
+fn view(cluster: &State, entry: &Entry, status: status::Status) -> pb::DomainView {
+    let is_asleep = cluster.service(entry.service).is_some_and(|service| service.spec.is_asleep());
+    let asleep: Option<String> =
+        (is_asleep && status.condition == Condition::Serving).then(|| "asleep until the next request".into());
     let state = match status.condition {
         Condition::Serving => Shown::Serving,
         Condition::Pending => Shown::Pending,
@@ -114,7 +117,7 @@ fn view(entry: &Entry, status: status::Status) -> pb::DomainView {
         state: state.into(),
         certificate: status.certificate,
         detail: status.detail,
-        notes: entry.notes.clone(),
+        notes: entry.notes.iter().cloned().chain(asleep).collect(),
         expires_at: status.validity.map_or(0, |(_, end)| end.0),
         next_attempt_at: status.next_attempt.unwrap_or_default().0,
     }

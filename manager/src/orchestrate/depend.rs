@@ -45,11 +45,13 @@ fn was_started(task: &Task) -> bool {
     task.running_since > TimestampMs(0) || task.status.state == TaskState::Starting
 }
 
-/// Returns whether a dependency is met. A service that does not exist is not waited for.
+/// Returns whether a dependency is met. A service that does not exist is not waited for. Neither is a sleeping one,
+/// because only a request would start it.
 fn is_met(state: &State, dependency: &Dependency) -> bool {
     let found = state.find_service(&dependency.service).ok();
     let Some(service) = found.filter(|service| service.spec.name == dependency.service) else { return true };
     match dependency.condition {
+        DependencyCondition::Started | DependencyCondition::Healthy if service.spec.is_asleep() => true,
         DependencyCondition::Started => present_tasks(state, service).any(was_started),
         // If a task has a health check, its worker reports it as running only after the check has succeeded.
         DependencyCondition::Healthy => {

@@ -186,7 +186,11 @@ fn fill(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
             p.wake(until);
         }
         Verdict::Replace { start_after, is_restart } => {
-            p.create(service, slot, Birth { start_after, replaces, is_restart, ..Birth::default() });
+            // The edge holds requests for a service that wakes up, and its last task may need longer than that to stop.
+            let is_waking = service.spec.can_sleep() && last.desired == DesiredState::Remove;
+            let is_start_first = is_waking && !service.spec.writes_data() && p.waits_for.is_none();
+            let start_after = if is_start_first { TimestampMs(0) } else { start_after };
+            p.create(service, slot, Birth { start_after, replaces, is_restart, is_start_first, ..Birth::default() });
         }
     }
 }

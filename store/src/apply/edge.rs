@@ -102,6 +102,16 @@ impl Draft {
         }
     }
 
+    /// Keeps the image's port of a task whose record is removed, because a sleeping service has no other task to tell it.
+    pub(super) fn remember_image_port(&mut self, task: &Task) {
+        let Some(service) = self.state.service(task.service).filter(|service| service.spec.can_sleep()) else { return };
+        let image_port = task.status.image_port;
+        if task.running_since.0 != 0 && task.spec_version == service.spec_version && image_port != service.image_port {
+            let service = Service { image_port, ..Service::clone(service) };
+            self.put_service(service);
+        }
+    }
+
     /// Refuses the removal of a secret that the edge needs.
     pub(super) fn check_edge_secret(&self, name: &str) -> Result<(), Refusal> {
         let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= level::EDGE_LEVEL) else {

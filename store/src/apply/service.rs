@@ -86,6 +86,7 @@ impl Draft {
             last_run: TimestampMs(0),
             ports,
             vips,
+            image_port: 0,
             update: None,
             rebalance: None,
             removing: false,

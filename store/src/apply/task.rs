@@ -226,6 +226,7 @@ impl Draft {
         self.state.remove_task(id);
         self.remember_home(&task);
         self.remember_run(&task);
+        self.remember_image_port(&task);
         if self.state.tasks_of_slot(task.service, task.slot).next().is_none() {
             // This was the slot's last task. Delete the restart history, except for the node that has the slot's data.
             let home = self.state.restarts(task.service, task.slot).and_then(|history| history.home.clone());

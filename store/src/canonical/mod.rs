@@ -464,6 +464,7 @@ impl Canonical for WithSpec<'_, Service> {
             last_run,
             ports,
             vips,
+            image_port,
             update,
             rebalance,
             removing,
@@ -483,6 +484,10 @@ impl Canonical for WithSpec<'_, Service> {
         rebalance.write(out);
         removing.write(out);
         registry_auth.write(out);
+        // Only services of feature level 4 have this port.
+        if *image_port != 0 {
+            image_port.write(out);
+        }
         // Authors come last and only if there are any, so that older services keep their digests.
         let authors = || revisions.iter().map(|revision| &revision.author).chain([author]);
         if authors().any(|name| !name.is_empty()) {

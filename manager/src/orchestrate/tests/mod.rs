@@ -6,6 +6,7 @@ mod home;
 mod job;
 pub(crate) mod random;
 mod rollback;
+mod sleep;
 mod update;
 mod volumes;
 
