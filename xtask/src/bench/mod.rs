@@ -30,6 +30,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("samples", &[]),
     ("dns", &["dnsmasq"]),
     ("edge", &["nginx", "haproxy", "traefik"]),
+    ("wake", &[]),
     // rsync and restic need the same data as rswarm, so one program measures all three.
     ("volumes", &[]),
     ("scheduler", &[]),

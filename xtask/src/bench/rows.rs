@@ -99,6 +99,7 @@ pub const ROWS: &[Row] = &[
     row("edge-http2", "the same with HTTP/2", ">= 0.8 x nginx, 1.5 x traefik", &[]),
     row("edge-hop", "edge: added to the median request, 1 client", "<= 100 us", &[]),
     row("edge-memory", "edge: idle memory", "<= 25 MB", &[]),
+    row("wake", "request -> first answer of a sleeping nginx", "<= 150 ms", &[]),
     row("copy-first", "PostgreSQL's volume: first copy, CPU time", "<= 1.5 x rsync over ssh", &[]),
     row("copy-pause", "last pass, CPU time during the pause", "<= 0.5 x rsync", &[]),
     row("copy-bytes", "the same, bytes without compression", "<= 0.9 x rsync", &[]),

@@ -25,6 +25,7 @@ mod stack;
 mod swarm;
 mod update;
 mod volumes;
+mod wake;
 mod writes;
 
 use std::process::ExitCode;
@@ -46,7 +47,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, volumes or disk
+    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, volumes or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -106,6 +107,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("dns", "rswarm") => dns::ours(),
         ("dns", "dnsmasq") => dns::dnsmasq(),
         ("edge", _) => edge::run(who),
+        ("wake", "rswarm") => wake::run(),
         ("volumes", "rswarm") => volumes::run(&arguments.volumes),
         ("disk", _) => disk::run(),
         _ => bail!("nothing is measured for row {row:?} of {who:?}"),
