@@ -14,7 +14,6 @@ mod keys;
 mod retry;
 mod slot;
 mod subnets;
-pub mod token;
 
 pub mod deploy;
 pub mod diff;
@@ -26,6 +25,7 @@ pub mod resolve;
 pub mod service;
 pub mod shell;
 pub mod status;
+pub mod token;
 pub mod upload;
 pub mod view;
 pub mod visible;
