@@ -101,6 +101,7 @@ impl Draft {
             scalings: Vec::new(),
             ports,
             vips,
+            image_port: 0,
             update: None,
             rebalance: None,
             removing: false,
