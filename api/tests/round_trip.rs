@@ -10,6 +10,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use prost::Message;
 use rswarm_api::{Wire, WireError, pb};
+use rswarm_types::alert::{Alert, Alerts, NotifyFormat, NotifySpec};
 use rswarm_types::assignment::{
     AssignedNetwork, AssignedPayload, AssignedService, AssignedTask, Assignments, Endpoint, LogId, NodeOrders, Peer,
 };
@@ -210,10 +211,20 @@ fn a_spec_with_every_field_set_survives() {
         heartbeat: Some(Duration::from_secs(5)),
         moves_per_hour: 9,
         autolock: true,
+        notify: NotifySpec {
+            secret: "hook".into(),
+            format: NotifyFormat::Ntfy,
+            after: Some(Duration::from_secs(5)),
+            ignored: vec!["disk-slow".into()],
+        },
         entries_kept: 9,
         roots_counted: 8,
         ..ClusterSpec::default()
     });
+    let alert = Alert { nodes: vec!["n1".into()], ended_at: Some(TimestampMs(0)), is_sent: true, ..Alert::default() };
+    let alerts = Box::new(Alerts { version: 3, alerts: vec![alert], rested_at: TimestampMs(4), error: "none".into() });
+    check(&Record::Alerts(alerts.clone()));
+    check(&Body::SetAlerts(alerts));
     check(&ClusterSpec { address_pools: vec![net("10.0.0.0/8"), net("fd00::/48")], ..ClusterSpec::default() });
 }
 

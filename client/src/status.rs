@@ -15,10 +15,7 @@ pub const OF_TWO_MANAGERS: &str =
 
 /// Returns whether a service has fewer tasks than it should.
 pub fn is_short(view: &ServiceView) -> bool {
-    let spec = &view.service.spec;
-    // A task that has completed and should not restart, or only much later, is not missing.
-    let done = if spec.runs_to_an_end() { view.completed } else { 0 };
-    !spec.mode.is_job() && view.running + done < view.desired
+    view.service.spec.lacks_tasks(view.running, view.completed, view.desired)
 }
 
 /// Returns why a service lacks tasks: what a task waits for, why it cannot be placed, or the state of the next task. If

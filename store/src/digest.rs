@@ -32,6 +32,7 @@ enum Table {
     Payloads = 11,
     Certificates = 12,
     EdgeKeys = 13,
+    Alerts = 25,
     Groups = 14,
     Policies = 15,
     Targets = 16,
@@ -92,6 +93,7 @@ impl State {
         sum.add_rows(Table::Retired, self.retired.values());
         sum.add_rows(Table::Certificates, self.certificates.values());
         sum.add_rows(Table::EdgeKeys, &self.edge_keys);
+        sum.add_rows(Table::Alerts, &self.alerts);
         sum.add_rows(Table::Groups, self.groups.values());
         sum.add_rows(Table::Policies, self.policies.values());
         sum.add_rows(Table::Targets, self.targets.values());

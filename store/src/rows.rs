@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use rswarm_types::access::allowance::Allowance;
 use rswarm_types::access::audit::AuditEntry;
 use rswarm_types::access::{Subject, SubjectKind, Token};
+use rswarm_types::alert::Alerts;
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
 use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
@@ -87,6 +88,10 @@ impl State {
 
     pub(crate) fn put_edge_keys(&mut self, keys: EdgeKeys) {
         self.edge_keys = Some(Row::new(keys));
+    }
+
+    pub(crate) fn set_alerts(&mut self, alerts: Option<Alerts>) {
+        self.alerts = alerts.map(Row::new);
     }
 
     pub(crate) fn put_group(&mut self, group: VolumeGroup) {

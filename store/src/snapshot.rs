@@ -40,6 +40,7 @@ impl State {
         let retired = self.retired.values().map(|r| Record::Retired(*r.record));
         let certificates = self.certificates().map(|c| Record::Certificate(Box::new(c.as_ref().clone())));
         let edge_keys = self.edge_keys().map(|k| Record::EdgeKeys(Box::new(k.as_ref().clone())));
+        let alerts = self.alerts().map(|a| Record::Alerts(Box::new(a.as_ref().clone())));
         let groups = self.volume_groups().map(|g| Record::VolumeGroup(Box::new(g.as_ref().clone())));
         let policies = self.volume_policies().map(|p| Record::VolumePolicy(Box::new(p.as_ref().clone())));
         let targets = self.backup_targets().map(|t| Record::BackupTarget(Box::new(t.as_ref().clone())));
@@ -52,7 +53,7 @@ impl State {
             .chain(requests)
             .chain(retired)
             .chain(certificates)
-            .chain(edge_keys)
+            .chain(edge_keys.into_iter().chain(alerts))
             .chain(groups.chain(policies).chain(targets))
             .chain(subjects.chain(tokens).chain(allowances).chain(audit))
             .chain(std::iter::once(Record::Cursor(cursor)))
@@ -115,6 +116,10 @@ impl State {
                     let name = &certificate.name;
                     once(state.certificate(name).is_none(), || format!("the certificate of {name}"))?;
                     state.put_certificate(*certificate);
+                }
+                Record::Alerts(alerts) => {
+                    once(state.alerts.is_none(), || "the alerts".into())?;
+                    state.set_alerts(Some(*alerts));
                 }
                 Record::EdgeKeys(keys) => {
                     once(state.edge_keys.is_none(), || "the keys of the edge".into())?;

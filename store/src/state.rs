@@ -7,6 +7,7 @@ use imbl::OrdMap;
 use rswarm_types::access::allowance::Allowance;
 use rswarm_types::access::audit::AuditEntry;
 use rswarm_types::access::{Subject, SubjectKind, Token};
+use rswarm_types::alert::Alerts;
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
 use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
@@ -37,6 +38,7 @@ pub struct State {
     pub(crate) retired: OrdMap<u16, Row<RetiredNumber>>,
     pub(crate) certificates: OrdMap<String, Row<ManagedCertificate>>,
     pub(crate) edge_keys: Option<Row<EdgeKeys>>,
+    pub(crate) alerts: Option<Row<Alerts>>,
     pub(crate) groups: OrdMap<GroupId, Row<VolumeGroup>>,
     pub(crate) policies: OrdMap<String, Row<VolumePolicy>>,
     pub(crate) targets: OrdMap<String, Row<BackupTarget>>,
@@ -149,6 +151,10 @@ impl State {
     /// Returns the records of the edge's certificates, ordered by name.
     pub fn certificates(&self) -> impl Iterator<Item = &Arc<ManagedCertificate>> {
         self.certificates.values().map(|row| &row.record)
+    }
+
+    pub fn alerts(&self) -> Option<&Arc<Alerts>> {
+        self.alerts.as_ref().map(|row| &row.record)
     }
 
     pub fn edge_keys(&self) -> Option<&Arc<EdgeKeys>> {

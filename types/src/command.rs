@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::access::allowance::Allowance;
 use crate::access::audit::{AuditEntry, Author, Note};
 use crate::access::{AccessChange, Subject, Token};
+use crate::alert::Alerts;
 use crate::cluster::{Cluster, GossipKey, JoinTokens, RootCa, UnlockKey};
 use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
 use crate::id::{MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
@@ -98,6 +99,8 @@ pub enum Body {
         keys: Vec<GossipKey>,
         primary: u32,
     },
+    /// Replaces the record of alerts. Refused if the record no longer has the given version.
+    SetAlerts(Box<Alerts>),
 
     /// Admits a node. A retry with the same key within an hour returns the same node.
     Admit {
@@ -409,6 +412,7 @@ pub enum Record {
     Restarts(Box<RestartHistory>),
     Request(Box<RequestRecord>),
     Retired(RetiredNumber),
+    Alerts(Box<Alerts>),
     Certificate(Box<ManagedCertificate>),
     EdgeKeys(Box<EdgeKeys>),
     VolumeGroup(Box<VolumeGroup>),

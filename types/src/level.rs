@@ -39,6 +39,9 @@ pub const ACCESS_LEVEL: u32 = 4;
 /// Feature level of nodes that keep samples of their load.
 pub const LOAD_LEVEL: u32 = 4;
 
+/// Level from which the cluster sends alerts.
+pub const ALERTS_LEVEL: u32 = 4;
+
 /// Level from which the cluster has secrets and configs.
 pub const PAYLOADS_LEVEL: u32 = 2;
 
@@ -178,6 +181,7 @@ impl Body {
         match self {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
+            Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::Volume(_) => VOLUMES_LEVEL,
@@ -318,6 +322,9 @@ impl ClusterSpec {
     /// Returns the lowest feature level that supports all settings in this spec; see [`Body::needs_level`].
     #[must_use]
     pub fn needs_level(&self) -> u32 {
+        if self.notify != Default::default() {
+            return ALERTS_LEVEL;
+        }
         if self.ui != Default::default() {
             return ACCESS_LEVEL;
         }

@@ -12,6 +12,7 @@ pub mod units;
 pub mod spec;
 
 pub mod access;
+pub mod alert;
 pub mod cluster;
 pub mod network;
 pub mod node;

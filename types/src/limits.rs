@@ -231,6 +231,15 @@ pub const PREVIEW_WAIT_MS: u64 = 3_000;
 /// Maximum length of each setting of the OIDC provider, and maximum number of scopes. They must fit into a URL.
 pub const OIDC_SETTING_BYTES_MAX: usize = 512;
 pub const OIDC_SCOPES_MAX: usize = 16;
+/// How long a problem must last before an alert is sent, in milliseconds. The default lets a daemon or a task restart.
+pub const ALERT_AFTER_MS: u64 = 60_000;
+pub const ALERT_AFTER_MS_MIN: u64 = 1_000;
+pub const ALERT_AFTER_MS_MAX: u64 = 3_600_000;
+/// Maximum number of problems in the record of alerts. Each change writes the whole record to the log.
+pub const ALERTS_MAX: usize = 200;
+/// Maximum number of codes in `--notify-ignore`, and maximum size of each. Both are more than `doctor` needs.
+pub const ALERT_CODES_IGNORED_MAX: usize = 100;
+pub const ALERT_CODE_BYTES_MAX: usize = 64;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.

@@ -1,6 +1,7 @@
 //! Conversions between the types of the crate `types` and protobuf messages.
 
 mod access;
+mod alert;
 mod assignment;
 mod command;
 mod edge;

@@ -23,7 +23,7 @@ wire_enum!(PublishMode { Ingress = 0, Host = 1 });
 
 wire_struct!(ClusterSpec => pb::ClusterSpec {
     name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit, snapshot_interval,
-    heartbeat, moves_per_hour, autolock, entries_kept, roots_counted, edge, ui
+    heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui
 });
 wire_struct!(NodeSpec => pb::NodeSpec { name, labels, role, availability, control });
 wire_struct!(SubnetSpec => pb::SubnetSpec { subnet, gateway, range, aux_addresses });

@@ -123,7 +123,7 @@ impl Cluster {
             Record::Subject(_) | Record::Token(_) | Record::Allowance(_) | Record::Audit(_) => 2,
             Record::Service(_) => 3,
             Record::Task(_) => 4,
-            Record::Restarts(_) | Record::Request(_) | Record::Retired(_) => 5,
+            Record::Restarts(_) | Record::Request(_) | Record::Retired(_) | Record::Alerts(_) => 5,
             Record::Cursor(_) => 6,
         };
         records.push(record);

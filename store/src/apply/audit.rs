@@ -109,6 +109,7 @@ impl<'a> Compared<'a> {
             | Body::RaiseLevel { .. }
             | Body::AdoptRoot { .. }
             | Body::SetGossipKeys { .. }
+            | Body::SetAlerts(_)
             | Body::Admit { .. }
             | Body::OpenSession { .. }
             | Body::DescribeNode { .. }

@@ -1,5 +1,6 @@
 //! Commands for the cluster object: creation, settings, join tokens, root certificate and gossip keys.
 
+use rswarm_types::alert::Alerts;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, RootCa, RootChange, UnlockKey};
 use rswarm_types::command::{Answer, NetworkSpecWithId};
 use rswarm_types::host_network::HostNetwork;
@@ -72,6 +73,10 @@ impl Draft {
         let unlock_key = unlock_key.copied().or(cluster.unlock_key).filter(|_| spec.autolock);
         if spec.autolock && unlock_key.is_none() {
             return Err(Refusal::Conflict("managers can only be locked with an unlock key".into()));
+        }
+        if cluster.spec.notify.secret != spec.notify.secret {
+            // Another webhook has not heard of the current problems.
+            self.state.set_alerts(None);
         }
         if cluster.spec != *spec || cluster.unlock_key != unlock_key {
             cluster.spec = spec.clone();
@@ -164,6 +169,15 @@ impl Draft {
         }
         cluster.gossip = GossipKeys { keys: keys.to_vec(), primary, changed: self.at };
         self.put_cluster(cluster);
+        Ok(Answer::Done)
+    }
+
+    pub(super) fn set_alerts(&mut self, alerts: &Alerts) -> Result<Answer, Refusal> {
+        if self.cluster()?.spec.notify.secret.is_empty() {
+            return Err(Refusal::Conflict("alerts are turned off".into()));
+        }
+        check_version("record", "alerts", self.state.alerts().map_or(0, |known| known.version), alerts.version)?;
+        self.state.set_alerts(Some(Alerts { version: self.index, ..alerts.clone() }));
         Ok(Answer::Done)
     }
 

@@ -102,13 +102,17 @@ impl Draft {
         }
     }
 
-    /// Refuses the removal of a secret that the edge needs.
+    /// Refuses the removal of a secret that the edge or one of the cluster's settings needs.
     pub(super) fn check_edge_secret(&self, name: &str) -> Result<(), Refusal> {
         let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= level::EDGE_LEVEL) else {
             return Ok(());
         };
         let edge = &cluster.spec.edge;
-        let settings = [("--acme-eab", edge.acme.eab.as_str()), ("--acme-dns", edge.acme.dns.as_str())];
+        let settings = [
+            ("--acme-eab", edge.acme.eab.as_str()),
+            ("--acme-dns", edge.acme.dns.as_str()),
+            ("--notify", cluster.spec.notify.secret.as_str()),
+        ];
         let settings = settings.into_iter().chain(cluster.spec.ui.secrets()).filter(|(_, secret)| *secret == name);
         let rules = edge.rules.iter().filter(|(_, text)| Rule::parse(text).is_ok_and(|rule| rule.auth == name));
         let services = self.state.services().filter(|service| !service.removing).filter_map(|service| {

@@ -203,6 +203,7 @@ impl Draft {
                 self.update_cluster(*version, spec, unlock_key.as_ref())
             }
             Body::SetGossipKeys { since, keys, primary } => self.set_gossip_keys(*since, keys, *primary),
+            Body::SetAlerts(alerts) => self.set_alerts(alerts),
             Body::RaiseLevel { level } => self.raise_level(*level),
             Body::RotateTokens { tokens, worker, manager } => self.rotate_tokens(tokens, *worker, *manager),
             Body::ChangeRoot { next, cross } => self.change_root(next, cross),

@@ -101,6 +101,7 @@ macro_rules! unit_enums {
 
 // The modules use the macros above.
 mod access;
+mod alerts;
 mod ui;
 mod volumes;
 
@@ -341,7 +342,7 @@ records! {
     JoinTokens { worker, manager }
     ClusterSpec {
         name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit,
-        snapshot_interval, heartbeat, moves_per_hour, autolock, entries_kept, roots_counted, edge, ui,
+        snapshot_interval, heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui,
     }
     EdgeSpec { is_off, constraints, reads_traefik_labels, trusted, rules, acme }
     AcmeSpec { email, directory, roots, eab, profile, challenge, dns }

@@ -129,6 +129,7 @@ impl Deployer<'_> {
             | Body::ChangeRoot { .. }
             | Body::AdoptRoot { .. }
             | Body::SetGossipKeys { .. }
+            | Body::SetAlerts(_)
             | Body::Admit { .. }
             | Body::UpdateNode { .. }
             | Body::RemoveNode { .. }

@@ -135,6 +135,10 @@ impl Fields {
         fields.show("Moves per hour", &spec.moves_per_hour);
         fields.switch("Autolock", spec.autolock);
         fields.hide("Unlock key", &cluster.unlock_key.map(|key| key.0));
+        fields.show("Secret for alerts", &spec.notify.secret);
+        fields.show("Format of alerts", &spec.notify.format);
+        fields.show("Delay of alerts", &format_args!("{:?}", spec.notify.delay()));
+        fields.show("Ignored alerts", &joined(&spec.notify.ignored));
         fields.switch("Edge", !spec.edge.is_off);
         fields.show("Edge constraints", &joined(&spec.edge.constraints));
         fields.switch("Traefik's labels", spec.edge.reads_traefik_labels);

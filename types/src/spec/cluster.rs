@@ -5,6 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::access::ui::UiSpec;
+use crate::alert::NotifySpec;
 use crate::edge::settings::EdgeSpec;
 use crate::limits;
 use crate::validate::Violation;
@@ -38,6 +39,7 @@ pub struct ClusterSpec {
     pub moves_per_hour: u64,
     /// After a restart, managers need the unlock key before they can continue.
     pub autolock: bool,
+    pub notify: NotifySpec,
     /// Number of log entries kept after a snapshot for slow managers; 0 = [`limits::LOG_KEPT_ENTRIES`].
     pub entries_kept: u64,
     /// Initial value of Docker's `ForceRotate` counter. Clients request a new root certificate by sending a higher
@@ -123,6 +125,7 @@ impl Default for ClusterSpec {
             heartbeat: None,
             moves_per_hour: 0,
             autolock: false,
+            notify: NotifySpec::default(),
             entries_kept: 0,
             roots_counted: 0,
             edge: EdgeSpec::default(),

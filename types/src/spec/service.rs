@@ -62,6 +62,14 @@ impl ServiceSpec {
     pub fn runs_to_an_end(&self) -> bool {
         self.is_periodic() || !self.is_restarted_after(TaskState::Complete)
     }
+
+    /// Returns whether a service with these numbers of tasks has fewer than it should.
+    #[must_use]
+    pub fn lacks_tasks(&self, running: u64, completed: u64, desired: u64) -> bool {
+        // A task that has completed and should not restart, or only much later, is not missing.
+        let done = if self.runs_to_an_end() { completed } else { 0 };
+        !self.mode.is_job() && running + done < desired
+    }
 }
 
 /// Type of a service, which determines its number of tasks.

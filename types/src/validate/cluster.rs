@@ -29,6 +29,7 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Vec<Violation> {
     pools(&mut found, spec);
     super::edge::settings(&mut found, &spec.edge);
     super::ui::settings(&mut found, &spec.ui);
+    super::notify::settings(&mut found, &spec.notify);
     for (field, port, allowed, other) in [
         ("data-path-port", spec.data_path_port, DATA_PATH_PORTS, spec.encrypted_port),
         ("encrypted-port", spec.encrypted_port, ENCRYPTED_PORTS, limits::CONTROL_PORT),

@@ -11,6 +11,7 @@ mod edge;
 mod mount;
 mod name;
 mod network;
+mod notify;
 mod payload;
 mod service;
 mod standalone;

@@ -33,7 +33,7 @@ pub fn payload_content(kind: PayloadKind, content: &Content) -> Vec<Violation> {
 }
 
 /// Returns the violation in the name of a secret or config, if any. The rules are Docker's.
-fn payload_name(name: &str) -> Option<Violation> {
+pub(super) fn payload_name(name: &str) -> Option<Violation> {
     let is_word = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = name.as_bytes();
     let is_good = bytes.len() <= PAYLOAD_NAME_LENGTH_MAX
