@@ -14,7 +14,7 @@ pub mod probe;
 #[cfg(test)]
 mod fixture;
 
-pub use acme::connection::{cause, client};
+pub use acme::connection::{cause, client, client_builder};
 pub use table::Edge;
 
 /// Returns the latest content of the secret with exactly this name, or a message that says how to create it.

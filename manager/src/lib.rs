@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod admission;
+mod alerts;
 pub mod announce;
 mod assign;
 pub mod autolock;

@@ -138,6 +138,8 @@ impl Manager {
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(copies)));
         let overdue = crate::volumes::events::tell_overdue(core.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(overdue)));
+        let alerts = ControlService::new(core.clone(), peers.clone(), config.node).send_alerts();
+        core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(alerts)));
         core.tasks().spawn(announce(
             core.consensus.clone(),
             core.announcements.clone(),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, Method};
+use reqwest::{Client, ClientBuilder, Method};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
@@ -39,14 +39,18 @@ pub struct Connection {
 
 /// Returns a client that trusts the host's root certificates and those in `roots`.
 pub fn client(roots: &str) -> Result<Client, String> {
+    client_builder(roots)?.build().map_err(|error| cause(&error))
+}
+
+/// Like [`client`], for callers that need other options.
+pub fn client_builder(roots: &str) -> Result<ClientBuilder, String> {
     let mut store = rustls::RootCertStore::empty();
     store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     store.add_parsable_certificates(CertificateDer::pem_slice_iter(roots.as_bytes()).filter_map(Result::ok));
     let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = Client::builder().user_agent(concat!("rswarm/", env!("CARGO_PKG_VERSION"))).timeout(TIMEOUT);
-    let builder = builder.tls_backend_preconfigured(tls.with_root_certificates(store).with_no_client_auth());
-    builder.build().map_err(|error| cause(&error))
+    Ok(builder.tls_backend_preconfigured(tls.with_root_certificates(store).with_no_client_auth()))
 }
 
 /// Returns the innermost cause of an error. The outer ones only repeat the URL.

@@ -12,6 +12,7 @@ use tonic::{Request, Status};
 use super::authorize::Permit;
 use super::edge::check_edge_settings;
 use super::{ControlService, refuse, unexpected};
+use crate::alerts::Webhook;
 use crate::ca::{self, CaError};
 use crate::machine::Snapshot;
 use crate::{root_change, token};
@@ -47,9 +48,10 @@ impl ControlService {
         let ask = self.ask("UpdateCluster", &request)?;
         let message = request.into_inner();
         let spec = message.spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
-        // Clients before version 0.3.0 do not send the edge's settings, nor those before 0.4.0 the dashboard's.
+        // Clients before version 0.3.0 do not send the edge's settings, nor those before 0.4.0 the other two.
         let keeps_edge = spec.edge.is_none();
         let keeps_ui = spec.ui.is_none();
+        let keeps_notify = spec.notify.is_none();
         let mut spec: ClusterSpec = Wire::from_pb(spec).map_err(status::from_wire)?;
         let violations = validate::cluster_spec(&spec);
         if !violations.is_empty() {
@@ -66,6 +68,12 @@ impl ControlService {
                 spec.ui = cluster.spec.ui.clone();
             }
             super::sign_in::check_ui_settings(state, &cluster.spec.ui, &spec.ui).map_err(refuse)?;
+            if keeps_notify {
+                spec.notify = cluster.spec.notify.clone();
+            }
+            if spec.notify != cluster.spec.notify && !spec.notify.secret.is_empty() {
+                Webhook::of(state, &spec.notify).map_err(|why| refuse(Refusal::invalid("notify", why)))?;
+            }
             let has_key = cluster.unlock_key.is_some();
             let is_new = spec.autolock && (message.rotate_unlock_key || !has_key);
             let unlock_key = is_new.then(|| UnlockKey(environment.random_key()));

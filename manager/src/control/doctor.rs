@@ -18,7 +18,7 @@ use super::authorize::Permit;
 use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
 use crate::dispatcher::NoReply;
 use crate::machine::Snapshot;
-use crate::{troubles, volumes};
+use crate::{alerts, troubles, volumes};
 
 /// Maximum number of messages that wait for the client.
 const QUEUE_LENGTH: usize = 64;
@@ -30,6 +30,7 @@ const NAMES_MAX: usize = 256;
 const NAMES_AT_ONCE: usize = 64;
 
 pub(super) type DiagnoseStream = BoxStream<'static, Result<pb::DiagnoseProgress, Status>>;
+type Reports = mpsc::Sender<Result<pb::DiagnoseProgress, Status>>;
 
 /// Returns the request for each ready node.
 fn requests(nodes: &[&Node], run: u128) -> Vec<ExamineRequest> {
@@ -71,16 +72,18 @@ impl ControlService {
         let mut troubles = troubles::of_services(state, now, &|service| permit.sees_service(service));
         let jobs = state.services().filter(|service| permit.sees_service(service));
         troubles.extend(jobs.filter_map(|service| troubles::unplaced_job(state, service)));
-        let mut summary = String::new();
+        let (mut summary, mut alerts) = (String::new(), String::new());
         if permit.sees(None) {
             troubles.extend(volumes::troubles::all(state, now, wall));
             summary = volumes::troubles::summary(state);
+            troubles.extend(alerts::trouble(state));
+            alerts = alerts::summary(state);
         } else {
             let groups = state.volume_groups().filter(|group| !group.volumes.is_empty());
             let groups = groups.filter(|group| group.volumes.iter().all(|name| permit.sees_volume(state, name)));
             troubles.extend(groups.flat_map(|group| volumes::troubles::of_group(state, group, now, wall)));
         }
-        pb::TroubleList { troubles: troubles.iter().map(finding).collect(), volumes: summary }
+        pb::TroubleList { troubles: troubles.iter().map(finding).collect(), volumes: summary, alerts }
     }
 
     pub(super) async fn diagnose_cluster(&self, request: Request<pb::Empty>) -> Result<DiagnoseStream, Status> {
@@ -105,8 +108,18 @@ impl ControlService {
         Ok(self.while_permitted(&permit, ReceiverStream::new(receiver).boxed()))
     }
 
-    async fn examine_all(&self, snapshot: Snapshot, out: &mpsc::Sender<Result<pb::DiagnoseProgress, Status>>) {
+    async fn examine_all(&self, snapshot: Snapshot, out: &Reports) {
         let began = Instant::now();
+        let (examined, probes) = self.measure(snapshot, Some(out)).await;
+        // Read the state again, because it may have changed during the examination.
+        let observed = self.observe(&self.core.consensus.local(), examined, probes);
+        let diagnosis = to_pb(diagnose(&observed), began);
+        // Sending fails if the client is gone. The result is then not needed.
+        let _ = out.send(Ok(pb::DiagnoseProgress { progress: Some(Progress::Diagnosis(diagnosis)) })).await;
+    }
+
+    /// Examines all ready nodes and the names of the domains. Tells `out` about each node that has answered.
+    pub(super) async fn measure(&self, snapshot: Snapshot, out: Option<&Reports>) -> (Vec<Examined>, Vec<Probed>) {
         let environment = self.core.consensus.environment();
         let mut ready: Vec<&Node> =
             snapshot.state.nodes().map(AsRef::as_ref).filter(|n| n.status.state == NodeState::Ready).collect();
@@ -124,34 +137,34 @@ impl ControlService {
         let mut examined = Vec::new();
         while let Some(one) = asked.next().await {
             examined.push(one);
-            let Some(last) = examined.last() else { continue };
+            let Some((last, out)) = examined.last().zip(out) else { continue };
             let progress = Progress::Examined(pb::NodeExamined {
                 node: snapshot.state.node(last.node).map_or_else(|| last.node.short(), |n| n.display_name()),
                 done: u32::try_from(examined.len()).unwrap_or(u32::MAX),
                 total,
                 error: last.examination.as_ref().err().cloned().unwrap_or_default(),
             });
-            if out.send(Ok(pb::DiagnoseProgress { progress: Some(progress) })).await.is_err() {
-                return;
-            }
+            // If the client is gone, the caller drops this future.
+            let _ = out.send(Ok(pb::DiagnoseProgress { progress: Some(progress) })).await;
         }
         drop(asked);
-        let probes = probe_domains(&snapshot).await;
-        // Read the state again, because it may have changed during the examination.
-        let snapshot = self.core.consensus.local();
-        let mut troubles = troubles::all(&snapshot.state, self.core.consensus.now());
-        troubles.extend(volumes::troubles::all(&snapshot.state, self.core.consensus.now(), environment.wall()));
-        let observed = Observed {
+        (examined, probe_domains(&snapshot).await)
+    }
+
+    /// Returns the input of all checks: the replicated state, and the measurements if there are any.
+    pub(super) fn observe(&self, snapshot: &Snapshot, examined: Vec<Examined>, probes: Vec<Probed>) -> Observed {
+        let (state, now, wall) = (&snapshot.state, self.core.consensus.now(), self.core.consensus.environment().wall());
+        let mut troubles = troubles::all(state, now);
+        troubles.extend(volumes::troubles::all(state, now, wall));
+        troubles.extend(alerts::trouble(state));
+        Observed {
             progress: self.core.standings.all(),
             examined,
-            domains: Domains::of(&snapshot, probes, environment.wall()),
+            domains: Domains::of(snapshot, probes, wall),
             troubles,
-            now: environment.wall(),
-            ..Observed::of(&snapshot)
-        };
-        let diagnosis = to_pb(diagnose(&observed), began);
-        // Sending fails if the client is gone. The result is then not needed.
-        let _ = out.send(Ok(pb::DiagnoseProgress { progress: Some(Progress::Diagnosis(diagnosis)) })).await;
+            now: wall,
+            ..Observed::of(snapshot)
+        }
     }
 
     /// Examines one node, over its session with this manager or through the manager that has the session.

@@ -55,6 +55,7 @@ forward! {
     get_unlock_key(pb::Empty) -> pb::UnlockKey = unlock_key;
     apply_autolock(pb::ApplyAutolockRequest) -> pb::ApplyAutolockReply = apply_autolock;
     change_root(pb::ChangeRootRequest) -> pb::Empty = change_root;
+    test_notify(pb::Empty) -> pb::NotifyTest = send_test_alert;
     list_nodes(pb::Empty) -> pb::NodeList = nodes;
     get_node(pb::Ref) -> pb::NodeView = node;
     update_node(pb::UpdateNodeRequest) -> pb::Empty = change_node, name;

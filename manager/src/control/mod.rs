@@ -1,6 +1,7 @@
 //! The control API, which clients use to read and change the cluster. Every manager serves it.
 
 mod access;
+mod alerts;
 mod audit;
 mod authorize;
 mod autolock;

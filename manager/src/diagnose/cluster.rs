@@ -61,6 +61,7 @@ fn nodes(observed: &Observed, diagnosis: &mut Diagnosis) {
         diagnosis.findings.push(Finding {
             code: "node-down",
             check: Check::Nodes,
+            object: String::new(),
             is_fault: true,
             problem: format!("{name} is {}{said}", node.status.state),
             advice,
@@ -75,6 +76,7 @@ fn nodes(observed: &Observed, diagnosis: &mut Diagnosis) {
         diagnosis.findings.push(Finding {
             code: "node-silent",
             check: Check::Nodes,
+            object: String::new(),
             is_fault: true,
             problem: format!("{name} is ready but could not be examined: {error}"),
             advice: format!(
@@ -104,6 +106,7 @@ fn versions(observed: &Observed, diagnosis: &mut Diagnosis) {
         diagnosis.findings.push(Finding {
             code: "feature-level",
             check: Check::Nodes,
+            object: "cluster".into(),
             is_fault: false,
             problem: format!(
                 "the cluster uses feature level {} of {FEATURE_LEVEL}: {}",
@@ -129,6 +132,7 @@ fn versions(observed: &Observed, diagnosis: &mut Diagnosis) {
     diagnosis.findings.push(Finding {
         code: "version-skew",
         check: Check::Nodes,
+        object: "cluster".into(),
         is_fault: false,
         problem: format!("nodes run different versions: {}", told.join("; ")),
         advice: "upgrade all nodes to the newest version, workers first; its new features need all nodes".into(),
@@ -162,6 +166,7 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
             diagnosis.findings.push(Finding {
                 code: "manager-stopped",
                 check: Check::Managers,
+                object: String::new(),
                 is_fault: true,
                 problem: format!("the manager on {name} is not running: {trouble}"),
                 advice: format!("fix this on {name}; the manager then restarts automatically"),
@@ -181,6 +186,7 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
             diagnosis.findings.push(Finding {
                 code: "manager-lags",
                 check: Check::Managers,
+                object: String::new(),
                 is_fault: false,
                 problem: format!("manager {name} is {} behind the leader", entries(lacks)),
                 advice: format!(
@@ -198,6 +204,7 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
         diagnosis.findings.push(Finding {
             code: "manager-waits",
             check: Check::Managers,
+            object: String::new(),
             is_fault: false,
             problem: format!("{name} is becoming a manager, but has no vote yet{lacks}"),
             advice: format!(
@@ -218,6 +225,7 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
     diagnosis.findings.push(Finding {
         code,
         check: Check::Managers,
+        object: "cluster".into(),
         is_fault,
         problem: format!(
             "{} of {} unreachable: {}; {means}",
@@ -240,6 +248,7 @@ fn ports(observed: &Observed, diagnosis: &mut Diagnosis) {
             diagnosis.findings.push(Finding {
                 code: "port-taken",
                 check: Check::Ports,
+                object: String::new(),
                 is_fault: true,
                 nodes: vec![name.clone()],
                 problem: format!("{name} does not answer on published port {port}/{protocol}: {}", problem.reason),
@@ -266,10 +275,13 @@ fn services(observed: &Observed, diagnosis: &mut Diagnosis) {
             failures.entry(task.service).or_default().push((at, task.status.error.clone(), task.node));
         }
     }
+    let mut waiting: BTreeMap<ServiceId, &Arc<Task>> = BTreeMap::new();
+    for task in observed.tasks.iter().filter(|task| task.is_live() && task.is_unplaced()) {
+        waiting.entry(task.service).or_insert(task);
+    }
     for service in &observed.services {
         let name = service.spec.name.as_str();
         let failed = failures.remove(&service.id).unwrap_or_default();
-        let unplaced = observed.tasks.iter().find(|t| t.service == service.id && t.is_live() && t.is_unplaced());
         if let Some(last) = failed.iter().max_by_key(|(at, ..)| *at).filter(|_| failed.len() >= FAILURES_MIN) {
             let mut nodes: Vec<_> = failed.iter().filter_map(|(.., node)| *node).map(|n| observed.name(n)).collect();
             nodes.order();
@@ -277,6 +289,7 @@ fn services(observed: &Observed, diagnosis: &mut Diagnosis) {
             diagnosis.findings.push(Finding {
                 code: "tasks-failing",
                 check: Check::Services,
+                object: format!("service {name}"),
                 is_fault: true,
                 nodes,
                 problem: format!(
@@ -287,10 +300,11 @@ fn services(observed: &Observed, diagnosis: &mut Diagnosis) {
                 advice: format!("rswarm service ps --no-trunc {name}; rswarm service logs {name}"),
             });
         }
-        if let Some(task) = unplaced {
+        if let Some(task) = waiting.get(&service.id) {
             diagnosis.findings.push(Finding {
                 code: "task-unplaced",
                 check: Check::Services,
+                object: format!("service {name}"),
                 is_fault: true,
                 nodes: Vec::new(),
                 problem: format!("service {name}: a task cannot be placed: {}", task.status.error),

@@ -47,10 +47,11 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         all => format!("{serving} of {} served, {} looked up", count(all, "route"), count(probes.len(), "name")),
     };
     diagnosis.summaries.insert(Check::Domains, summary);
-    let mut add = |code, is_fault, nodes, problem, advice: &str| {
+    let mut add = |code, object, is_fault, nodes, problem, advice: &str| {
         diagnosis.findings.push(Finding {
             code,
             check: Check::Domains,
+            object,
             is_fault,
             nodes,
             problem,
@@ -62,14 +63,21 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             true => ("edge-port-taken", "free the port, or exclude the node: rswarm swarm update --edge-constraint …"),
             false => ("edge-error", "see the daemon's log on the node: journalctl -u rswarm"),
         };
-        add(code, true, nodes.clone(), format!("on {}: {problem}", shorten(nodes)), advice);
+        add(code, "edge".to_owned(), true, nodes.clone(), format!("on {}: {problem}", shorten(nodes)), advice);
     }
     for (name, service, status) in routes {
         let is_explained = problems.iter().any(|(problem, _)| problem.starts_with(&status.detail))
             || certificates.iter().any(|(_, certificate)| certificate.detail == status.detail);
         if status.condition == Condition::Refused || status.condition == Condition::Failed && !is_explained {
             let problem = format!("{name} of service {service} is not served: {}", status.detail);
-            add("route-refused", status.condition == Condition::Failed, Vec::new(), problem, "see: rswarm edge ls");
+            add(
+                "route-refused",
+                format!("domain {name} of service {service}"),
+                status.condition == Condition::Failed,
+                Vec::new(),
+                problem,
+                "see: rswarm edge ls",
+            );
         }
     }
     for (name, status) in certificates {
@@ -81,19 +89,26 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         let left = status.validity.map(|(start, end)| (end.since(observed.now), end.since(start)));
         if status.condition == Condition::Failed {
             let problem = format!("{name} has no valid certificate: {}", status.detail);
-            add("domain-certificate-missing", true, Vec::new(), problem, &advice);
+            add("domain-certificate-missing", format!("domain {name}"), true, Vec::new(), problem, &advice);
         } else if let Some((left, _)) = left.filter(|(left, life)| *left < EXPIRY_WARNING.min(*life / 4)) {
             let hours = usize::try_from(left.as_secs() / 3_600).unwrap_or(usize::MAX);
             let time = if hours < 48 { count(hours, "hour") } else { count(hours / 24, "day") };
             let why = if status.detail.is_empty() { String::new() } else { format!(": {}", status.detail) };
             let problem = format!("the certificate of {name} expires in {time}{why}");
-            add("domain-certificate-expiring", false, Vec::new(), problem, &advice);
+            add("domain-certificate-expiring", format!("domain {name}"), false, Vec::new(), problem, &advice);
         }
     }
     for Probed { name, addresses } in probes {
         if addresses.is_empty() {
             let advice = "add an A or AAAA record with the address of a node that runs the edge";
-            add("domain-no-record", true, Vec::new(), format!("{name} has no DNS record"), advice);
+            add(
+                "domain-no-record",
+                format!("domain {name}"),
+                true,
+                Vec::new(),
+                format!("{name} has no DNS record"),
+                advice,
+            );
         }
         for (address, reach) in addresses {
             let node = node_at(observed, *address);
@@ -106,6 +121,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                         format!("{name} leads to {at}, where another server than the edge answers on port 80");
                     add(
                         "domain-wrong-record",
+                        format!("domain {name}"),
                         true,
                         node.into_iter().collect(),
                         problem,
@@ -115,7 +131,14 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                 Reach::Closed(why) if node.is_some() => {
                     let problem = format!("{name} leads to {at}, but port 80 is closed there ({why})");
                     let advice = "open port 80/tcp in the node's firewall, and check that --edge-constraint selects it";
-                    add("domain-port-closed", true, node.into_iter().collect(), problem, advice);
+                    add(
+                        "domain-port-closed",
+                        format!("domain {name}"),
+                        true,
+                        node.into_iter().collect(),
+                        problem,
+                        advice,
+                    );
                 }
                 // Many routers do not forward connections from inside to their own public address.
                 Reach::Closed(why) => {
@@ -123,7 +146,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                         format!("{name} leads to {at}, which is no node's address, and port 80 is closed ({why})");
                     let advice =
                         format!("correct the {record} record, or forward ports 80 and 443 from it to the nodes");
-                    add("domain-unreachable", false, Vec::new(), problem, &advice);
+                    add("domain-unreachable", format!("domain {name}"), false, Vec::new(), problem, &advice);
                 }
             }
         }

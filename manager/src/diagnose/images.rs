@@ -25,6 +25,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         let finding = |code, is_fault, nodes, problem, advice| Finding {
             code,
             check: Check::Services,
+            object: format!("image {}", shortage.name),
             is_fault,
             nodes,
             problem,

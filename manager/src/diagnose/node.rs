@@ -74,6 +74,7 @@ fn clock(examined: &Examined, found: &Examination, name: &str) -> Option<Finding
     (skew > SKEW_MS_WARN).then(|| Finding {
         code: "clock-skew",
         check: Check::Clocks,
+        object: String::new(),
         is_fault,
         nodes: vec![name.to_owned()],
         problem: format!(
@@ -105,6 +106,7 @@ fn certificate(validity: Validity, now: TimestampMs, name: &str) -> Option<Findi
     (rest < life / CERTIFICATE_SHARE_WARN).then(|| Finding {
         code: "certificate-ends",
         check: Check::Certificates,
+        object: String::new(),
         is_fault,
         nodes: vec![name.to_owned()],
         problem,
@@ -119,6 +121,7 @@ fn disk(disk: &DiskProbe, name: &str) -> Option<Finding> {
     let finding = |code, is_fault, problem, advice| Finding {
         code,
         check: Check::Disks,
+        object: String::new(),
         is_fault,
         nodes: vec![name.to_owned()],
         problem,
@@ -245,6 +248,7 @@ fn kernel(differences: &[KernelDifference], name: &str) -> Vec<Finding> {
         Finding {
             code,
             check: Check::Kernel,
+            object: String::new(),
             is_fault,
             nodes: vec![name.to_owned()],
             problem: format!("the kernel state on {name} {when}: {}{more}{refused}", examples.join(", ")),
@@ -262,6 +266,7 @@ fn names(found: &Examination, name: &str) -> Vec<Finding> {
         findings.push(Finding {
             code,
             check: Check::Names,
+            object: String::new(),
             is_fault: true,
             nodes: vec![name.to_owned()],
             problem: format!(
@@ -281,6 +286,7 @@ fn unseen(what: &str, name: &str) -> Finding {
     Finding {
         code: "unseen",
         check: Check::Kernel,
+        object: String::new(),
         is_fault: true,
         nodes: vec![name.to_owned()],
         problem: format!("{name} could not examine {what}"),
@@ -292,6 +298,7 @@ fn foreign_drop(name: &str) -> Finding {
     Finding {
         code: "foreign-drop",
         check: Check::Kernel,
+        object: String::new(),
         is_fault: true,
         nodes: vec![name.to_owned()],
         problem: format!(

@@ -73,6 +73,7 @@ fn silence(observed: &Observed, nodes: &BTreeMap<NodeId, &Examination>, diagnosi
             diagnosis.findings.push(Finding {
                 code: "gossip-off",
                 check: Check::Gossip,
+                object: String::new(),
                 is_fault: true,
                 problem: format!("gossip is not running on {name}: the cluster notices later when a node dies"),
                 advice: format!(
@@ -90,6 +91,7 @@ fn silence(observed: &Observed, nodes: &BTreeMap<NodeId, &Examination>, diagnosi
             diagnosis.findings.push(Finding {
                 code: "gossip-dead",
                 check: Check::Gossip,
+                object: String::new(),
                 is_fault: true,
                 problem: format!(
                     "{name} answers its manager, but gossip on {who} considers it dead: its tasks get no new connections from there"
@@ -129,6 +131,7 @@ fn control_port(observed: &Observed, diagnosis: &mut Diagnosis) {
         diagnosis.findings.push(Finding {
             code: "control-port",
             check: Check::ControlPort,
+            object: format!("manager {address}"),
             is_fault: true,
             nodes,
             problem: format!("the manager at {address} cannot be reached from {from}: {error}"),
@@ -200,6 +203,7 @@ impl Pair {
         Some(Finding {
             code: "gossip-blocked",
             check: Check::Gossip,
+            object: String::new(),
             is_fault: true,
             nodes: self.both(),
             problem: format!(
@@ -217,6 +221,7 @@ impl Pair {
         (!open.is_whole()).then(|| Finding {
             code: "tunnel-blocked",
             check: Check::Tunnels,
+            object: String::new(),
             is_fault: true,
             nodes: self.both(),
             problem: format!(
@@ -303,6 +308,7 @@ impl Pair {
         Finding {
             code,
             check: Check::DataPath,
+            object: String::new(),
             is_fault: true,
             nodes: self.both(),
             problem: format!("{what}; containers on the two nodes cannot reach each other"),
@@ -317,6 +323,7 @@ impl Pair {
         Finding {
             code: "path-mtu",
             check: Check::PathMtu,
+            object: String::new(),
             is_fault: true,
             nodes: self.both(),
             problem: format!(
@@ -335,6 +342,7 @@ impl Pair {
         Finding {
             code: "path-narrow",
             check: Check::PathMtu,
+            object: String::new(),
             is_fault: false,
             nodes: self.both(),
             problem: format!(
@@ -351,6 +359,7 @@ impl Pair {
         Finding {
             code: "path-fragments",
             check: Check::PathMtu,
+            object: String::new(),
             is_fault: false,
             nodes: self.both(),
             problem: format!("packets of {bytes} bytes are fragmented {direction}: container traffic is slow"),

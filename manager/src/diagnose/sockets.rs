@@ -16,6 +16,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         diagnosis.findings.push(Finding {
             code: "socket-not-read-only",
             check: Check::Services,
+            object: format!("service {}", service.spec.name),
             is_fault: false,
             nodes: Vec::new(),
             problem: format!(

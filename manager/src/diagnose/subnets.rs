@@ -17,6 +17,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     diagnosis.findings.extend(nodes.into_iter().map(|(clash, nodes)| Finding {
         code: "subnet-clash",
         check: Check::DataPath,
+        object: clash.to_string(),
         is_fault: clash.cuts_off(),
         problem: format!("on {}, the {clash}", shorten(&nodes)),
         advice: clash.advice(),

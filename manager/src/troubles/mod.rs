@@ -8,7 +8,7 @@ use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::parse::format_duration;
-use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::service::{ROLLED_BACK, Service, UpdateState};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::RestartCondition;
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
@@ -48,6 +48,12 @@ pub(crate) fn unplaced_job(state: &State, service: &Service) -> Option<Finding> 
     let problem = format!("{} cannot be placed: {}", task.short_name(), task.status.error);
     let advice = format!("rswarm service ps --explain {}", service.spec.name);
     Some(finding("task-unplaced", true, service, &problem, advice))
+}
+
+/// Reports a service that has fewer tasks than it should. `status` shows the same from the numbers of tasks.
+pub(crate) fn missing_tasks(service: &Service, running: u64, desired: u64) -> Finding {
+    let advice = format!("find out why: rswarm service ps --explain {}", service.spec.name);
+    finding("tasks-missing", true, service, &format!("{running} of {desired} tasks run"), advice)
 }
 
 /// Returns why a service's update or rollback makes no progress. `None`: it does, or there is none.
@@ -103,8 +109,9 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
 }
 
 fn finding(code: &'static str, is_fault: bool, service: &Service, problem: &str, advice: String) -> Finding {
-    let problem = format!("service {}: {problem}", service.spec.name);
-    Finding { code, check: Check::Services, is_fault, nodes: Vec::new(), problem, advice }
+    let object = format!("service {}", service.spec.name);
+    let problem = format!("{object}: {problem}");
+    Finding { code, check: Check::Services, object, is_fault, nodes: Vec::new(), problem, advice }
 }
 
 fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding> {
@@ -128,6 +135,10 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
         }
         _ if !status.failures.is_empty() && state.tasks_of_service(service.id).any(is_old) => {
             ("update-incomplete", format!("{}; the previous version still runs", status.message))
+        }
+        UpdateState::RollbackCompleted if status.message.starts_with(ROLLED_BACK) => {
+            let advice = format!("find out why: rswarm service logs {name}; then update the service again");
+            return Some(finding("update-rolled-back", false, service, &status.message, advice));
         }
         _ => return None,
     };

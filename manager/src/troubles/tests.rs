@@ -1,6 +1,6 @@
 use rswarm_types::command::{Body, Change};
 use rswarm_types::spec::{
-    Availability, Dependency, DependencyCondition, RestartCondition, Schedule, ServiceMode, ServiceSpec,
+    Availability, Dependency, DependencyCondition, FailureAction, RestartCondition, Schedule, ServiceMode, ServiceSpec,
 };
 
 use super::*;
@@ -55,6 +55,27 @@ fn an_update_with_long_delays_is_not_stalled() {
         assert_eq!(told(&lab), [""; 0]);
     }
     assert_eq!(lab.status(web).state, UpdateState::Completed);
+}
+
+#[test]
+fn an_update_that_was_rolled_back_is_reported_until_the_next_one() {
+    let mut lab = Lab::new(1);
+    let web = lab.create(50, replicated("web", 1));
+    lab.settle();
+    lab.fate = Box::new(|task| if task.spec.task.force_update == 1 { Fate::FailsAtOnce } else { Fate::Runs });
+    lab.update(web, |spec| {
+        spec.task.force_update = 1;
+        spec.update.get_or_insert_default().failure_action = FailureAction::Rollback;
+    });
+    lab.run_for(60 * SECOND);
+    let found = told(&lab);
+    assert!(
+        found.len() == 1 && found[0].starts_with("update-rolled-back service web: update rolled back"),
+        "{found:?}"
+    );
+    lab.update(web, |spec| spec.task.force_update = 2);
+    lab.run_for(60 * SECOND);
+    assert_eq!(told(&lab), [""; 0]);
 }
 
 #[test]

@@ -47,32 +47,39 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
             {
                 let problem = format!("volume {name} gets no backups and no standby copies: {why}");
                 let advice = "give each replica its own volume with --stateful, or keep the tasks on one node".into();
-                found.push(finding("volume-unmanageable", true, problem, advice));
+                found.push(finding("volume-unmanageable", &format!("volume {name}"), true, problem, advice));
             }
         }
     }
     for target in state.backup_targets() {
         let name = &target.name;
+        let object = format!("backup target {name}");
         if let Some(damage) = target.cluster.damage_on(name) {
             let problem = format!("the backups of the cluster in {name} are damaged: {}", damage.message);
             let advice = format!("repair the repository with restic, and then: rswarm backup-target save {name}");
-            found.push(finding("backup-damaged", true, problem, advice));
+            found.push(finding("backup-damaged", &object, true, problem, advice));
         }
         if target.is_paused {
             let problem = format!("backup target {name} is paused, so no backup runs");
-            found.push(finding("backup-paused", false, problem, format!("rswarm backup-target resume {name}")));
+            found.push(finding(
+                "backup-paused",
+                &object,
+                false,
+                problem,
+                format!("rswarm backup-target resume {name}"),
+            ));
         } else if cluster_backup::runner(state, target, NodeId::default()).is_ok() {
             let again = format!("remove the cause, and try again: rswarm backup-target save {name}");
             if let Some(last) = target.cluster.last.as_ref().filter(|last| !last.error.is_empty()) {
                 let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };
                 let problem = format!("the backup of the cluster to {name} {what}: {}", last.error);
-                found.push(finding("backup-failed", last.snapshot.is_empty(), problem, again.clone()));
+                found.push(finding("backup-failed", &object, last.snapshot.is_empty(), problem, again.clone()));
             }
             if let Some(why) =
                 cluster_backup::overdue(state, target, wall).filter(|_| !has_only_failed(&target.cluster))
             {
                 let problem = format!("the backup of the cluster to {name} is overdue: {why}");
-                found.push(finding("backup-overdue", true, problem, again));
+                found.push(finding("backup-overdue", &object, true, problem, again));
             }
         }
     }
@@ -85,8 +92,8 @@ fn has_only_failed(status: &BackupStatus) -> bool {
     status.last_success.is_none() && status.last.as_ref().is_some_and(|last| !last.error.is_empty())
 }
 
-fn finding(code: &'static str, is_fault: bool, problem: String, advice: String) -> Finding {
-    Finding { code, check: Check::Volumes, is_fault, nodes: Vec::new(), problem, advice }
+fn finding(code: &'static str, object: &str, is_fault: bool, problem: String, advice: String) -> Finding {
+    Finding { code, check: Check::Volumes, object: object.into(), is_fault, nodes: Vec::new(), problem, advice }
 }
 
 pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: TimestampMs) -> Vec<Finding> {
@@ -96,7 +103,7 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
     let mut add = |code, is_fault, problem: String, advice: String| {
         let nodes = group.owner.map(|owner| state.node_name(owner)).into_iter().collect();
         let problem = format!("volume {}: {problem}", group.volumes.join(", "));
-        found.push(Finding { nodes, ..finding(code, is_fault, problem, advice) });
+        found.push(Finding { nodes, ..finding(code, &format!("volume {name}"), is_fault, problem, advice) });
     };
     let is_up = group.owner.and_then(|owner| state.node(owner)).is_some_and(|node| !node.is_lost());
     if let Some(why) = steps::obstacle(state, group) {
