@@ -133,6 +133,15 @@ impl Daemon {
         }))
     }
 
+    /// Lets a manager send a test message to the webhook for alerts. Returns a sentence about it.
+    ///
+    /// # Errors
+    /// If alerts are turned off, or if the webhook does not accept the message.
+    pub async fn test_alerts(&self) -> Result<String, Status> {
+        let sent = self.read(pb::Empty {}, |mut c, r| async move { c.test_notify(r).await }).await?;
+        Ok(format!("Manager {} has sent a test message in the format {}.", sent.manager, sent.format))
+    }
+
     /// Waits until the managers have applied the cluster's autolock setting to the keys on their disks. Returns the
     /// managers that have not done so yet.
     ///

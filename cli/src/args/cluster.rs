@@ -97,6 +97,11 @@ pub struct Update {
     #[command(flatten)]
     pub ui: Box<super::ui::UiSettings>,
     #[command(flatten)]
+    pub alerts: Box<super::notify::NotifySettings>,
+    /// Send a test message to the webhook of --notify
+    #[arg(long)]
+    pub notify_test: bool,
+    #[command(flatten)]
     pub later: Later<LaterUpdate>,
 }
 

@@ -28,6 +28,7 @@ pub mod later;
 pub mod mistake;
 pub mod network;
 pub mod node;
+pub mod notify;
 pub mod payload;
 pub mod prune;
 pub mod service;

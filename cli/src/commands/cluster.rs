@@ -7,6 +7,7 @@ use std::time::Duration;
 use rswarm_api::{Wire, pb};
 use rswarm_types::NodeId;
 use rswarm_types::access::ui::callback_url;
+use rswarm_types::level::ALERTS_LEVEL;
 use rswarm_types::spec::{Availability, ClusterSpec, Role};
 use tokio::time::sleep;
 
@@ -144,7 +145,9 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
 pub async fn update(client: &Client, args: Update) -> Result<()> {
     let (version, mut spec) = settings(client).await?;
     let was_locked = spec.autolock;
-    specs::change_cluster(&args, &mut spec, &surroundings())?;
+    if !specs::change_cluster(&args, &mut spec, &surroundings())? {
+        return test_alerts(client).await;
+    }
     send_settings(client, version, &spec).await?;
     line("Swarm updated.")?;
     let domain = &spec.ui.domain;
@@ -163,7 +166,15 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         autolock::say_key(client).await?;
     }
     // Apply the setting even if it has not changed, because an earlier command may have been interrupted.
-    if args.autolock.is_some() { autolock::apply(client, spec.autolock).await } else { Ok(()) }
+    if args.autolock.is_some() {
+        autolock::apply(client, spec.autolock).await?;
+    }
+    if args.notify_test { test_alerts(client).await } else { Ok(()) }
+}
+
+async fn test_alerts(client: &Client) -> Result<()> {
+    check_nodes(client, ALERTS_LEVEL).await?;
+    line(&client.daemon().test_alerts().await.map_err(|status| client.explain(status))?)
 }
 
 /// Returns the version and the settings of the cluster.
@@ -174,12 +185,18 @@ pub async fn settings(client: &Client) -> Result<(u64, ClusterSpec)> {
 
 /// Replaces the settings of the cluster, unless they have changed since `version`.
 pub async fn send_settings(client: &Client, version: u64, spec: &ClusterSpec) -> Result<()> {
-    let newer = ClusterSpec { edge: spec.edge.clone(), ui: spec.ui.clone(), ..ClusterSpec::default() };
+    let newer = ClusterSpec {
+        edge: spec.edge.clone(),
+        ui: spec.ui.clone(),
+        notify: spec.notify.clone(),
+        ..ClusterSpec::default()
+    };
     check_nodes(client, newer.needs_level()).await?;
     let mut spec = spec.to_pb();
     // Without these fields, managers keep the current settings.
     spec.edge.get_or_insert_default();
     spec.ui.get_or_insert_default();
+    spec.notify.get_or_insert_default();
     let request = pb::UpdateClusterRequest { version, spec: Some(spec), rotate_unlock_key: false };
     client.change(request, async |mut c, r| c.update_cluster(r).await).await.map(drop)
 }

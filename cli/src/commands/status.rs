@@ -39,10 +39,15 @@ pub async fn run(client: &Client) -> Result<()> {
         Err(status) => return Err(client.explain(status)),
     };
     let (of_volumes, troubles): (Vec<_>, Vec<_>) = found.troubles.into_iter().partition(|one| one.check == "volumes");
+    let (of_alerts, troubles): (Vec<_>, Vec<_>) = troubles.into_iter().partition(|one| one.code == "notify-failed");
     out(&status::text(&nodes, &services, &reasons, &troubles, is_coloured()))?;
     if !found.volumes.is_empty() || !of_volumes.is_empty() {
         let problems = of_volumes.into_iter().map(|finding| finding.problem).collect();
         out(&status::section("Volumes", &found.volumes, problems, is_coloured()))?;
+    }
+    if !found.alerts.is_empty() {
+        let problems = of_alerts.into_iter().map(|finding| finding.problem).collect();
+        out(&status::section("Alerts", &found.alerts, problems, is_coloured()))?;
     }
     if nodes.iter().filter(|view| view.node.status.state == NodeState::Ready).count() < 2 {
         return Ok(());

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
+use rswarm_types::alert::NotifySpec;
 use rswarm_types::parse::parse_duration;
 use rswarm_types::spec::{Availability, ClusterSpec};
 use rswarm_types::{limits, validate};
 
 use super::{Problems, Surroundings, access, choice, edge};
 use crate::args::cluster::{Init, Update};
+use crate::args::notify::NotifySettings;
 use crate::errors::Result;
 
 /// Returns the cluster settings from the flags, and the availability of the first node if it was given.
@@ -88,18 +90,20 @@ pub fn given_settings(args: &Init) -> Vec<String> {
     flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag.to_owned()).collect()
 }
 
-/// Applies the flags to the cluster's settings.
+/// Applies the flags to the cluster's settings. Returns whether any flag names a setting.
 ///
 /// # Errors
 /// Returns all problems with the flags, including those that are not supported yet. Also returns an error if there is
 /// nothing to change.
-pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundings<'_>) -> Result<()> {
+pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundings<'_>) -> Result<bool> {
     args.later.refuse()?;
     let mut problems = Problems::default();
     let texts = (&args.cert_expiry, &args.dispatcher_heartbeat);
     let numbers = (args.task_history_limit, args.balance.auto_rebalance);
     let keeps_domains = args.edge == Box::default() && args.ui == Box::default();
-    if texts == (&None, &None) && numbers == (None, None) && args.autolock.is_none() && keeps_domains {
+    let keeps_rest = args.autolock.is_none() && args.alerts == Box::default();
+    let keeps_all = texts == (&None, &None) && numbers == (None, None) && keeps_domains && keeps_rest;
+    if keeps_all && !args.notify_test {
         problems.say("nothing to change: add a flag; rswarm swarm update --help lists them");
     }
     if let Some(expiry) = problems.read("--cert-expiry", args.cert_expiry.as_ref(), parse_duration) {
@@ -113,8 +117,20 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     spec.autolock = args.autolock.unwrap_or(spec.autolock);
     edge::change_edge(&args.edge, &mut spec.edge, around, &mut problems);
     access::change_ui(&args.ui, &mut spec.ui);
+    change_notify(&args.alerts, &mut spec.notify, &mut problems);
     problems.broken(validate::cluster_spec(spec));
-    problems.finish()
+    problems.finish().map(|()| !keeps_all)
+}
+
+fn change_notify(args: &NotifySettings, spec: &mut NotifySpec, problems: &mut Problems) {
+    if let Some(secret) = &args.notify {
+        spec.secret.clone_from(secret);
+    }
+    spec.format = problems.read("--notify-format", args.notify_format.as_ref(), choice).unwrap_or(spec.format);
+    spec.after = problems.read("--notify-after", args.notify_after.as_ref(), parse_duration).or(spec.after);
+    if !args.notify_ignore.is_empty() {
+        spec.ignored = args.notify_ignore.iter().filter(|code| !code.is_empty()).cloned().collect();
+    }
 }
 
 /// Parses the heartbeat period. `None` means the default, and so does 0.

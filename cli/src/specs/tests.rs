@@ -649,6 +649,14 @@ fn the_clusters_settings_are_changed_one_by_one() {
         change(flags, &mut spec).unwrap();
         assert_eq!(spec.autolock, is_on, "{flags}");
     }
+    assert!(change("--notify hook --notify-format ntfy --notify-ignore disk-slow,kept-copy", &mut spec).unwrap());
+    assert!(!change("--notify-test", &mut spec).unwrap(), "a test changes no setting");
+    assert_eq!(
+        (spec.notify.secret.as_str(), spec.notify.format.name(), spec.notify.ignored.len()),
+        ("hook", "ntfy", 2)
+    );
+    change("--notify= --notify-ignore= --notify-after 5m", &mut spec).unwrap();
+    assert!(spec.notify.secret.is_empty() && spec.notify.ignored.is_empty() && spec.notify.delay().as_secs() == 300);
     for (flags, part) in [
         ("", "nothing to change"),
         ("--dispatcher-heartbeat 2h", "invalid dispatcher-heartbeat \"2h0m0s\": must be 500ms to 1h0m0s"),
