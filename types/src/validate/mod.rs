@@ -13,6 +13,7 @@ mod edge;
 mod mount;
 mod name;
 mod network;
+mod notify;
 mod payload;
 mod service;
 mod standalone;
