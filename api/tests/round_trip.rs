@@ -10,6 +10,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use prost::Message;
 use rswarm_api::{Wire, WireError, pb};
+use rswarm_types::alert::{Alert, Alerts, NotifyFormat, NotifySpec};
 use rswarm_types::assignment::{
     AssignedNetwork, AssignedPayload, AssignedService, AssignedTask, Assignments, Endpoint, LogId, NodeOrders, Peer,
 };
@@ -143,6 +144,10 @@ fn full_spec() -> ServiceSpec {
             force_update: 11,
         },
         mode: ServiceMode::Replicated { replicas: 4 },
+        autoscale: rswarm_types::parse::parse_autoscale(
+            "min=2,max=9,cpu=3,requests=4,active=5,at=@daily:6,time-zone=UTC,idle=7m",
+        )
+        .unwrap(),
         update: Some(UpdateConfig { parallelism: 0, order: UpdateOrder::StartFirst, ..UpdateConfig::default() }),
         rollback: Some(UpdateConfig::default()),
         endpoint: EndpointSpec {
@@ -210,10 +215,20 @@ fn a_spec_with_every_field_set_survives() {
         heartbeat: Some(Duration::from_secs(5)),
         moves_per_hour: 9,
         autolock: true,
+        notify: NotifySpec {
+            secret: "hook".into(),
+            format: NotifyFormat::Ntfy,
+            after: Some(Duration::from_secs(5)),
+            ignored: vec!["disk-slow".into()],
+        },
         entries_kept: 9,
         roots_counted: 8,
         ..ClusterSpec::default()
     });
+    let alert = Alert { nodes: vec!["n1".into()], ended_at: Some(TimestampMs(0)), is_sent: true, ..Alert::default() };
+    let alerts = Box::new(Alerts { version: 3, alerts: vec![alert], rested_at: TimestampMs(4), error: "none".into() });
+    check(&Record::Alerts(alerts.clone()));
+    check(&Body::SetAlerts(alerts));
     check(&ClusterSpec { address_pools: vec![net("10.0.0.0/8"), net("fd00::/48")], ..ClusterSpec::default() });
 }
 
@@ -291,6 +306,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             node: NodeId(3),
             node_number: 4,
             slot: Slot::Number(5),
+            spec_version: 6,
             state: EndpointState::Ready,
             addresses: vec![(NetworkId(1), six(4).into())],
             hostname: "db-1".into(),
@@ -434,6 +450,7 @@ fn commands_survive() {
                 version: 2,
                 status: UpdateStatus { state: UpdateState::RollbackPaused, ..Default::default() },
             },
+            Change::Scale { service: ServiceId(1), version: 2, from: 3, to: 4, reason: "r".into() },
             Change::SetRebalance {
                 service: ServiceId(1),
                 version: 2,
@@ -645,11 +662,21 @@ fn edge_messages_survive_a_round_trip() {
             scheme: Scheme::H2c,
             sticky: Some(StickyCookie::default()),
             socket: text(),
+            can_sleep: true,
             ..Backend::default()
         }),
     };
     let edge = Arc::new(EdgeTable {
         routes: vec![route],
+        splits: vec![(
+            ServiceId(2),
+            rswarm_types::service::Split {
+                spec_version: 3,
+                percent: Some(0),
+                header: Some(("a".into(), "b".into())),
+                cookie: Some(("c".into(), "d".into())),
+            },
+        )],
         certificates: vec![table::Certificate { names: vec![text()], chain: vec![key().0], key: key() }],
         challenges: vec![Challenge { kind: ChallengeKind::TlsAlpn01, ..Challenge::default() }],
         ..EdgeTable::default()

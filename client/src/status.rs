@@ -15,10 +15,7 @@ pub const OF_TWO_MANAGERS: &str =
 
 /// Returns whether a service has fewer tasks than it should.
 pub fn is_short(view: &ServiceView) -> bool {
-    let spec = &view.service.spec;
-    // A task that has completed and should not restart, or only much later, is not missing.
-    let done = if spec.runs_to_an_end() { view.completed } else { 0 };
-    !spec.mode.is_job() && view.running + done < view.desired
+    view.service.spec.lacks_tasks(view.running, view.completed, view.desired)
 }
 
 /// Returns why a service lacks tasks: what a task waits for, why it cannot be placed, or the state of the next task. If
@@ -128,7 +125,7 @@ pub fn mode(view: &ServiceView) -> &'static str {
 }
 
 /// Formats the number of running and desired tasks: `2/3`, with the maximum per node if there is one. For jobs, adds
-/// the number of completed tasks: `1/2 (5/10 completed)`.
+/// the number of completed tasks: `1/2 (5/10 completed)`. A service that has scaled to zero has `0/0 (asleep)`.
 pub fn replicas(view: &ServiceView) -> String {
     let counts = format!("{}/{}", view.running, view.desired);
     let completed = view.completed;
@@ -137,6 +134,7 @@ pub fn replicas(view: &ServiceView) -> String {
             format!("{counts} ({completed}/{completions} completed)")
         }
         (ServiceMode::GlobalJob, _) => format!("{counts} ({completed}/{} completed)", completed + view.desired),
+        _ if view.service.spec.is_asleep() => format!("{counts} (asleep)"),
         (_, 0) => counts,
         (_, max) => format!("{counts} (max {max} per node)"),
     }

@@ -2,9 +2,11 @@
 
 pub mod access;
 pub mod admission;
+mod alerts;
 pub mod announce;
 mod assign;
 pub mod autolock;
+mod autoscale;
 pub mod ca;
 pub mod cluster_backup;
 pub mod consensus;
@@ -52,6 +54,7 @@ pub mod token;
 pub mod troubles;
 mod volume_relay;
 mod volumes;
+mod wake;
 
 pub use assign::SentTable;
 pub use core::Core;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::access::allowance::Allowance;
 use crate::access::audit::{AuditEntry, Author, Note};
 use crate::access::{AccessChange, Subject, Token};
+use crate::alert::Alerts;
 use crate::cluster::{Cluster, GossipKey, JoinTokens, RootCa, UnlockKey};
 use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
 use crate::history::{Deploy, StackRollback};
@@ -99,6 +100,8 @@ pub enum Body {
         keys: Vec<GossipKey>,
         primary: u32,
     },
+    /// Replaces the record of alerts. Refused if the record no longer has the given version.
+    SetAlerts(Box<Alerts>),
 
     /// Admits a node. A retry with the same key within an hour returns the same node.
     Admit {
@@ -185,6 +188,11 @@ pub enum Body {
         rollback: bool,
         /// For a rollback: revision to return to; 0 = the spec before the last change.
         revision: u64,
+    },
+    /// Continues the update whose canaries have this version of the spec.
+    PromoteService {
+        id: ServiceId,
+        spec_version: u64,
     },
     RemoveService {
         id: ServiceId,
@@ -330,6 +338,15 @@ pub enum Change {
         service: ServiceId,
         version: u64,
     },
+    /// Changes the number of tasks of a service that scales automatically. Ignored unless the service has `from` tasks,
+    /// and `to` is within its range.
+    Scale {
+        service: ServiceId,
+        version: u64,
+        from: u64,
+        to: u64,
+        reason: String,
+    },
     /// Starts, continues or ends the rebalancing of a service.
     SetRebalance {
         service: ServiceId,
@@ -423,6 +440,7 @@ pub enum Record {
     Restarts(Box<RestartHistory>),
     Request(Box<RequestRecord>),
     Retired(RetiredNumber),
+    Alerts(Box<Alerts>),
     Certificate(Box<ManagedCertificate>),
     EdgeKeys(Box<EdgeKeys>),
     VolumeGroup(Box<VolumeGroup>),

@@ -155,6 +155,7 @@ impl Wire for Body {
                 index: *index,
                 failure: failure.clone(),
             }),
+            Self::SetAlerts(alerts) => Pb::SetAlerts(alerts.to_pb()),
             Self::Edge(change) => Pb::Edge(change.to_pb()),
             Self::Volume(change) => Pb::Volume(change.to_pb()),
             Self::Access(change) => Pb::Access(change.to_pb()),
@@ -264,6 +265,7 @@ impl Wire for Body {
             Pb::EndDeploy(m) => {
                 Self::EndDeploy { stack: m.stack, number: m.number, index: m.index, failure: m.failure }
             }
+            Pb::SetAlerts(alerts) => Self::SetAlerts(Wire::from_pb(alerts)?),
             Pb::Edge(change) => Self::Edge(Wire::from_pb(change)?),
             Pb::Volume(change) => Self::Volume(Wire::from_pb(change)?),
             Pb::Access(change) => Self::Access(Wire::from_pb(change)?),
@@ -312,6 +314,13 @@ impl Wire for Change {
             Self::StartRun { service, version } => {
                 Pb::StartRun(m::StartRun { service: service.to_pb(), version: *version })
             }
+            Self::Scale { service, version, from, to, reason } => Pb::Scale(m::Scale {
+                service: service.to_pb(),
+                version: *version,
+                from: *from,
+                to: *to,
+                reason: reason.clone(),
+            }),
             Self::SetRebalance { service, version, rebalance } => Pb::SetRebalance(m::SetRebalance {
                 service: service.to_pb(),
                 version: *version,
@@ -352,6 +361,9 @@ impl Wire for Change {
                 Self::RollBack { service: Wire::from_pb(m.service)?, version: m.version, reason: m.reason }
             }
             Pb::StartRun(m) => Self::StartRun { service: Wire::from_pb(m.service)?, version: m.version },
+            Pb::Scale(m::Scale { service, version, from, to, reason }) => {
+                Self::Scale { service: Wire::from_pb(service)?, version, from, to, reason }
+            }
             Pb::SetRebalance(m) => Self::SetRebalance {
                 service: Wire::from_pb(m.service)?,
                 version: m.version,
@@ -511,6 +523,7 @@ impl Wire for Record {
             Self::Restarts(r) => Pb::Restarts(r.to_pb()),
             Self::Request(r) => Pb::Request(r.to_pb()),
             Self::Retired(r) => Pb::Retired(r.to_pb()),
+            Self::Alerts(r) => Pb::Alerts(r.to_pb()),
             Self::Certificate(r) => Pb::Certificate(r.to_pb()),
             Self::EdgeKeys(r) => Pb::EdgeKeys(r.to_pb()),
             Self::VolumeGroup(r) => Pb::VolumeGroup(r.to_pb()),
@@ -538,6 +551,7 @@ impl Wire for Record {
             Pb::Restarts(r) => Self::Restarts(Wire::from_pb(r)?),
             Pb::Request(r) => Self::Request(Wire::from_pb(r)?),
             Pb::Retired(r) => Self::Retired(Wire::from_pb(r)?),
+            Pb::Alerts(r) => Self::Alerts(Wire::from_pb(r)?),
             Pb::Certificate(r) => Self::Certificate(Wire::from_pb(r)?),
             Pb::EdgeKeys(r) => Self::EdgeKeys(Wire::from_pb(r)?),
             Pb::VolumeGroup(r) => Self::VolumeGroup(Wire::from_pb(r)?),

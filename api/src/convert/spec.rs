@@ -23,7 +23,7 @@ wire_enum!(PublishMode { Ingress = 0, Host = 1 });
 
 wire_struct!(ClusterSpec => pb::ClusterSpec {
     name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit, snapshot_interval,
-    heartbeat, moves_per_hour, autolock, entries_kept, roots_counted, edge, ui
+    heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui
 });
 wire_struct!(NodeSpec => pb::NodeSpec { name, labels, role, availability, control });
 wire_struct!(SubnetSpec => pb::SubnetSpec { subnet, gateway, range, aux_addresses });
@@ -69,8 +69,11 @@ wire_struct!(EndpointSpec => pb::EndpointSpec { mode, balance, ports });
 wire_struct!(Dependency => pb::Dependency { service, condition });
 wire_enum!(Overlap { Wait = 0, Replace = 1 });
 wire_struct!(Schedule => pb::Schedule { cron, time_zone, overlap });
+wire_struct!(ScheduledMin => pb::ScheduledMin { cron, min });
+wire_struct!(Autoscale => pb::Autoscale { min, max, cpu, requests, active, at, time_zone, idle });
 wire_struct!(ServiceSpec => pb::ServiceSpec {
-    name, labels, update, rollback, depends_on, schedule, is_stateful, as_given, shows_uname; task, mode, endpoint
+    name, labels, autoscale, update, rollback, depends_on, schedule, is_stateful, as_given, shows_uname;
+    task, mode, endpoint
 });
 
 /// The default value is omitted from the message.

@@ -21,7 +21,7 @@ use tonic::Status;
 use super::image::credentials;
 use super::stack_build::{self, Building};
 use super::stack_history::{self, Watch};
-use super::{edge, names, names_for, nodes, placement, services, stack_diff};
+use super::{access, edge, names, names_for, nodes, placement, services, stack_diff};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::builder::Style;
 use crate::client::{Client, reference};
@@ -57,6 +57,7 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         Stack::Config(args) => config(&args),
         Stack::History(args) => stack_history::history(client, args).await,
         Stack::Rollback(args) => stack_history::rollback(client, args).await,
+        Stack::Allow(args) => access::allow(client, &args).await,
         Stack::Ls(args) => ls(client, args).await,
         Stack::Ps(args) => ps(client, args).await,
         Stack::Services(args) => stack_services(client, args).await,

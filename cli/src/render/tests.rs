@@ -144,6 +144,16 @@ fn service_ls_shows_the_progress_of_jobs() {
 }
 
 #[test]
+fn a_sleeping_service_is_marked_and_is_no_problem() {
+    let mut view = ServiceView { running: 0, desired: 0, ..service(1, "web", |_| {}) };
+    let spec = std::sync::Arc::make_mut(&mut view.service.spec);
+    spec.mode = rswarm_types::spec::ServiceMode::Replicated { replicas: 0 };
+    spec.autoscale = rswarm_types::parse::parse_autoscale("min=0,idle=1m").unwrap();
+    assert_eq!(super::service::replicas(&view), "0/0 (asleep)");
+    assert_eq!(rswarm_client::status::of_service(&view, None), None);
+}
+
+#[test]
 fn service_ls_counts_replicas_and_shows_ports() {
     let global = service(2, "agent", |s| {
         let spec = s.spec.as_mut().unwrap();
@@ -483,6 +493,23 @@ fn networks_of_this_node_are_local_and_pruned_unless_they_are_kept() {
     assert_eq!(pruned(&["label!=keep=front"]), ["old"]);
     let now = jiff::Timestamp::from_second(1_000).unwrap();
     assert!(super::network::until("soon", now).unwrap_err().to_string().starts_with("invalid --filter \"until=soon\""));
+}
+
+#[test]
+fn revisions_name_their_authors_if_they_have_one() {
+    let view = service(1, "web", |s| {
+        let revision = |number, author: &str| pb::Revision {
+            number,
+            spec: s.spec.clone(),
+            author: author.into(),
+            ..Default::default()
+        };
+        let revisions = vec![revision(1, ""), revision(2, "ana")];
+        (s.revision, s.author, s.revisions) = (3, "ci".into(), revisions);
+    });
+    let text = super::pretty_service::text(&view, &Default::default(), TimestampMs(1_000_000));
+    assert!(text.contains("Author:         ci\n") && text.contains("ago, by ana\n"), "{text}");
+    assert_eq!(text.matches(", by ").count(), 1, "{text}");
 }
 
 #[test]

@@ -117,6 +117,7 @@ impl<'a> Compared<'a> {
             | Body::AdoptRoot { .. }
             | Body::EndDeploy { .. }
             | Body::SetGossipKeys { .. }
+            | Body::SetAlerts(_)
             | Body::Admit { .. }
             | Body::OpenSession { .. }
             | Body::DescribeNode { .. }

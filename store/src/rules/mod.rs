@@ -132,6 +132,7 @@ impl Deployer<'_> {
             | Body::AdoptRoot { .. }
             | Body::EndDeploy { .. }
             | Body::SetGossipKeys { .. }
+            | Body::SetAlerts(_)
             | Body::Admit { .. }
             | Body::UpdateNode { .. }
             | Body::RemoveNode { .. }

@@ -47,6 +47,7 @@ impl Fields {
         fields.labels("Label", &spec.labels, &shown.labels);
         fields.labels("Container label", &task.container.labels, &shown.task.container.labels);
         fields.show("Mode", &spec.mode);
+        fields.show("Autoscaling", &joined(&spec.autoscale));
         match spec.mode {
             ServiceMode::Replicated { replicas } => fields.show("Replicas", &replicas),
             ServiceMode::ReplicatedJob { completions, max_concurrent } => {
@@ -57,6 +58,9 @@ impl Fields {
         }
         fields.rollout("Update", spec.update);
         fields.rollout("Rollback", spec.rollback);
+        fields.show("Canaries", &joined(&shown.canary));
+        let selectors = spec.canary.iter().flat_map(|canary| canary.header.iter().chain(&canary.cookie));
+        fields.options("Canary value of", &selectors.cloned().collect_tree());
         fields.show("Endpoint mode", &spec.endpoint.mode);
         fields.show("Affinity", &spec.endpoint.balance.affinity());
         fields.show("Preferred tasks", &spec.endpoint.balance.prefer());
@@ -135,6 +139,10 @@ impl Fields {
         fields.show("Moves per hour", &spec.moves_per_hour);
         fields.switch("Autolock", spec.autolock);
         fields.hide("Unlock key", &cluster.unlock_key.map(|key| key.0));
+        fields.show("Secret for alerts", &spec.notify.secret);
+        fields.show("Format of alerts", &spec.notify.format);
+        fields.show("Delay of alerts", &format_args!("{:?}", spec.notify.delay()));
+        fields.show("Ignored alerts", &joined(&spec.notify.ignored));
         fields.switch("Edge", !spec.edge.is_off);
         fields.show("Edge constraints", &joined(&spec.edge.constraints));
         fields.switch("Traefik's labels", spec.edge.reads_traefik_labels);

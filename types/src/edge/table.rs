@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::id::ServiceId;
+use crate::service::Split;
 
 /// Everything that the edge of a node serves. Without routes and challenges, the edge opens no port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct EdgeTable {
     pub challenges: Vec<Challenge>,
     /// Networks of load balancers in front of the edge. Only they may send `X-Forwarded-*` and PROXY headers.
     pub trusted: Vec<IpNet>,
+    /// Services with canaries. The splits are not part of the routes, because a changed route forgets its rate limits.
+    pub splits: Vec<(ServiceId, Split)>,
 }
 
 impl EdgeTable {
@@ -27,6 +30,12 @@ impl EdgeTable {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.routes.is_empty() && self.challenges.is_empty()
+    }
+
+    /// Returns the services that can scale to zero, once for each of their routes.
+    pub fn sleepers(&self) -> impl Iterator<Item = ServiceId> {
+        let backends = self.routes.iter().filter_map(|route| route.backend.as_ref());
+        backends.filter(|backend| backend.can_sleep).map(|backend| backend.service)
     }
 }
 
@@ -235,6 +244,8 @@ pub struct Backend {
     pub drain: Duration,
     /// Unix socket in the edge's root folder that answers instead of tasks; empty = none. Only the dashboard has one.
     pub socket: String,
+    /// The service scales to zero. Without a task, the edge holds requests and asks for one (feature level 4).
+    pub can_sleep: bool,
 }
 
 /// Protocol between the edge and a task.

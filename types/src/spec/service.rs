@@ -5,6 +5,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::autoscale::Autoscale;
+use super::canary::Canary;
 use super::container::ContainerSpec;
 use crate::limits;
 use crate::task_state::TaskState;
@@ -17,9 +19,13 @@ pub struct ServiceSpec {
     pub labels: BTreeMap<String, String>,
     pub task: TaskSpec,
     pub mode: ServiceMode,
+    /// With these settings, the leader changes the number of replicas in `mode`.
+    pub autoscale: Option<Autoscale>,
     /// `None` = Swarm's defaults.
     pub update: Option<UpdateConfig>,
     pub rollback: Option<UpdateConfig>,
+    /// With these settings, an update first tries its version beside the old tasks.
+    pub canary: Option<Canary>,
     pub endpoint: EndpointSpec,
     /// Services that must reach a certain state before new tasks of this service start.
     pub depends_on: Vec<Dependency>,
@@ -61,6 +67,14 @@ impl ServiceSpec {
     #[must_use]
     pub fn runs_to_an_end(&self) -> bool {
         self.is_periodic() || !self.is_restarted_after(TaskState::Complete)
+    }
+
+    /// Returns whether a service with these numbers of tasks has fewer than it should.
+    #[must_use]
+    pub fn lacks_tasks(&self, running: u64, completed: u64, desired: u64) -> bool {
+        // A task that has completed and should not restart, or only much later, is not missing.
+        let done = if self.runs_to_an_end() { completed } else { 0 };
+        !self.mode.is_job() && running + done < desired
     }
 }
 

@@ -4,13 +4,16 @@ use std::fmt;
 
 use crate::parse::ParseError;
 
+mod autoscale;
 mod backup_target;
+mod canary;
 mod cluster;
 mod container;
 mod edge;
 mod mount;
 mod name;
 mod network;
+mod notify;
 mod payload;
 mod service;
 mod standalone;
