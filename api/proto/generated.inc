@@ -132,6 +132,22 @@ pub struct EdgeTable {
     pub challenges: ::prost::alloc::vec::Vec<EdgeChallenge>,
     #[prost(string, repeated, tag = "5")]
     pub trusted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "1710")]
+    pub splits: ::prost::alloc::vec::Vec<EdgeSplit>,
+}
+/// spec_version: that of the canaries. percent absent = they count like any task.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EdgeSplit {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub spec_version: u64,
+    #[prost(uint32, optional, tag = "3")]
+    pub percent: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "4")]
+    pub header: ::core::option::Option<middleware::Header>,
+    #[prost(message, optional, tag = "5")]
+    pub cookie: ::core::option::Option<middleware::Header>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EdgeRoute {
@@ -336,6 +352,10 @@ pub struct EdgeBackend {
     pub sticky: ::core::option::Option<StickyCookie>,
     #[prost(uint64, tag = "7")]
     pub drain: u64,
+    #[prost(string, tag = "8")]
+    pub socket: ::prost::alloc::string::String,
+    #[prost(bool, tag = "1730")]
+    pub can_sleep: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StickyCookie {
@@ -473,6 +493,478 @@ impl EdgeScheme {
             "EDGE_SCHEME_HTTPS" => Some(Self::Https),
             _ => None,
         }
+    }
+}
+/// name: as in the audit log. kind: unix, certificate, node, user, oidc, token or read-only.
+/// expires_at: when the caller's token expires; 0 = never.
+/// token: id of the caller's token; empty = the caller has none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallerView {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "4")]
+    pub expires_at: u64,
+    #[prost(bool, tag = "5")]
+    pub has_logs: bool,
+    #[prost(string, tag = "6")]
+    pub token: ::prost::alloc::string::String,
+}
+/// tokens: includes the sessions of users who have signed in.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AccessList {
+    #[prost(message, repeated, tag = "1")]
+    pub subjects: ::prost::alloc::vec::Vec<SubjectView>,
+    #[prost(message, repeated, tag = "2")]
+    pub tokens: ::prost::alloc::vec::Vec<TokenView>,
+    #[prost(message, repeated, tag = "3")]
+    pub allowances: ::prost::alloc::vec::Vec<AllowanceView>,
+}
+/// kind: user, oidc (the name is the provider's `sub`) or group.
+/// signed_in_at: the start of the newest session; 0 = there is none.
+/// former_issuer: the grants were given for this provider, which the cluster no longer uses; empty = they have effect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SubjectView {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "4")]
+    pub created_at: u64,
+    #[prost(uint64, tag = "5")]
+    pub signed_in_at: u64,
+    #[prost(string, tag = "6")]
+    pub former_issuer: ::prost::alloc::string::String,
+}
+/// is_session: a sign-in created the token. `name` is then the user's.
+/// expires_at: 0 = never.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenView {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "4")]
+    pub created_at: u64,
+    #[prost(string, tag = "5")]
+    pub created_by: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub expires_at: u64,
+    #[prost(bool, tag = "7")]
+    pub is_session: bool,
+}
+/// locked: why only admins can change or enter the stack, one line for each service; empty = deployers can.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AllowanceView {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub allowed: ::prost::alloc::vec::Vec<Allowed>,
+    #[prost(string, repeated, tag = "3")]
+    pub locked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// kind: the flag of `rswarm stack allow` without dashes, such as `domain`. value: the flag's value; empty if it takes none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Allowed {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAccessRequest {
+    #[prost(oneof = "change_access_request::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub change: ::core::option::Option<change_access_request::Change>,
+}
+/// Nested message and enum types in `ChangeAccessRequest`.
+pub mod change_access_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct CreateUser {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub password: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "3")]
+        pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    /// Ends the user's sessions.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetPassword {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub password: ::prost::alloc::string::String,
+    }
+    /// The client makes the token, so that a repeated request has the same result. hash: its SHA-256.
+    /// lifetime_ms: 0 = the token never expires.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct CreateToken {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub hash: ::prost::bytes::Bytes,
+        #[prost(string, repeated, tag = "3")]
+        pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(uint64, tag = "4")]
+        pub lifetime_ms: u64,
+    }
+    /// kind: user, oidc, group or token.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Grants {
+        #[prost(string, tag = "1")]
+        pub kind: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "3")]
+        pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(string, repeated, tag = "4")]
+        pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Allow {
+        #[prost(string, tag = "1")]
+        pub stack: ::prost::alloc::string::String,
+        #[prost(message, repeated, tag = "2")]
+        pub add: ::prost::alloc::vec::Vec<super::Allowed>,
+        #[prost(message, repeated, tag = "3")]
+        pub remove: ::prost::alloc::vec::Vec<super::Allowed>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        CreateUser(CreateUser),
+        #[prost(message, tag = "2")]
+        SetPassword(SetPassword),
+        #[prost(string, tag = "3")]
+        RemoveUser(::prost::alloc::string::String),
+        #[prost(message, tag = "4")]
+        CreateToken(CreateToken),
+        /// A token's name or id.
+        #[prost(string, tag = "5")]
+        RemoveToken(::prost::alloc::string::String),
+        #[prost(message, tag = "6")]
+        Grants(Grants),
+        #[prost(message, tag = "7")]
+        Allow(Allow),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessAnswer {
+    #[prost(string, repeated, tag = "1")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Needs no token. The client makes the session's token. hash: its SHA-256.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignInRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+    #[prost(oneof = "sign_in_request::Proof", tags = "2, 3, 4")]
+    pub proof: ::core::option::Option<sign_in_request::Proof>,
+}
+/// Nested message and enum types in `SignInRequest`.
+pub mod sign_in_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Password {
+        #[prost(string, tag = "1")]
+        pub user: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub password: ::prost::alloc::string::String,
+    }
+    /// The result of OIDC's authorization code flow, with the PKCE verifier and the nonce of its request.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Oidc {
+        #[prost(string, tag = "1")]
+        pub code: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub verifier: ::prost::alloc::string::String,
+        #[prost(string, tag = "3")]
+        pub nonce: ::prost::alloc::string::String,
+    }
+    /// A second session for the user whose session token the call carries. It expires with that session.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Copy {}
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Proof {
+        #[prost(message, tag = "2")]
+        Password(Password),
+        #[prost(message, tag = "3")]
+        Oidc(Oidc),
+        #[prost(message, tag = "4")]
+        Copy(Copy),
+    }
+}
+/// Needs no token. oidc_endpoint: the provider's authorization endpoint; empty = there is no provider.
+/// oidc_error: why the provider cannot be used now.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignInOptions {
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub has_passwords: bool,
+    #[prost(string, tag = "3")]
+    pub oidc_issuer: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub oidc_endpoint: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub oidc_client_id: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6")]
+    pub oidc_scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "7")]
+    pub oidc_error: ::prost::alloc::string::String,
+}
+/// Empty fields match everything. limit: return only the newest entries; 0 = all. before: only entries with a lower index.
+/// changes_only: leave out refusals, sign-ins and other entries that changed nothing.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditRequest {
+    #[prost(bool, tag = "1")]
+    pub follow: bool,
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    #[prost(uint64, tag = "3")]
+    pub until: u64,
+    #[prost(string, tag = "4")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub object: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub limit: u64,
+    #[prost(uint64, tag = "8")]
+    pub before: u64,
+    #[prost(bool, tag = "9")]
+    pub changes_only: bool,
+}
+/// Oldest first. The first batch is sent even if it is empty. is_current: no older entries follow.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<AuditEntry>,
+    #[prost(bool, tag = "2")]
+    pub is_current: bool,
+}
+/// index: the log index of the entry, and its id.
+/// action: `KIND.VERB`, such as `service.update`. refusal: empty = it succeeded. count: 1, plus the repeats within a minute.
+/// is_change: `changes_only` selects the entry. subject: the claim `sub` of an author who signed in with OIDC.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditEntry {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(message, optional, tag = "3")]
+    pub author: ::core::option::Option<Author>,
+    #[prost(string, tag = "4")]
+    pub action: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub object: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub refusal: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "8")]
+    pub changes: ::prost::alloc::vec::Vec<AuditChange>,
+    #[prost(uint64, tag = "9")]
+    pub count: u64,
+    #[prost(bool, tag = "10")]
+    pub is_change: bool,
+    #[prost(string, tag = "11")]
+    pub subject: ::prost::alloc::string::String,
+}
+/// object: a part of a stack; empty = the entry's object. before, after: empty if the values are hidden.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditChange {
+    #[prost(string, tag = "1")]
+    pub object: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub field: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub before: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub after: ::prost::alloc::string::String,
+}
+/// kind: as in CallerView. client: `rswarm`, `docker` or `dashboard`. token: the id of the caller's token.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Author {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub token: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// The following messages are only in the Raft log and in snapshots; see types/src/access/.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Note {
+    #[prost(string, tag = "1")]
+    pub action: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub object: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub refusal: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Subject {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub password_hash: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "5")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "6")]
+    pub created_at: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Token {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub hash: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub holder: ::core::option::Option<TokenHolder>,
+    #[prost(string, tag = "5")]
+    pub created_by: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub created_at: u64,
+    #[prost(uint64, tag = "7")]
+    pub expires_at: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenHolder {
+    #[prost(oneof = "token_holder::Holder", tags = "1, 2, 3")]
+    pub holder: ::core::option::Option<token_holder::Holder>,
+}
+/// Nested message and enum types in `TokenHolder`.
+pub mod token_holder {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Itself {
+        #[prost(string, repeated, tag = "1")]
+        pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Oidc {
+        #[prost(string, tag = "1")]
+        pub issuer: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub subject: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "3")]
+        pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Holder {
+        #[prost(message, tag = "1")]
+        Itself(Itself),
+        #[prost(string, tag = "2")]
+        User(::prost::alloc::string::String),
+        #[prost(message, tag = "3")]
+        Oidc(Oidc),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Allowance {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub allowed: ::prost::alloc::vec::Vec<Allowed>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AccessChange {
+    #[prost(oneof = "access_change::Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    pub change: ::core::option::Option<access_change::Change>,
+}
+/// Nested message and enum types in `AccessChange`.
+pub mod access_change {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct CreateUser {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub password_hash: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "3")]
+        pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetPassword {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub password_hash: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SignIn {
+        #[prost(message, optional, tag = "1")]
+        pub session: ::core::option::Option<super::Token>,
+        #[prost(string, tag = "2")]
+        pub password_hash: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct GrantSubject {
+        #[prost(string, tag = "1")]
+        pub kind: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "3")]
+        pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(string, repeated, tag = "4")]
+        pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct GrantToken {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub id: ::prost::bytes::Bytes,
+        #[prost(string, repeated, tag = "2")]
+        pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(string, repeated, tag = "3")]
+        pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Allow {
+        #[prost(string, tag = "1")]
+        pub stack: ::prost::alloc::string::String,
+        #[prost(message, repeated, tag = "2")]
+        pub add: ::prost::alloc::vec::Vec<super::Allowed>,
+        #[prost(message, repeated, tag = "3")]
+        pub remove: ::prost::alloc::vec::Vec<super::Allowed>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        CreateUser(CreateUser),
+        #[prost(message, tag = "2")]
+        SetPassword(SetPassword),
+        #[prost(string, tag = "3")]
+        RemoveUser(::prost::alloc::string::String),
+        #[prost(message, tag = "4")]
+        CreateToken(super::Token),
+        #[prost(message, tag = "5")]
+        SignIn(SignIn),
+        #[prost(bytes, tag = "6")]
+        RemoveToken(::prost::bytes::Bytes),
+        #[prost(message, tag = "7")]
+        GrantSubject(GrantSubject),
+        #[prost(message, tag = "8")]
+        GrantToken(GrantToken),
+        #[prost(message, tag = "9")]
+        Allow(Allow),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1397,6 +1889,56 @@ pub struct ClusterSpec {
     pub roots_counted: u64,
     #[prost(message, optional, tag = "1000")]
     pub edge: ::core::option::Option<EdgeSpec>,
+    #[prost(message, optional, tag = "1600")]
+    pub ui: ::core::option::Option<UiSpec>,
+    #[prost(message, optional, tag = "1750")]
+    pub notify: ::core::option::Option<NotifySpec>,
+}
+/// Since 0.4.0. In UpdateCluster, absent = keep the current settings. secret: its name; empty = no alerts. after: nanoseconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NotifySpec {
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+    #[prost(enumeration = "NotifyFormat", tag = "2")]
+    pub format: i32,
+    #[prost(uint64, optional, tag = "3")]
+    pub after: ::core::option::Option<u64>,
+    #[prost(string, repeated, tag = "4")]
+    pub ignored: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Alerts {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub alerts: ::prost::alloc::vec::Vec<Alert>,
+    #[prost(uint64, tag = "3")]
+    pub rested_at: u64,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Alert {
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub object: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub is_fault: bool,
+    #[prost(string, tag = "5")]
+    pub problem: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub advice: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub is_measured: bool,
+    #[prost(uint64, tag = "8")]
+    pub began_at: u64,
+    #[prost(uint64, optional, tag = "9")]
+    pub ended_at: ::core::option::Option<u64>,
+    #[prost(bool, tag = "10")]
+    pub is_sent: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeSpec {
@@ -1859,6 +2401,33 @@ pub struct Dependency {
     #[prost(enumeration = "DependencyCondition", tag = "2")]
     pub condition: i32,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduledMin {
+    #[prost(string, tag = "1")]
+    pub cron: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub min: u32,
+}
+/// See `Autoscale` in types/src/spec/autoscale.rs. idle: nanoseconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Autoscale {
+    #[prost(uint32, tag = "1")]
+    pub min: u32,
+    #[prost(uint32, tag = "2")]
+    pub max: u32,
+    #[prost(uint32, optional, tag = "3")]
+    pub cpu: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "4")]
+    pub requests: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "5")]
+    pub active: ::core::option::Option<u32>,
+    #[prost(message, repeated, tag = "6")]
+    pub at: ::prost::alloc::vec::Vec<ScheduledMin>,
+    #[prost(string, tag = "7")]
+    pub time_zone: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "8")]
+    pub idle: ::core::option::Option<u64>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceSpec {
     #[prost(string, tag = "1")]
@@ -1872,6 +2441,8 @@ pub struct ServiceSpec {
     pub task: ::core::option::Option<TaskSpec>,
     #[prost(message, optional, tag = "4")]
     pub mode: ::core::option::Option<ServiceMode>,
+    #[prost(message, optional, tag = "1720")]
+    pub autoscale: ::core::option::Option<Autoscale>,
     #[prost(message, optional, tag = "5")]
     pub update: ::core::option::Option<UpdateConfig>,
     #[prost(message, optional, tag = "6")]
@@ -2229,6 +2800,24 @@ pub struct SlotFailure {
     #[prost(uint64, tag = "2")]
     pub at: u64,
 }
+/// See `UiSpec` in types/src/access/ui.rs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UiSpec {
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub tls: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub oidc_issuer: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub oidc_client_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub oidc_secret: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub oidc_groups_claim: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7")]
+    pub oidc_scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Revision {
     #[prost(uint64, tag = "1")]
@@ -2239,6 +2828,8 @@ pub struct Revision {
     pub replaced_at: u64,
     #[prost(bool, tag = "4")]
     pub was_up: bool,
+    #[prost(string, tag = "1600")]
+    pub author: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VirtualIp {
@@ -2246,6 +2837,17 @@ pub struct VirtualIp {
     pub network: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "3")]
     pub addresses: ::core::option::Option<Addresses>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Scaling {
+    #[prost(uint64, tag = "1")]
+    pub at: u64,
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Service {
@@ -2259,6 +2861,10 @@ pub struct Service {
     pub previous: ::core::option::Option<ServiceSpec>,
     #[prost(uint64, tag = "5")]
     pub spec_version: u64,
+    #[prost(uint32, tag = "1730")]
+    pub image_port: u32,
+    #[prost(message, repeated, tag = "1720")]
+    pub scalings: ::prost::alloc::vec::Vec<Scaling>,
     #[prost(message, repeated, tag = "6")]
     pub ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, repeated, tag = "7")]
@@ -2277,6 +2883,8 @@ pub struct Service {
     pub last_run: u64,
     #[prost(message, optional, tag = "600")]
     pub rebalance: ::core::option::Option<Rebalance>,
+    #[prost(string, tag = "1600")]
+    pub author: ::prost::alloc::string::String,
 }
 /// limit: maximum number of tasks that the cluster moves by itself. 0 = a user started this, without a limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2398,6 +3006,9 @@ pub struct Command {
     /// `body` is used.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub asked: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Absent: a command of the managers themselves, or one from below feature level 4.
+    #[prost(message, optional, tag = "1600")]
+    pub author: ::core::option::Option<Author>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpecWithId {
@@ -2438,6 +3049,151 @@ pub struct StackChange {
     pub payloads: ::prost::alloc::vec::Vec<NewPayload>,
     #[prost(message, repeated, tag = "4200")]
     pub volumes: ::prost::alloc::vec::Vec<VolumePolicy>,
+    /// From a `StackPlan`. The deploy is refused if the stack has changed since that plan. Empty: no check.
+    #[prost(string, tag = "1600")]
+    pub basis: ::prost::alloc::string::String,
+    /// Since 0.4.0. The leader rolls the stack back if the deploy fails.
+    #[prost(bool, tag = "1740")]
+    pub rolls_back_on_failure: bool,
+}
+/// to: number of a deploy; 0 = the one before the last. basis: as in `StackChange`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackRollback {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(string, tag = "3")]
+    pub basis: ::prost::alloc::string::String,
+}
+/// An entry of a stack's history.
+/// restores: the entry that a rollback has restored, or that a failure of a watched deploy restores.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Deploy {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    #[prost(uint64, tag = "4")]
+    pub started: u64,
+    #[prost(uint64, tag = "5")]
+    pub at: u64,
+    #[prost(string, tag = "6")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(enumeration = "deploy::Origin", tag = "7")]
+    pub origin: i32,
+    #[prost(uint64, tag = "8")]
+    pub restores: u64,
+    #[prost(enumeration = "deploy::State", tag = "9")]
+    pub state: i32,
+    #[prost(string, tag = "10")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "11")]
+    pub services: ::prost::alloc::vec::Vec<DeployedService>,
+    #[prost(message, repeated, tag = "12")]
+    pub networks: ::prost::alloc::vec::Vec<NetworkSpecWithId>,
+    #[prost(message, repeated, tag = "13")]
+    pub changes: ::prost::alloc::vec::Vec<AuditChange>,
+}
+/// Nested message and enum types in `Deploy`.
+pub mod deploy {
+    /// OTHER: changes that other commands had made before a deploy or rollback.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Origin {
+        Deploy = 0,
+        Rollback = 1,
+        Other = 2,
+    }
+    impl Origin {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Deploy => "ORIGIN_DEPLOY",
+                Self::Rollback => "ORIGIN_ROLLBACK",
+                Self::Other => "ORIGIN_OTHER",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ORIGIN_DEPLOY" => Some(Self::Deploy),
+                "ORIGIN_ROLLBACK" => Some(Self::Rollback),
+                "ORIGIN_OTHER" => Some(Self::Other),
+                _ => None,
+            }
+        }
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Unwatched = 0,
+        Watched = 1,
+        Succeeded = 2,
+        RolledBack = 3,
+        Failed = 4,
+        Replaced = 5,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unwatched => "STATE_UNWATCHED",
+                Self::Watched => "STATE_WATCHED",
+                Self::Succeeded => "STATE_SUCCEEDED",
+                Self::RolledBack => "STATE_ROLLED_BACK",
+                Self::Failed => "STATE_FAILED",
+                Self::Replaced => "STATE_REPLACED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STATE_UNWATCHED" => Some(Self::Unwatched),
+                "STATE_WATCHED" => Some(Self::Watched),
+                "STATE_SUCCEEDED" => Some(Self::Succeeded),
+                "STATE_ROLLED_BACK" => Some(Self::RolledBack),
+                "STATE_FAILED" => Some(Self::Failed),
+                "STATE_REPLACED" => Some(Self::Replaced),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeployedService {
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(string, tag = "2")]
+    pub auth: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Place {
@@ -2501,7 +3257,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -2678,6 +3434,17 @@ pub mod body {
         #[prost(string, tag = "1")]
         pub name: ::prost::alloc::string::String,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct EndDeploy {
+        #[prost(string, tag = "1")]
+        pub stack: ::prost::alloc::string::String,
+        #[prost(uint64, tag = "2")]
+        pub number: u64,
+        #[prost(uint64, tag = "3")]
+        pub index: u64,
+        #[prost(string, tag = "4")]
+        pub failure: ::prost::alloc::string::String,
+    }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct UpdatePayload {
         #[prost(bytes = "bytes", tag = "1")]
@@ -2759,6 +3526,10 @@ pub mod body {
         DeployStack(super::StackChange),
         #[prost(message, tag = "18")]
         RemoveStack(RemoveStack),
+        #[prost(message, tag = "1740")]
+        RollBackStack(super::StackRollback),
+        #[prost(message, tag = "1741")]
+        EndDeploy(EndDeploy),
         #[prost(message, tag = "19")]
         Reconcile(Reconcile),
         #[prost(message, tag = "20")]
@@ -2783,6 +3554,12 @@ pub mod body {
         Edge(super::EdgeChange),
         #[prost(message, tag = "4200")]
         Volume(super::VolumeChange),
+        #[prost(message, tag = "1750")]
+        SetAlerts(super::Alerts),
+        #[prost(message, tag = "1600")]
+        Access(super::AccessChange),
+        #[prost(message, tag = "1601")]
+        Note(super::Note),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2796,7 +3573,7 @@ pub struct TaskReport {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 70, 71, 600, 4200"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 70, 71, 1720, 600, 4200"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -2874,6 +3651,19 @@ pub mod change {
         pub version: u64,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Scale {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub service: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "2")]
+        pub version: u64,
+        #[prost(uint64, tag = "3")]
+        pub from: u64,
+        #[prost(uint64, tag = "4")]
+        pub to: u64,
+        #[prost(string, tag = "5")]
+        pub reason: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct SetRebalance {
         #[prost(bytes = "bytes", tag = "1")]
         pub service: ::prost::bytes::Bytes,
@@ -2918,6 +3708,8 @@ pub mod change {
         RollBack(RollBack),
         #[prost(message, tag = "71")]
         StartRun(StartRun),
+        #[prost(message, tag = "1720")]
+        Scale(Scale),
         #[prost(message, tag = "600")]
         SetRebalance(SetRebalance),
         #[prost(message, tag = "4200")]
@@ -3230,7 +4022,7 @@ pub struct Record {
     pub shared_spec: ::core::option::Option<u32>,
     #[prost(
         oneof = "record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1000, 1001, 60, 4200, 4201, 4202"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 1750, 1000, 1001, 60, 4200, 4201, 4202, 1600, 1601, 1602, 1603"
     )]
     pub record: ::core::option::Option<record::Record>,
 }
@@ -3258,6 +4050,10 @@ pub mod record {
         Cursor(super::Cursor),
         #[prost(message, tag = "11")]
         Level(super::SnapshotLevel),
+        #[prost(message, tag = "1740")]
+        Deploy(super::Deploy),
+        #[prost(message, tag = "1750")]
+        Alerts(super::Alerts),
         #[prost(message, tag = "1000")]
         Certificate(super::ManagedCertificate),
         #[prost(message, tag = "1001")]
@@ -3270,6 +4066,14 @@ pub mod record {
         VolumePolicy(super::VolumePolicy),
         #[prost(message, tag = "4202")]
         BackupTarget(super::BackupTarget),
+        #[prost(message, tag = "1600")]
+        Subject(super::Subject),
+        #[prost(message, tag = "1601")]
+        Token(super::Token),
+        #[prost(message, tag = "1602")]
+        Allowance(super::Allowance),
+        #[prost(message, tag = "1603")]
+        Audit(super::AuditEntry),
     }
 }
 /// The desired state of one node.
@@ -3423,6 +4227,8 @@ pub struct Endpoint {
     pub ingress: ::core::option::Option<Addresses>,
     #[prost(string, tag = "10")]
     pub hostname: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "1710")]
+    pub spec_version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Peer {
@@ -4183,6 +4989,41 @@ impl CloseReason {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum NotifyFormat {
+    Auto = 0,
+    Json = 1,
+    Slack = 2,
+    Discord = 3,
+    Ntfy = 4,
+}
+impl NotifyFormat {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Auto => "NOTIFY_FORMAT_AUTO",
+            Self::Json => "NOTIFY_FORMAT_JSON",
+            Self::Slack => "NOTIFY_FORMAT_SLACK",
+            Self::Discord => "NOTIFY_FORMAT_DISCORD",
+            Self::Ntfy => "NOTIFY_FORMAT_NTFY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NOTIFY_FORMAT_AUTO" => Some(Self::Auto),
+            "NOTIFY_FORMAT_JSON" => Some(Self::Json),
+            "NOTIFY_FORMAT_SLACK" => Some(Self::Slack),
+            "NOTIFY_FORMAT_DISCORD" => Some(Self::Discord),
+            "NOTIFY_FORMAT_NTFY" => Some(Self::Ntfy),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum PayloadKind {
     Secret = 0,
     Config = 1,
@@ -4583,7 +5424,7 @@ pub struct EnterOrder {
     pub container: ::prost::alloc::string::String,
     #[prost(
         oneof = "enter_order::What",
-        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1510, 501, 502, 1500, 1520, 1300, 1301, 1302"
+        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1510, 501, 502, 503, 1500, 1520, 1300, 1301, 1302"
     )]
     pub what: ::core::option::Option<enter_order::What>,
 }
@@ -4631,6 +5472,8 @@ pub mod enter_order {
         FindImage(super::ImageOrder),
         #[prost(message, tag = "502")]
         KeepImage(super::ImageOrder),
+        #[prost(message, tag = "503")]
+        ResolveImage(super::ResolveImageOrder),
         /// Since 0.4.0, and only from managers. `container` is not used.
         #[prost(message, tag = "1500")]
         ReceiveVolumes(super::ReceiveVolumesOrder),
@@ -4796,6 +5639,14 @@ pub struct ReadBlobOrder {
 pub struct ImageOrder {
     #[prost(string, tag = "1")]
     pub image: ::prost::alloc::string::String,
+}
+/// Asks the image's registry with this login, and returns the bytes of ResolvedImage. The node's own images do not count.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResolveImageOrder {
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub registry_auth: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeldImages {
@@ -5051,6 +5902,175 @@ impl EnterFailure {
         }
     }
 }
+/// At most one of service, stack and node is set; none = everything that the caller may see.
+/// Without a service or stack, processors and memory in `points` are those of the hosts.
+/// span_ms: how far to look back; 0 = an hour. Up to an hour, steps are 10 s long; up to 24 hours, 5 minutes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadRequest {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub span_ms: u64,
+}
+/// points: one for each step from `start` on. nodes, services: the latest values.
+/// missing: names of nodes that did not answer. partial: names of nodes whose samples begin after `start`.
+/// bucket_limits_ms: the upper ends of the buckets of response times; the last bucket has none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Load {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub step_ms: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub points: ::prost::alloc::vec::Vec<LoadPoint>,
+    #[prost(message, repeated, tag = "4")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeLoad>,
+    #[prost(message, repeated, tag = "5")]
+    pub services: ::prost::alloc::vec::Vec<ServiceLoad>,
+    #[prost(string, repeated, tag = "6")]
+    pub missing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7")]
+    pub partial: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, repeated, tag = "8")]
+    pub bucket_limits_ms: ::prost::alloc::vec::Vec<u32>,
+}
+/// is_known: a node has a sample for this step. cpus: processors in use. memory: bytes.
+/// requests, errors, buckets: counts of the edge within the step. Errors are answers with a status from 500 on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LoadPoint {
+    #[prost(bool, tag = "1")]
+    pub is_known: bool,
+    #[prost(float, tag = "2")]
+    pub cpus: f32,
+    #[prost(uint64, tag = "3")]
+    pub memory: u64,
+    #[prost(uint64, tag = "4")]
+    pub requests: u64,
+    #[prost(uint64, tag = "5")]
+    pub errors: u64,
+    #[prost(uint32, repeated, tag = "6")]
+    pub buckets: ::prost::alloc::vec::Vec<u32>,
+}
+/// disk_*: the file system of the data folder, in bytes, at most 10 s ago. disk_size 0 = unknown.
+/// disk_problem: why the size is unknown, or why the disk is full although it has room.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeLoad {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(float, tag = "2")]
+    pub cpus: f32,
+    #[prost(uint64, tag = "3")]
+    pub memory: u64,
+    #[prost(uint64, tag = "4")]
+    pub disk_size: u64,
+    #[prost(uint64, tag = "5")]
+    pub disk_free: u64,
+    #[prost(string, tag = "6")]
+    pub data_dir: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub disk_problem: ::prost::alloc::string::String,
+}
+/// point: the last step of 10 s. task_memory_max: the memory of the service's largest task.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceLoad {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub point: ::core::option::Option<LoadPoint>,
+    #[prost(uint64, tag = "3")]
+    pub task_memory_max: u64,
+}
+/// See `LoadQuestion` in types/src/load.rs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadQuestion {
+    #[prost(uint32, tag = "1")]
+    pub steps: u32,
+    #[prost(bool, tag = "2")]
+    pub is_long: bool,
+    #[prost(bool, tag = "3")]
+    pub is_of_host: bool,
+    #[prost(bool, tag = "4")]
+    pub is_of_all: bool,
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "6")]
+    pub has_tasks: bool,
+    #[prost(bool, tag = "1710")]
+    pub is_of_splits: bool,
+}
+/// points: newest first, and only as many as the node has. Steps without requests have no buckets.
+/// complete_steps: number of the latest steps from which the node has neither lost nor dropped samples.
+/// splits: absent if the question was another one, or the edge did not answer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeSamples {
+    #[prost(message, optional, tag = "1")]
+    pub load: ::core::option::Option<NodeLoad>,
+    #[prost(message, repeated, tag = "2")]
+    pub points: ::prost::alloc::vec::Vec<LoadPoint>,
+    #[prost(uint64, tag = "3")]
+    pub complete_steps: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub services: ::prost::alloc::vec::Vec<ServiceLoad>,
+    #[prost(message, repeated, tag = "5")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskLoad>,
+    #[prost(message, optional, tag = "1710")]
+    pub splits: ::core::option::Option<SplitSamples>,
+}
+/// Totals since each split began. A service has one entry for each port and edge process.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SplitSamples {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<split_samples::Entry>,
+}
+/// Nested message and enum types in `SplitSamples`.
+pub mod split_samples {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Attempts {
+        #[prost(uint64, tag = "1")]
+        pub requests: u64,
+        #[prost(uint64, tag = "2")]
+        pub errors: u64,
+        #[prost(uint64, tag = "3")]
+        pub unanswered: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Entry {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub service: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "2")]
+        pub spec_version: u64,
+        #[prost(message, optional, tag = "3")]
+        pub canaries: ::core::option::Option<Attempts>,
+        #[prost(message, optional, tag = "4")]
+        pub old: ::core::option::Option<Attempts>,
+    }
+}
+/// The last step of 10 s. cpus, memory: from the task's node. cpus absent = unknown. All other values are from the edges.
+/// requests: answers of the task. errors: those with a status from 500 on. unanswered: attempts without an answer.
+/// open: requests in flight at the end of the step.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TaskLoad {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(float, optional, tag = "3")]
+    pub cpus: ::core::option::Option<f32>,
+    #[prost(uint64, tag = "4")]
+    pub memory: u64,
+    #[prost(uint64, tag = "5")]
+    pub requests: u64,
+    #[prost(uint64, tag = "6")]
+    pub errors: u64,
+    #[prost(uint64, tag = "7")]
+    pub unanswered: u64,
+    #[prost(uint64, tag = "8")]
+    pub open: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRootCaRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5257,7 +6277,7 @@ pub mod up_message {
 pub struct DownMessage {
     #[prost(
         oneof = "down_message::Down",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 13, 1500, 1501"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 13, 1500, 1501, 1600"
     )]
     pub down: ::core::option::Option<down_message::Down>,
 }
@@ -5316,6 +6336,13 @@ pub mod down_message {
         #[prost(message, repeated, tag = "2")]
         pub leases: ::prost::alloc::vec::Vec<super::VolumeLease>,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct AskLoad {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub run: ::prost::bytes::Bytes,
+        #[prost(message, optional, tag = "2")]
+        pub question: ::core::option::Option<super::LoadQuestion>,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Down {
         #[prost(message, tag = "1")]
@@ -5344,6 +6371,8 @@ pub mod down_message {
         VolumesReported(VolumesReported),
         #[prost(message, tag = "1501")]
         Leases(Leases),
+        #[prost(message, tag = "1600")]
+        AskLoad(AskLoad),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5492,6 +6521,29 @@ pub struct ExaminedRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExaminedReply {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportLoadRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub run: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub samples: ::core::option::Option<NodeSamples>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportLoadReply {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WakeRequest {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WakeReply {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CollectLoadRequest {
+    #[prost(message, optional, tag = "1")]
+    pub question: ::core::option::Option<LoadQuestion>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
 /// The caller's certificate identifies the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetPlaceRequest {
@@ -5736,6 +6788,28 @@ pub mod propose_reply {
         NotLeader(NotLeader),
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainScalingRequest {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// The texts are part of an `Explanation`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScalingVerdict {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub summary: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub details: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub advice: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScalingVerdicts {
+    #[prost(message, repeated, tag = "1")]
+    pub verdicts: ::prost::alloc::vec::Vec<ScalingVerdict>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5890,6 +6964,11 @@ pub mod ca_client {
         pub fn retrying(self, rule: RetryRule) -> Self {
             Self(self.0.retrying(rule))
         }
+        /// Adds metadata to every call. It replaces earlier values of the same keys.
+        #[must_use]
+        pub fn with_metadata(self, metadata: tonic::metadata::MetadataMap) -> Self {
+            Self(self.0.with_metadata(metadata))
+        }
         pub fn get_root_ca(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRootCaRequest>,
@@ -6041,6 +7120,11 @@ pub mod dispatcher_client {
         pub fn retrying(self, rule: RetryRule) -> Self {
             Self(self.0.retrying(rule))
         }
+        /// Adds metadata to every call. It replaces earlier values of the same keys.
+        #[must_use]
+        pub fn with_metadata(self, metadata: tonic::metadata::MetadataMap) -> Self {
+            Self(self.0.with_metadata(metadata))
+        }
         pub fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::UpMessage>,
@@ -6117,6 +7201,33 @@ pub mod dispatcher_client {
                 request: tonic::Request<super::ExaminedRequest>,
             ) -> Reply<'static, super::ExaminedReply> {
                 caller.unary("/rswarm.v1.Dispatcher/Examined", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// A worker answers `ask_load`. Since 0.4.0.
+        pub fn report_load(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportLoadRequest>,
+        ) -> Reply<'static, super::ReportLoadReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ReportLoadRequest>,
+            ) -> Reply<'static, super::ReportLoadReply> {
+                caller.unary("/rswarm.v1.Dispatcher/ReportLoad", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Starts a task for each of these services that has scaled to zero. The edge of the calling node holds their requests.
+        /// Since 0.4.0.
+        pub fn wake(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WakeRequest>,
+        ) -> Reply<'static, super::WakeReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::WakeRequest>,
+            ) -> Reply<'static, super::WakeReply> {
+                caller.unary("/rswarm.v1.Dispatcher/Wake", request)
             }
             call(&self.0, request.into_request())
         }
@@ -6266,6 +7377,17 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::ExaminedRequest>,
         ) -> Result<tonic::Response<super::ExaminedReply>, tonic::Status>;
+        /// A worker answers `ask_load`. Since 0.4.0.
+        async fn report_load(
+            &self,
+            request: tonic::Request<super::ReportLoadRequest>,
+        ) -> Result<tonic::Response<super::ReportLoadReply>, tonic::Status>;
+        /// Starts a task for each of these services that has scaled to zero. The edge of the calling node holds their requests.
+        /// Since 0.4.0.
+        async fn wake(
+            &self,
+            request: tonic::Request<super::WakeRequest>,
+        ) -> Result<tonic::Response<super::WakeReply>, tonic::Status>;
         /// Attaches a standalone container of the calling node to attachable networks of the cluster, or detaches it.
         async fn set_place(
             &self,
@@ -6378,6 +7500,12 @@ pub mod dispatcher_server {
                 "/rswarm.v1.Dispatcher/Examined" => {
                     call.unary(|service, request| service.examined(request))
                 }
+                "/rswarm.v1.Dispatcher/ReportLoad" => {
+                    call.unary(|service, request| service.report_load(request))
+                }
+                "/rswarm.v1.Dispatcher/Wake" => {
+                    call.unary(|service, request| service.wake(request))
+                }
                 "/rswarm.v1.Dispatcher/SetPlace" => {
                     call.unary(|service, request| service.set_place(request))
                 }
@@ -6428,6 +7556,11 @@ pub mod managers_client {
         #[must_use]
         pub fn retrying(self, rule: RetryRule) -> Self {
             Self(self.0.retrying(rule))
+        }
+        /// Adds metadata to every call. It replaces earlier values of the same keys.
+        #[must_use]
+        pub fn with_metadata(self, metadata: tonic::metadata::MetadataMap) -> Self {
+            Self(self.0.with_metadata(metadata))
         }
         /// Carries one Raft message and its reply, in the internal format of the crate `raft`.
         pub fn raft(
@@ -6539,6 +7672,32 @@ pub mod managers_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Asks those of the nodes whose sessions are with the called manager for their samples. Since 0.4.0.
+        pub fn collect_load(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CollectLoadRequest>,
+        ) -> Reply<'static, tonic::Streaming<super::NodeSamples>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::CollectLoadRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::NodeSamples>> {
+                caller.server_streaming("/rswarm.v1.Managers/CollectLoad", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Asks the leader why services that scale automatically have their number of tasks. Since 0.4.0.
+        pub fn explain_scaling(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExplainScalingRequest>,
+        ) -> Reply<'static, super::ScalingVerdicts> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ExplainScalingRequest>,
+            ) -> Reply<'static, super::ScalingVerdicts> {
+                caller.unary("/rswarm.v1.Managers/ExplainScaling", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Asks whether the Raft member of a newly promoted manager is ready. The leader calls this during a promotion.
         pub fn ready(
             &mut self,
@@ -6628,6 +7787,21 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::ExamineRequest>,
         ) -> Result<tonic::Response<super::Examination>, tonic::Status>;
+        type CollectLoadStream: tokio_stream::Stream<
+                Item = Result<super::NodeSamples, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Asks those of the nodes whose sessions are with the called manager for their samples. Since 0.4.0.
+        async fn collect_load(
+            &self,
+            request: tonic::Request<super::CollectLoadRequest>,
+        ) -> Result<tonic::Response<Self::CollectLoadStream>, tonic::Status>;
+        /// Asks the leader why services that scale automatically have their number of tasks. Since 0.4.0.
+        async fn explain_scaling(
+            &self,
+            request: tonic::Request<super::ExplainScalingRequest>,
+        ) -> Result<tonic::Response<super::ScalingVerdicts>, tonic::Status>;
         /// Asks whether the Raft member of a newly promoted manager is ready. The leader calls this during a promotion.
         async fn ready(
             &self,
@@ -6712,6 +7886,14 @@ pub mod managers_server {
                 }
                 "/rswarm.v1.Managers/Examine" => {
                     call.unary(|service, request| service.examine(request))
+                }
+                "/rswarm.v1.Managers/CollectLoad" => {
+                    call.server_streaming(|service, request| {
+                        service.collect_load(request)
+                    })
+                }
+                "/rswarm.v1.Managers/ExplainScaling" => {
+                    call.unary(|service, request| service.explain_scaling(request))
                 }
                 "/rswarm.v1.Managers/Ready" => {
                     call.unary(|service, request| service.ready(request))
@@ -7488,12 +8670,15 @@ pub struct VolumeAnswer {
     pub volume: ::prost::alloc::string::String,
 }
 /// measures: ask the node for sizes and standalone containers.
+/// places_tasks: also run the scheduler on a copy of the state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainRequest {
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub measures: bool,
+    #[prost(bool, tag = "3")]
+    pub places_tasks: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DrainPlan {
@@ -7501,6 +8686,70 @@ pub struct DrainPlan {
     pub groups: ::prost::alloc::vec::Vec<DrainedVolumes>,
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub tasks: ::prost::alloc::vec::Vec<DrainedTask>,
+}
+/// to: name of the task's next node; empty = the preview ended before its turn.
+/// why: the reason why it waits, or stays on the drained node. empty_volumes: volumes that are empty on that node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainedTask {
+    #[prost(string, tag = "1")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(enumeration = "drained_task::Fate", tag = "3")]
+    pub fate: i32,
+    #[prost(string, tag = "4")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub why: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6")]
+    pub empty_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `DrainedTask`.
+pub mod drained_task {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Fate {
+        Moves = 0,
+        Stops = 1,
+        Waits = 2,
+        Stays = 3,
+    }
+    impl Fate {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Moves => "FATE_MOVES",
+                Self::Stops => "FATE_STOPS",
+                Self::Waits => "FATE_WAITS",
+                Self::Stays => "FATE_STAYS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FATE_MOVES" => Some(Self::Moves),
+                "FATE_STOPS" => Some(Self::Stops),
+                "FATE_WAITS" => Some(Self::Waits),
+                "FATE_STAYS" => Some(Self::Stays),
+                _ => None,
+            }
+        }
+    }
 }
 /// to: name of the node to which the volumes move.
 /// why: the reason why they are left behind, or cannot move.
@@ -7679,6 +8928,58 @@ pub struct DomainList {
     pub lagging: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
     pub new_authority: ::prost::alloc::string::String,
+}
+/// is_whole: forget all earlier rows. removed: ids of nodes, services, tasks, networks, secrets and configs.
+/// cluster, troubles, domains, caller: absent = unchanged. `cluster` has no keys or tokens. Services have no `revisions`.
+/// wall: the manager's time. no_leader: why the rows may be outdated; empty = the manager hears from a leader.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterRows {
+    #[prost(bool, tag = "1")]
+    pub is_whole: bool,
+    #[prost(uint64, tag = "2")]
+    pub wall: u64,
+    #[prost(message, optional, tag = "3")]
+    pub cluster: ::core::option::Option<Cluster>,
+    #[prost(message, repeated, tag = "4")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeRow>,
+    #[prost(message, repeated, tag = "5")]
+    pub services: ::prost::alloc::vec::Vec<ServiceView>,
+    #[prost(message, repeated, tag = "6")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskRow>,
+    #[prost(message, repeated, tag = "7")]
+    pub networks: ::prost::alloc::vec::Vec<Network>,
+    #[prost(message, repeated, tag = "8")]
+    pub payloads: ::prost::alloc::vec::Vec<Payload>,
+    #[prost(bytes = "bytes", repeated, tag = "9")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "10")]
+    pub troubles: ::core::option::Option<TroubleList>,
+    #[prost(message, optional, tag = "11")]
+    pub domains: ::core::option::Option<DomainList>,
+    #[prost(message, optional, tag = "12")]
+    pub caller: ::core::option::Option<CallerView>,
+    #[prost(string, tag = "13")]
+    pub no_leader: ::prost::alloc::string::String,
+}
+/// reserved_*: by all tasks on the node, in billionths of a processor and in bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeRow {
+    #[prost(message, optional, tag = "1")]
+    pub view: ::core::option::Option<NodeView>,
+    #[prost(uint64, tag = "2")]
+    pub reserved_cpus: u64,
+    #[prost(uint64, tag = "3")]
+    pub reserved_memory: u64,
+}
+/// task: without its spec. name: as in `service ps`. revision: of the service; 0 = unknown.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TaskRow {
+    #[prost(message, optional, tag = "1")]
+    pub task: ::core::option::Option<Task>,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
@@ -7886,7 +9187,7 @@ pub struct TaskList {
 }
 /// details: one line each.
 /// advice: what to do about it, one line each.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Explanation {
     #[prost(string, tag = "1")]
     pub task: ::prost::alloc::string::String,
@@ -7896,13 +9197,32 @@ pub struct Explanation {
     pub details: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub advice: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "1600")]
+    pub shortages: ::prost::alloc::vec::Vec<Shortage>,
 }
+/// A node with too little of something. resource: `memory` (bytes), `cpus` (billionths), or the name of a generic resource.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Shortage {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub total: u64,
+    #[prost(uint64, tag = "4")]
+    pub free: u64,
+    #[prost(uint64, tag = "5")]
+    pub needed: u64,
+}
+/// scaling: one for each selected service that scales automatically, with its name in `task`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExplanationList {
     #[prost(message, repeated, tag = "1")]
     pub explanations: ::prost::alloc::vec::Vec<Explanation>,
     #[prost(uint64, tag = "2")]
     pub tasks: u64,
+    #[prost(message, repeated, tag = "1720")]
+    pub scaling: ::prost::alloc::vec::Vec<Explanation>,
 }
 /// services: names or ids. Empty: all services.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8033,13 +9353,26 @@ pub struct Finding {
     pub advice: ::prost::alloc::string::String,
 }
 /// volumes: a summary of the managed volumes; empty = there are none.
+/// alerts: where alerts go; empty = they are turned off, or the caller may not see the whole cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TroubleList {
     #[prost(message, repeated, tag = "1")]
     pub troubles: ::prost::alloc::vec::Vec<Finding>,
     #[prost(string, tag = "1510")]
     pub volumes: ::prost::alloc::string::String,
+    #[prost(string, tag = "1750")]
+    pub alerts: ::prost::alloc::string::String,
 }
+/// manager: the name of the sender. format: never `auto`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NotifyTest {
+    #[prost(string, tag = "1")]
+    pub manager: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub format: ::prost::alloc::string::String,
+}
+/// basis: identifies the state of the stack; see `StackChange.basis`.
+/// restores: for a rollback, the number of the deploy.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackPlan {
     #[prost(message, repeated, tag = "1")]
@@ -8050,6 +9383,10 @@ pub struct StackPlan {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "1510")]
     pub volumes: ::prost::alloc::vec::Vec<PlannedVolume>,
+    #[prost(string, tag = "1600")]
+    pub basis: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "1740")]
+    pub restores: u64,
 }
 /// before: absent if the service is new.
 /// after: absent if the service will be removed.
@@ -8059,9 +9396,37 @@ pub struct PlannedService {
     pub before: ::core::option::Option<Service>,
     #[prost(message, optional, tag = "2")]
     pub after: ::core::option::Option<Service>,
+    #[prost(message, optional, tag = "1600")]
+    pub effects: ::core::option::Option<TaskEffects>,
+}
+/// Since 0.4.0. Numbers of tasks. Each slot is in one of `started`, `replaced`, `stopped`, `kept` and `outdated`.
+/// outdated: the update does not reach them. waiting: slots of any kind that no node can run, and `why`.
+/// is_estimate: the preview ended early, so more tasks may wait.
+/// empty_volumes: volumes that are empty for new tasks, although old tasks have written to them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskEffects {
+    #[prost(uint64, tag = "1")]
+    pub started: u64,
+    #[prost(uint64, tag = "2")]
+    pub replaced: u64,
+    #[prost(uint64, tag = "3")]
+    pub stopped: u64,
+    #[prost(uint64, tag = "4")]
+    pub kept: u64,
+    #[prost(uint64, tag = "5")]
+    pub waiting: u64,
+    #[prost(string, tag = "6")]
+    pub why: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7")]
+    pub empty_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "8")]
+    pub outdated: u64,
+    #[prost(bool, tag = "9")]
+    pub is_estimate: bool,
 }
 /// version: a service with a higher version was changed again after this deploy; 0 = unknown.
 /// unprotected: volumes that no service has mounted before, and that have no backup.
+/// restores: for a rollback, the number of the deploy; 0 = unknown.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackAnswer {
     #[prost(message, repeated, tag = "1")]
@@ -8072,6 +9437,17 @@ pub struct StackAnswer {
     pub version: u64,
     #[prost(string, repeated, tag = "1510")]
     pub unprotected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "1740")]
+    pub restores: u64,
+}
+/// deploys: oldest first, without networks and logins. Their specs have only names and images.
+/// previous: the deploy that a rollback without a number restores; 0 = none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackHistory {
+    #[prost(message, repeated, tag = "1")]
+    pub deploys: ::prost::alloc::vec::Vec<Deploy>,
+    #[prost(uint64, tag = "2")]
+    pub previous: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {
@@ -9043,6 +10419,11 @@ pub mod control_api_client {
         pub fn retrying(self, rule: RetryRule) -> Self {
             Self(self.0.retrying(rule))
         }
+        /// Adds metadata to every call. It replaces earlier values of the same keys.
+        #[must_use]
+        pub fn with_metadata(self, metadata: tonic::metadata::MetadataMap) -> Self {
+            Self(self.0.with_metadata(metadata))
+        }
         pub fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
@@ -9125,6 +10506,19 @@ pub mod control_api_client {
                 request: tonic::Request<super::ChangeRootRequest>,
             ) -> Reply<'static, super::Empty> {
                 caller.unary("/rswarm.v1.ControlApi/ChangeRoot", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Since 0.4.0. The manager that answers sends a test message to the webhook for alerts.
+        pub fn test_notify(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, super::NotifyTest> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::NotifyTest> {
+                caller.unary("/rswarm.v1.ControlApi/TestNotify", request)
             }
             call(&self.0, request.into_request())
         }
@@ -9561,6 +10955,45 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.4.0. Returns the last deploys of a stack.
+        pub fn get_stack_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Ref>,
+        ) -> Reply<'static, super::StackHistory> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::StackHistory> {
+                caller.unary("/rswarm.v1.ControlApi/GetStackHistory", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Since 0.4.0. Restores the services of an earlier deploy.
+        pub fn roll_back_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StackRollback>,
+        ) -> Reply<'static, super::StackAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackRollback>,
+            ) -> Reply<'static, super::StackAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/RollBackStack", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Since 0.4.0. Returns what RollBackStack would change, or why it would fail.
+        pub fn plan_stack_rollback(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StackRollback>,
+        ) -> Reply<'static, super::StackPlan> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackRollback>,
+            ) -> Reply<'static, super::StackPlan> {
+                caller.unary("/rswarm.v1.ControlApi/PlanStackRollback", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Since 0.4.0. Asks the nodes for their volumes, and returns them together with the records of managed volumes.
         pub fn list_cluster_volumes(
             &mut self,
@@ -9678,6 +11111,132 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// The following calls are since 0.4.0.
+        /// Sends everything that the caller may see, and then the changed rows, at most four times a second.
+        pub fn watch_cluster(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, tonic::Streaming<super::ClusterRows>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, tonic::Streaming<super::ClusterRows>> {
+                caller.server_streaming("/rswarm.v1.ControlApi/WatchCluster", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Asks the nodes for their samples, and adds them.
+        pub fn get_load(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LoadRequest>,
+        ) -> Reply<'static, super::Load> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LoadRequest>,
+            ) -> Reply<'static, super::Load> {
+                caller.unary("/rswarm.v1.ControlApi/GetLoad", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Returns what UpdateService would change, or why it would fail.
+        pub fn plan_service(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
+        ) -> Reply<'static, super::PlannedService> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpdateServiceRequest>,
+            ) -> Reply<'static, super::PlannedService> {
+                caller.unary("/rswarm.v1.ControlApi/PlanService", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn get_caller(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, super::CallerView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::CallerView> {
+                caller.unary("/rswarm.v1.ControlApi/GetCaller", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Admins get everything. Other callers get the allowances of their stacks.
+        pub fn list_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, super::AccessList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::AccessList> {
+                caller.unary("/rswarm.v1.ControlApi/ListAccess", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn change_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeAccessRequest>,
+        ) -> Reply<'static, super::AccessAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ChangeAccessRequest>,
+            ) -> Reply<'static, super::AccessAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/ChangeAccess", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn get_sign_in_options(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, super::SignInOptions> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::SignInOptions> {
+                caller.unary("/rswarm.v1.ControlApi/GetSignInOptions", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn sign_in(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SignInRequest>,
+        ) -> Reply<'static, super::CallerView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::SignInRequest>,
+            ) -> Reply<'static, super::CallerView> {
+                caller.unary("/rswarm.v1.ControlApi/SignIn", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Ends the session whose token the call carries.
+        pub fn sign_out(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/SignOut", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn read_audit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AuditRequest>,
+        ) -> Reply<'static, tonic::Streaming<super::AuditBatch>> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::AuditRequest>,
+            ) -> Reply<'static, tonic::Streaming<super::AuditBatch>> {
+                caller.server_streaming("/rswarm.v1.ControlApi/ReadAudit", request)
+            }
+            call(&self.0, request.into_request())
+        }
     }
 }
 pub mod control_api_server {
@@ -9718,6 +11277,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::ChangeRootRequest>,
         ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Since 0.4.0. The manager that answers sends a test message to the webhook for alerts.
+        async fn test_notify(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<super::NotifyTest>, tonic::Status>;
         async fn list_nodes(
             &self,
             request: tonic::Request<super::Empty>,
@@ -9893,6 +11457,21 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::StackChange>,
         ) -> Result<tonic::Response<super::StackPlan>, tonic::Status>;
+        /// Since 0.4.0. Returns the last deploys of a stack.
+        async fn get_stack_history(
+            &self,
+            request: tonic::Request<super::Ref>,
+        ) -> Result<tonic::Response<super::StackHistory>, tonic::Status>;
+        /// Since 0.4.0. Restores the services of an earlier deploy.
+        async fn roll_back_stack(
+            &self,
+            request: tonic::Request<super::StackRollback>,
+        ) -> Result<tonic::Response<super::StackAnswer>, tonic::Status>;
+        /// Since 0.4.0. Returns what RollBackStack would change, or why it would fail.
+        async fn plan_stack_rollback(
+            &self,
+            request: tonic::Request<super::StackRollback>,
+        ) -> Result<tonic::Response<super::StackPlan>, tonic::Status>;
         /// Since 0.4.0. Asks the nodes for their volumes, and returns them together with the records of managed volumes.
         async fn list_cluster_volumes(
             &self,
@@ -9943,6 +11522,62 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::LogsRequest>,
         ) -> Result<tonic::Response<Self::EdgeLogsStream>, tonic::Status>;
+        type WatchClusterStream: tokio_stream::Stream<
+                Item = Result<super::ClusterRows, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// The following calls are since 0.4.0.
+        /// Sends everything that the caller may see, and then the changed rows, at most four times a second.
+        async fn watch_cluster(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<Self::WatchClusterStream>, tonic::Status>;
+        /// Asks the nodes for their samples, and adds them.
+        async fn get_load(
+            &self,
+            request: tonic::Request<super::LoadRequest>,
+        ) -> Result<tonic::Response<super::Load>, tonic::Status>;
+        /// Returns what UpdateService would change, or why it would fail.
+        async fn plan_service(
+            &self,
+            request: tonic::Request<super::UpdateServiceRequest>,
+        ) -> Result<tonic::Response<super::PlannedService>, tonic::Status>;
+        async fn get_caller(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<super::CallerView>, tonic::Status>;
+        /// Admins get everything. Other callers get the allowances of their stacks.
+        async fn list_access(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<super::AccessList>, tonic::Status>;
+        async fn change_access(
+            &self,
+            request: tonic::Request<super::ChangeAccessRequest>,
+        ) -> Result<tonic::Response<super::AccessAnswer>, tonic::Status>;
+        async fn get_sign_in_options(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<super::SignInOptions>, tonic::Status>;
+        async fn sign_in(
+            &self,
+            request: tonic::Request<super::SignInRequest>,
+        ) -> Result<tonic::Response<super::CallerView>, tonic::Status>;
+        /// Ends the session whose token the call carries.
+        async fn sign_out(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        type ReadAuditStream: tokio_stream::Stream<
+                Item = Result<super::AuditBatch, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        async fn read_audit(
+            &self,
+            request: tonic::Request<super::AuditRequest>,
+        ) -> Result<tonic::Response<Self::ReadAuditStream>, tonic::Status>;
     }
     /// Serves an implementation of [`ControlApi`].
     pub struct ControlApiServer<T> {
@@ -10014,6 +11649,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/ChangeRoot" => {
                     call.unary(|service, request| service.change_root(request))
+                }
+                "/rswarm.v1.ControlApi/TestNotify" => {
+                    call.unary(|service, request| service.test_notify(request))
                 }
                 "/rswarm.v1.ControlApi/ListNodes" => {
                     call.unary(|service, request| service.list_nodes(request))
@@ -10122,6 +11760,15 @@ pub mod control_api_server {
                 "/rswarm.v1.ControlApi/PlanStack" => {
                     call.unary(|service, request| service.plan_stack(request))
                 }
+                "/rswarm.v1.ControlApi/GetStackHistory" => {
+                    call.unary(|service, request| service.get_stack_history(request))
+                }
+                "/rswarm.v1.ControlApi/RollBackStack" => {
+                    call.unary(|service, request| service.roll_back_stack(request))
+                }
+                "/rswarm.v1.ControlApi/PlanStackRollback" => {
+                    call.unary(|service, request| service.plan_stack_rollback(request))
+                }
                 "/rswarm.v1.ControlApi/ListClusterVolumes" => {
                     call.unary(|service, request| service.list_cluster_volumes(request))
                 }
@@ -10148,6 +11795,38 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/EdgeLogs" => {
                     call.server_streaming(|service, request| service.edge_logs(request))
+                }
+                "/rswarm.v1.ControlApi/WatchCluster" => {
+                    call.server_streaming(|service, request| {
+                        service.watch_cluster(request)
+                    })
+                }
+                "/rswarm.v1.ControlApi/GetLoad" => {
+                    call.unary(|service, request| service.get_load(request))
+                }
+                "/rswarm.v1.ControlApi/PlanService" => {
+                    call.unary(|service, request| service.plan_service(request))
+                }
+                "/rswarm.v1.ControlApi/GetCaller" => {
+                    call.unary(|service, request| service.get_caller(request))
+                }
+                "/rswarm.v1.ControlApi/ListAccess" => {
+                    call.unary(|service, request| service.list_access(request))
+                }
+                "/rswarm.v1.ControlApi/ChangeAccess" => {
+                    call.unary(|service, request| service.change_access(request))
+                }
+                "/rswarm.v1.ControlApi/GetSignInOptions" => {
+                    call.unary(|service, request| service.get_sign_in_options(request))
+                }
+                "/rswarm.v1.ControlApi/SignIn" => {
+                    call.unary(|service, request| service.sign_in(request))
+                }
+                "/rswarm.v1.ControlApi/SignOut" => {
+                    call.unary(|service, request| service.sign_out(request))
+                }
+                "/rswarm.v1.ControlApi/ReadAudit" => {
+                    call.server_streaming(|service, request| service.read_audit(request))
                 }
                 _ => call.unknown(),
             }
@@ -10178,6 +11857,11 @@ pub mod node_api_client {
         #[must_use]
         pub fn retrying(self, rule: RetryRule) -> Self {
             Self(self.0.retrying(rule))
+        }
+        /// Adds metadata to every call. It replaces earlier values of the same keys.
+        #[must_use]
+        pub fn with_metadata(self, metadata: tonic::metadata::MetadataMap) -> Self {
+            Self(self.0.with_metadata(metadata))
         }
         pub fn info(
             &mut self,
@@ -11449,18 +13133,26 @@ pub mod node_api_server {
         }
     }
 }
+crate::grpc::coded!(AccessAnswer);
+crate::grpc::coded!(AccessList);
 crate::grpc::coded!(ApplyAutolockReply);
 crate::grpc::coded!(ApplyAutolockRequest);
+crate::grpc::coded!(AuditBatch);
+crate::grpc::coded!(AuditRequest);
 crate::grpc::coded!(BackupPart);
 crate::grpc::coded!(BackupTargetList);
 crate::grpc::coded!(BlobPart);
 crate::grpc::coded!(BuildCacheList);
 crate::grpc::coded!(BuildInput);
 crate::grpc::coded!(BuildOutput);
+crate::grpc::coded!(CallerView);
 crate::grpc::coded!(CertificateStatusRequest);
+crate::grpc::coded!(ChangeAccessRequest);
 crate::grpc::coded!(ChangeRootRequest);
 crate::grpc::coded!(ChangeVolumeRequest);
 crate::grpc::coded!(Cluster);
+crate::grpc::coded!(ClusterRows);
+crate::grpc::coded!(CollectLoadRequest);
 crate::grpc::coded!(CommitRequest);
 crate::grpc::coded!(ConnectNetworkRequest);
 crate::grpc::coded!(ContainerDetails);
@@ -11482,6 +13174,7 @@ crate::grpc::coded!(Examination);
 crate::grpc::coded!(ExamineRequest);
 crate::grpc::coded!(ExaminedReply);
 crate::grpc::coded!(ExaminedRequest);
+crate::grpc::coded!(ExplainScalingRequest);
 crate::grpc::coded!(ExplanationList);
 crate::grpc::coded!(FetchBlobRequest);
 crate::grpc::coded!(FoundImage);
@@ -11507,7 +13200,9 @@ crate::grpc::coded!(LeaveRequest);
 crate::grpc::coded!(ListBackupsRequest);
 crate::grpc::coded!(ListClusterVolumesRequest);
 crate::grpc::coded!(ListTasksRequest);
+crate::grpc::coded!(Load);
 crate::grpc::coded!(LoadImageReply);
+crate::grpc::coded!(LoadRequest);
 crate::grpc::coded!(LocalNetwork);
 crate::grpc::coded!(LocalNetworkList);
 crate::grpc::coded!(LoginReply);
@@ -11524,11 +13219,14 @@ crate::grpc::coded!(NewestImageReply);
 crate::grpc::coded!(NewestImageRequest);
 crate::grpc::coded!(NodeInfo);
 crate::grpc::coded!(NodeList);
+crate::grpc::coded!(NodeSamples);
 crate::grpc::coded!(NodeView);
+crate::grpc::coded!(NotifyTest);
 crate::grpc::coded!(PathChanges);
 crate::grpc::coded!(Payload);
 crate::grpc::coded!(PayloadList);
 crate::grpc::coded!(PayloadRef);
+crate::grpc::coded!(PlannedService);
 crate::grpc::coded!(ProposeReply);
 crate::grpc::coded!(ProposeRequest);
 crate::grpc::coded!(PruneBuildCacheRequest);
@@ -11553,6 +13251,8 @@ crate::grpc::coded!(RemoveLinkRequest);
 crate::grpc::coded!(RemoveNodeRequest);
 crate::grpc::coded!(RemoveVolumeRequest);
 crate::grpc::coded!(RenameContainerRequest);
+crate::grpc::coded!(ReportLoadReply);
+crate::grpc::coded!(ReportLoadRequest);
 crate::grpc::coded!(RepositoryAccess);
 crate::grpc::coded!(RepositoryAccessRequest);
 crate::grpc::coded!(ResolveImageRequest);
@@ -11564,6 +13264,7 @@ crate::grpc::coded!(RotateTokensRequest);
 crate::grpc::coded!(RunContainerRequest);
 crate::grpc::coded!(RunProgress);
 crate::grpc::coded!(SaveImagesRequest);
+crate::grpc::coded!(ScalingVerdicts);
 crate::grpc::coded!(SearchReply);
 crate::grpc::coded!(SearchRequest);
 crate::grpc::coded!(ServiceAnswer);
@@ -11573,9 +13274,13 @@ crate::grpc::coded!(ServiceView);
 crate::grpc::coded!(SetBackupTargetRequest);
 crate::grpc::coded!(SetPlaceReply);
 crate::grpc::coded!(SetPlaceRequest);
+crate::grpc::coded!(SignInOptions);
+crate::grpc::coded!(SignInRequest);
 crate::grpc::coded!(StackAnswer);
 crate::grpc::coded!(StackChange);
+crate::grpc::coded!(StackHistory);
 crate::grpc::coded!(StackPlan);
+crate::grpc::coded!(StackRollback);
 crate::grpc::coded!(StartContainerRequest);
 crate::grpc::coded!(StopContainerRequest);
 crate::grpc::coded!(StoredBackupList);
@@ -11600,3 +13305,5 @@ crate::grpc::coded!(VolumeNames);
 crate::grpc::coded!(VolumeView);
 crate::grpc::coded!(VolumeViewList);
 crate::grpc::coded!(WaitContainerRequest);
+crate::grpc::coded!(WakeReply);
+crate::grpc::coded!(WakeRequest);
