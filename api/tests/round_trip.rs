@@ -145,6 +145,7 @@ fn full_spec() -> ServiceSpec {
         mode: ServiceMode::Replicated { replicas: 4 },
         update: Some(UpdateConfig { parallelism: 0, order: UpdateOrder::StartFirst, ..UpdateConfig::default() }),
         rollback: Some(UpdateConfig::default()),
+        canary: rswarm_types::parse::parse_canary("tasks=all,traffic=0%,for=1m,header=a:b,cookie=c:d").unwrap(),
         endpoint: EndpointSpec {
             mode: EndpointMode::DnsRr,
             balance: Balance { by_client: true, prefers_local: false },
@@ -371,6 +372,7 @@ fn commands_survive() {
         Body::AdoptRoot { tokens: JoinTokens { worker: "w".into(), manager: "m".into() } },
         Body::CreateNetwork { id: NetworkId(1), spec: network() },
         Body::CreateService { id: ServiceId(1), spec: Arc::clone(&spec), auth: auth.clone() },
+        Body::PromoteService { id: ServiceId(1), spec_version: 9 },
         Body::UpdateService {
             id: ServiceId(1),
             version: 9,
@@ -429,7 +431,12 @@ fn commands_survive() {
             Change::SetUpdateStatus {
                 service: ServiceId(1),
                 version: 2,
-                status: UpdateStatus { state: UpdateState::RollbackPaused, ..Default::default() },
+                status: UpdateStatus {
+                    state: UpdateState::RollbackPaused,
+                    trial: Some(rswarm_types::service::Trial { is_promoted: true, ..Default::default() }),
+                    rejected: vec![3],
+                    ..Default::default()
+                },
             },
             Change::SetRebalance {
                 service: ServiceId(1),

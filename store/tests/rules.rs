@@ -239,6 +239,8 @@ fn creates_updates_rollbacks_and_deploys_have_the_same_limits() {
     let config = UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() };
     let body = update(&cell, Some(web(|spec| spec.update = Some(config))));
     denied(&mut cell, body, "can return to revision 1");
+    let body = update(&cell, Some(web(|spec| spec.canary = Some(Default::default()))));
+    denied(&mut cell, body, "a failed canary can return to revision 1");
     allow(&mut cell, "bind", "/");
     let body = update(&cell, None);
     passes(&mut cell, body);

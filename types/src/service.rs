@@ -77,6 +77,8 @@ pub struct Trial {
     pub since: TimestampMs,
     /// Cluster time at which the leader last stored the numbers of requests.
     pub counted_at: TimestampMs,
+    /// Attempts that got no answer while the canaries were starting, which are no errors. `None` = still starting.
+    pub unanswered_at_start: Option<u64>,
     pub canaries: Tally,
     pub old: Tally,
 }
@@ -221,6 +223,11 @@ impl Service {
     /// Returns the settings of the canaries, until they are promoted or rolled back.
     pub fn canary(&self) -> Option<&Canary> {
         self.trial().map(|(canary, _)| canary)
+    }
+
+    /// Returns whether tasks of this version are canaries that were not promoted.
+    pub fn has_rejected(&self, spec_version: u64) -> bool {
+        self.update.as_ref().is_some_and(|status| status.rejected.contains(&spec_version))
     }
 
     /// Returns how the edge divides the requests. `None`: it treats all tasks alike.

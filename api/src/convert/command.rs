@@ -143,6 +143,9 @@ impl Wire for Body {
                     revision: *revision,
                 })
             }
+            Self::PromoteService { id, spec_version } => {
+                Pb::PromoteService(m::PromoteService { id: id.to_pb(), spec_version: *spec_version })
+            }
             Self::RemoveService { id } => Pb::RemoveService(m::RemoveService { id: id.to_pb() }),
             Self::DeployStack(change) => Pb::DeployStack(change.to_pb()),
             Self::RemoveStack { name } => Pb::RemoveStack(m::RemoveStack { name: name.clone() }),
@@ -248,6 +251,7 @@ impl Wire for Body {
                 rollback: m.rollback,
                 revision: m.revision,
             },
+            Pb::PromoteService(m) => Self::PromoteService { id: Wire::from_pb(m.id)?, spec_version: m.spec_version },
             Pb::RemoveService(m) => Self::RemoveService { id: Wire::from_pb(m.id)? },
             Pb::DeployStack(m) => Self::DeployStack(Wire::from_pb(m)?),
             Pb::RemoveStack(m) => Self::RemoveStack { name: m.name },

@@ -8,7 +8,7 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Service, SlotFailure, UpdateState, UpdateStatus, VirtualIp,
+    Rebalance, RegistryAuth, Revision, Service, SlotFailure, Tally, Trial, UpdateState, UpdateStatus, VirtualIp,
 };
 use rswarm_types::task::{Attachment, EndpointState, Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -75,8 +75,10 @@ impl Wire for LocalNetwork {
 }
 
 wire_struct!(SlotFailure => pb::SlotFailure { at; slot });
+wire_struct!(Tally => pb::Tally { requests, errors });
+wire_struct!(Trial => pb::Trial { is_promoted, since, counted_at, unanswered_at_start; canaries, old });
 wire_struct!(UpdateStatus => pb::UpdateStatus {
-    state, message, started, last_slot, started_at, completed_at, failures
+    state, message, started, last_slot, started_at, completed_at, failures, trial, rejected
 });
 wire_struct!(Rebalance => pb::Rebalance { started, limit, moved, is_over, message });
 wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spec });

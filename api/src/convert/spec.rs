@@ -70,8 +70,40 @@ wire_struct!(Dependency => pb::Dependency { service, condition });
 wire_enum!(Overlap { Wait = 0, Replace = 1 });
 wire_struct!(Schedule => pb::Schedule { cron, time_zone, overlap });
 wire_struct!(ServiceSpec => pb::ServiceSpec {
-    name, labels, update, rollback, depends_on, schedule, is_stateful, as_given, shows_uname; task, mode, endpoint
+    name, labels, update, rollback, canary, depends_on, schedule, is_stateful, as_given, shows_uname; task, mode, endpoint
 });
+
+impl Wire for Canary {
+    type Pb = pb::Canary;
+
+    fn to_pb(&self) -> pb::Canary {
+        let Self { tasks, traffic_percent, duration, max_errors, header, cookie } = self;
+        let selector = |(name, value)| pb::canary::Selector { name, value };
+        pb::Canary {
+            tasks: match tasks {
+                CanaryTasks::Count(count) => *count,
+                CanaryTasks::All => 0,
+            },
+            traffic_percent: traffic_percent.to_pb(),
+            duration: duration.to_pb(),
+            max_errors: max_errors.to_pb(),
+            header: header.clone().map(selector),
+            cookie: cookie.clone().map(selector),
+        }
+    }
+
+    fn from_pb(pb: pb::Canary) -> Result<Self, WireError> {
+        let pair = |selector: pb::canary::Selector| (selector.name, selector.value);
+        Ok(Self {
+            tasks: if pb.tasks == 0 { CanaryTasks::All } else { CanaryTasks::Count(pb.tasks) },
+            traffic_percent: Wire::from_pb(pb.traffic_percent)?,
+            duration: Wire::from_pb(pb.duration)?,
+            max_errors: Wire::from_pb(pb.max_errors)?,
+            header: pb.header.map(pair),
+            cookie: pb.cookie.map(pair),
+        })
+    }
+}
 
 /// The default value is omitted from the message.
 impl Wire for Balance {

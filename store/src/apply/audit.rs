@@ -95,6 +95,7 @@ impl<'a> Compared<'a> {
                 }
                 entry
             }
+            Body::PromoteService { id, .. } => self.service("service.promote", *id)?,
             Body::RemoveService { id } => self.service("service.remove", *id)?,
             Body::DeployStack(stack) => self.stack("stack.deploy", &stack.name, outcomes),
             Body::RemoveStack { name } => self.stack("stack.remove", name, outcomes),

@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod canary;
 mod cluster;
 mod container_networks;
 mod edge;
@@ -235,6 +236,7 @@ impl Draft {
                 let wanted = if *rollback { Wanted::Former(*revision) } else { Wanted::Spec(spec) };
                 self.update_service(*id, *version, wanted, auth.as_ref())
             }
+            Body::PromoteService { id, spec_version } => self.promote_service(*id, *spec_version),
             Body::RemoveService { id } => self.remove_service(*id).map(|()| Answer::Done),
             Body::DeployStack(stack) => self.deploy_stack(stack),
             Body::RemoveStack { name } => self.remove_stack(name),

@@ -15,7 +15,9 @@ use super::service::makes_same_tasks;
 pub(super) fn former(service: &Service, number: u64) -> Result<Arc<ServiceSpec>, Refusal> {
     let name = &service.spec.name;
     if number == 0 {
-        return service.previous.clone().ok_or_else(|| {
+        // While canaries run, the last change may be a scaling, or may have replaced other canaries.
+        let before_canaries = service.canary().and_then(|_| last_good(service));
+        return before_canaries.or_else(|| service.previous.clone()).ok_or_else(|| {
             Refusal::Conflict(format!("service \"{name}\" does not have a previous spec to roll back to"))
         });
     }
@@ -29,6 +31,13 @@ pub(super) fn former(service: &Service, number: u64) -> Result<Arc<ServiceSpec>,
     };
     let present = service.revision.max(1);
     Err(Refusal::Conflict(format!("service \"{name}\" is at revision {present}, and has no revision {number}: {kept}")))
+}
+
+/// Returns the last spec with other tasks that was fully running, or else the last one with other tasks.
+fn last_good(service: &Service) -> Option<Arc<ServiceSpec>> {
+    let others = || service.revisions.iter().rev().filter(|r| !makes_same_tasks(&r.spec, &service.spec));
+    let former = others().find(|revision| revision.was_up).or_else(|| others().next());
+    former.map(|revision| Arc::clone(&revision.spec))
 }
 
 impl Draft {
@@ -61,7 +70,9 @@ impl Draft {
         if spec.mode.is_job() {
             return;
         }
-        let is_alike = |task: &&Arc<Task>| task.is_live() && makes_same_tasks(&task.spec, spec);
+        let is_alike = |task: &&Arc<Task>| {
+            task.is_live() && !service.has_rejected(task.spec_version) && makes_same_tasks(&task.spec, spec)
+        };
         let alike: Vec<Arc<Task>> = self.state.tasks_of_service(service.id).filter(is_alike).cloned().collect();
         for task in alike {
             let mut task = task.as_ref().clone();
@@ -75,10 +86,7 @@ impl Draft {
         let Ok(service) = self.service(id) else { return };
         let status = service.update.as_ref().filter(|status| status.state == UpdateState::Updating);
         let Some(status) = status.filter(|_| service.meta.version == version) else { return };
-        let others = || service.revisions.iter().rev().filter(|r| !makes_same_tasks(&r.spec, &service.spec));
-        let former = others().find(|revision| revision.was_up).or_else(|| others().next());
-        let former = former.map(|revision| Arc::clone(&revision.spec));
-        let outcome = match former {
+        let outcome = match last_good(&service) {
             Some(spec) => self.change_service(id, &spec, None, Some(&format!("{ROLLED_BACK} {reason}"))),
             None => Err(Refusal::Conflict("no former spec is known".into())),
         };

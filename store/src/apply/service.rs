@@ -172,6 +172,7 @@ impl Draft {
         service.ports = self.published_ports(id, &spec, &service.ports)?;
         service.vips = self.virtual_ips(&spec, &service.vips)?;
         if !makes_same_tasks(&service.spec, &spec) {
+            let rejected = self.rejected_versions(&service);
             if self.state.level() >= 2 {
                 self.remember_revision(&mut service);
                 self.keep_alike_tasks(&service, &spec);
@@ -183,7 +184,10 @@ impl Draft {
             service.last_run = if spec.schedule.is_some() && is_forced { self.wall } else { TimestampMs(0) };
             let has_tasks = self.state.tasks_of_service(id).any(|task| task.is_live());
             // Jobs have no rolling update: the new version starts a new run.
-            service.update = (has_tasks && !spec.mode.is_job()).then(|| self.started_update(rollback));
+            service.update = (has_tasks && !spec.mode.is_job()).then(|| self.started_update(rollback, rejected));
+            service.update.iter_mut().for_each(|status| self.begin_trial(id, &spec, status));
+        } else if service.canary().is_some() && spec.canary.is_none() {
+            service.update.iter_mut().for_each(UpdateStatus::promote);
         }
         service.previous = Some(std::mem::replace(&mut service.spec, spec));
         self.touch(&mut service.meta);
@@ -201,7 +205,7 @@ impl Draft {
         }
     }
 
-    fn started_update(&self, rollback: Option<&str>) -> UpdateStatus {
+    fn started_update(&self, rollback: Option<&str>, rejected: Vec<u64>) -> UpdateStatus {
         let (state, message) = match rollback {
             Some(reason) => (UpdateState::RollbackStarted, reason),
             None => (UpdateState::Updating, "update in progress"),
@@ -214,6 +218,8 @@ impl Draft {
             started_at: self.wall,
             completed_at: TimestampMs(0),
             failures: Vec::new(),
+            trial: None,
+            rejected,
         }
     }
 

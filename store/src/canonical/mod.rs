@@ -20,9 +20,7 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec, Version};
-use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Service, SlotFailure, UpdateState, UpdateStatus, VirtualIp,
-};
+use rswarm_types::service::{Rebalance, RegistryAuth, Revision, Service, SlotFailure, UpdateState, VirtualIp};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
     Availability, Balance, BindOptions, ClusterSpec, ContainerSpec, Control, Dependency, DependencyCondition,
@@ -101,6 +99,7 @@ macro_rules! unit_enums {
 
 // The modules use the macros above.
 mod access;
+mod canaries;
 mod ui;
 mod volumes;
 
@@ -424,7 +423,6 @@ records! {
 
     SlotFailure { slot, at }
     Rebalance { started, limit, moved, is_over, message }
-    UpdateStatus { state, message, started, last_slot, started_at, completed_at, failures }
     VirtualIp { network, addresses }
     Attachment { network, addresses, aliases }
     TaskStatus { state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port }

@@ -58,10 +58,11 @@ impl Findings<'_> {
             }
         });
         // The managers' own rollback has no author, and a deployer can make an update fail.
-        if spec.update.is_some_and(|update| update.failure_action == FailureAction::Rollback) {
+        let rolls_back = spec.update.is_some_and(|update| update.failure_action == FailureAction::Rollback);
+        if rolls_back || spec.canary.is_some() {
+            let cause = if rolls_back { "failure_action rollback" } else { "a failed canary" };
             for revision in &service.revisions {
-                let object =
-                    format!("{object}, which failure_action rollback can return to revision {}", revision.number);
+                let object = format!("{object}, which {cause} can return to revision {}", revision.number);
                 self.review(&object, |review| {
                     review.service(&revision.spec);
                     check_login(review, &revision.spec);

@@ -105,7 +105,9 @@ impl Deployer<'_> {
                     }
                 })
             }
-            Body::RemoveService { id } => self.change(of_service(before, *id), &|_| {}),
+            Body::PromoteService { id, spec_version: _ } | Body::RemoveService { id } => {
+                self.change(of_service(before, *id), &|_| {})
+            }
             Body::CreateNetwork { id, spec } => self.change(of_network(after, *id), &|findings| {
                 findings.review(&format!("network {}", spec.name), |review| review.network(spec));
             }),

@@ -1,0 +1,86 @@
+//! Decides whether an update begins with canaries, and promotes them.
+
+use std::sync::Arc;
+
+use rswarm_types::command::Answer;
+use rswarm_types::service::{Service, Trial, UpdateState, UpdateStatus};
+use rswarm_types::spec::{ServiceMode, ServiceSpec};
+use rswarm_types::task::Task;
+use rswarm_types::task_state::TaskState;
+use rswarm_types::{Refusal, ServiceId};
+
+use super::Draft;
+use crate::state::State;
+
+impl State {
+    /// Returns whether the service tries canaries, and all of them are running.
+    pub fn are_canaries_running(&self, service: &Service) -> bool {
+        let (Some(canary), ServiceMode::Replicated { replicas }) = (service.canary(), service.spec.mode) else {
+            return false;
+        };
+        let is_ready = |task: &&Arc<Task>| {
+            let is_reachable = task.node.and_then(|id| self.node(id)).is_some_and(|node| !node.is_lost());
+            task.spec_version == service.spec_version && is_running(task) && is_reachable
+        };
+        self.tasks_of_service(service.id).filter(is_ready).count() as u64 >= canary.count(replicas)
+    }
+}
+
+fn is_running(task: &Task) -> bool {
+    task.is_live() && task.status.state == TaskState::Running
+}
+
+impl Draft {
+    /// Returns the versions of canaries that must stop or be forgotten if the service gets a new version now.
+    pub(super) fn rejected_versions(&self, service: &Service) -> Vec<u64> {
+        let mut versions = service.update.as_ref().map(|status| status.rejected.clone()).unwrap_or_default();
+        versions.extend(service.canary().map(|_| service.spec_version));
+        // This also drops the version of an earlier change in the same entry, which the new version shares.
+        versions.retain(|version| {
+            *version != self.index && self.state.tasks_of_service(service.id).any(|task| task.spec_version == *version)
+        });
+        versions
+    }
+
+    /// Lets a new update begin with canaries, if `spec` asks for them and there is something to compare them with.
+    pub(super) fn begin_trial(&self, id: ServiceId, spec: &ServiceSpec, status: &mut UpdateStatus) {
+        if spec.canary.is_none() || status.state != UpdateState::Updating {
+            return;
+        }
+        let tasks = || self.state.tasks_of_service(id);
+        // Tasks of the new version exist if the update undoes another one.
+        let is_known = tasks().any(|task| task.spec_version == self.index && task.is_live());
+        // An old task that is being restarted counts, or its crash would let the new version skip the trial.
+        let has_old = tasks().any(|task| task.has_run() && !status.rejected.contains(&task.spec_version));
+        if has_old && !is_known {
+            status.trial = Some(Trial::default());
+            status.message = "update in progress; starting canaries".into();
+        }
+    }
+
+    pub(super) fn promote_service(&mut self, id: ServiceId, spec_version: u64) -> Result<Answer, Refusal> {
+        self.resume(id)?;
+        let mut service = self.service(id)?;
+        let name = &service.spec.name;
+        let objection = if service.canary().is_none() {
+            Some(format!("service \"{name}\" has no canaries that wait for promotion"))
+        } else if service.spec_version != spec_version {
+            Some(format!("another update has replaced the canaries of service \"{name}\"; try the new ones first"))
+        } else if !self.state.are_canaries_running(&service) {
+            Some(format!(
+                "not all canaries of service \"{name}\" are running\n       \
+                 wait, or find out why: rswarm service ps --explain {name}"
+            ))
+        } else {
+            None
+        };
+        if let Some(objection) = objection {
+            return Err(Refusal::Conflict(objection));
+        }
+        service.update.iter_mut().for_each(UpdateStatus::promote);
+        // The new version drops what the leader has decided about these canaries meanwhile.
+        self.touch(&mut service.meta);
+        self.put_service(service);
+        Ok(Answer::Service { id, version: self.index })
+    }
+}
