@@ -132,6 +132,13 @@ fn service_changes(old: &Service, new: &Service) -> Option<Attributes> {
     }
     let update = |service: &Service| service.update.as_ref().map(|update| update.state.to_string()).unwrap_or_default();
     differ(&mut found, "updatestate", update(old), update(new));
+    let canaries = |service: &Service| match service.update.as_ref().and_then(|update| update.trial) {
+        None => "",
+        Some(trial) if trial.is_promoted => "promoted",
+        Some(trial) if trial.since == TimestampMs(0) => "starting",
+        Some(_) => "running",
+    };
+    differ(&mut found, "canaries", canaries(old), canaries(new));
     (old.spec != new.spec || !found.is_empty()).then_some(found)
 }
 

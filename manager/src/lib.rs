@@ -6,6 +6,7 @@ pub mod announce;
 mod assign;
 pub mod autolock;
 pub mod ca;
+mod canaries;
 pub mod cluster_backup;
 pub mod consensus;
 mod control;

@@ -27,7 +27,7 @@ pub(crate) struct Runs<'a> {
 /// Returns the slots of a service that have tasks. Leaves out slots that are closed, or whose node takes no tasks.
 pub(crate) fn slots(state: &State, service: &Service) -> BTreeSet<Slot> {
     let is_open = |task: &&Arc<Task>| match task.slot {
-        _ if task.desired == DesiredState::Remove => false,
+        _ if task.desired == DesiredState::Remove || service.has_rejected(task.spec_version) => false,
         Slot::Node(node) => task.is_live() || state.node(node).is_some_and(|node| node.is_schedulable()),
         Slot::Number(_) => true,
     };

@@ -82,8 +82,9 @@ fn of_service(state: &State, service: &Service) -> Vec<String> {
         state.nodes().filter(|n| n.spec.availability == Availability::Pause).map(|n| Slot::Node(n.id)).collect();
     match service.spec.mode {
         ServiceMode::Replicated { replicas } => {
-            if slots.len() as u64 != replicas {
-                unmet.push(format!("service {name} has {} of {replicas} slots filled", slots.len()));
+            let wanted = replicas + service.canary().map_or(0, |canary| canary.count(replicas));
+            if slots.len() as u64 != wanted {
+                unmet.push(format!("service {name} has {} of {wanted} slots filled", slots.len()));
             }
         }
         // The remaining tasks of a job end by themselves.
@@ -107,7 +108,8 @@ fn of_service(state: &State, service: &Service) -> Vec<String> {
         0 => old <= in_vain,
         at_once => at_once <= in_vain as u64,
     };
-    if old > 0 && !is_paused && !is_blocked && !waits {
+    // Canaries that cannot start keep all old tasks. If they could start, the update itself is reported above.
+    if old > 0 && !is_paused && !is_blocked && !waits && service.canary().is_none() {
         unmet.push(format!("service {name} has {old} tasks of an older version"));
     }
     unmet

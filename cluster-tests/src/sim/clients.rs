@@ -11,9 +11,9 @@ use rswarm_types::limits::CLIENT_RETRY_MS;
 use rswarm_types::node::Node;
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{
-    Availability, Dependency, DependencyCondition, FailureAction, Healthcheck, Mount, NetworkAttachment, NetworkSpec,
-    NodeSpec, PortConfig, PublishMode, Resources, RestartCondition, RestartPolicy, Role, ServiceMode, ServiceSpec,
-    UpdateConfig, UpdateOrder,
+    Availability, Canary, CanaryTasks, Dependency, DependencyCondition, FailureAction, Healthcheck, Mount,
+    NetworkAttachment, NetworkSpec, NodeSpec, PortConfig, PublishMode, Resources, RestartCondition, RestartPolicy,
+    Role, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
 use rswarm_types::units::{Bytes, NanoCpus, Ratio};
 use rswarm_types::{NetworkId, NodeId, RequestId, ServiceId, validate};
@@ -131,6 +131,7 @@ impl Client {
             25..45 => self.scale(service?),
             45..60 => self.change(service?),
             60..65 => Some(roll_back(service?)),
+            65..77 if service.is_some_and(|service| service.canary().is_some()) => Some(promote(service?)),
             65..77 => Some(remove(service?.id)),
             77..90 => self.node(&state),
             90..96 => self.network(&state),
@@ -213,6 +214,11 @@ fn roll_back(service: &Service) -> WantedState {
     update(service, service.spec.as_ref().clone(), true)
 }
 
+fn promote(service: &Service) -> WantedState {
+    let body = Body::PromoteService { id: service.id, spec_version: service.spec_version };
+    WantedState { body, promises: service_written }
+}
+
 fn remove(id: ServiceId) -> WantedState {
     WantedState { body: Body::RemoveService { id }, promises: service_written }
 }
@@ -244,6 +250,7 @@ fn words(body: &Body) -> String {
         Body::UpdateService { spec, .. } => {
             format!("update {} {:?} {}", spec.name, spec.mode, spec.task.container.image)
         }
+        Body::PromoteService { id, .. } => format!("promote {}", id.short()),
         Body::RemoveService { id } => format!("remove service {}", id.short()),
         Body::UpdateNode { node, spec, .. } => format!("node {} {}", node.short(), spec.availability),
         Body::CreateNetwork { spec, .. } => format!("network {}", spec.name),
@@ -322,6 +329,11 @@ fn random_spec(dice: &Dice, name: &str, state: &State) -> ServiceSpec {
         let mode = if dice.chance(30) { PublishMode::Host } else { PublishMode::Ingress };
         let published = if dice.chance(30) { 0 } else { u16::try_from(8_000 + dice.below(6)).unwrap_or(8_000) };
         spec.endpoint.ports = vec![PortConfig { target: 80, published, mode, ..PortConfig::default() }];
+    }
+    if !is_global && !spec.writes_data() && dice.chance(40) {
+        let tasks = if dice.chance(30) { CanaryTasks::All } else { CanaryTasks::Count(1) };
+        // Without a time limit, the cluster would wait for users who have left.
+        spec.canary = Some(Canary { tasks, duration: Some(Duration::from_secs(1)), ..Canary::default() });
     }
     spec
 }

@@ -102,6 +102,7 @@ pub(super) const CALLS: &[Need] = &[
     write("CreateService", "service.create", Who::Deployer),
     write("UpdateService", "service.update", Who::Deployer),
     read("PlanService", "service.plan", Who::Deployer),
+    write("PromoteService", "service.promote", Who::Deployer),
     write("RemoveService", "service.remove", Who::Deployer),
     read("ListServices", "service.list", Who::Viewer),
     read("GetService", "service.inspect", Who::Viewer),
@@ -224,7 +225,7 @@ mod tests {
         assert_eq!(
             allowed(rights(&["deployer"])),
             "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService \
-             RemoveService Enter DeployStack RemoveStack SignIn SignOut"
+             PromoteService RemoveService Enter DeployStack RemoveStack SignIn SignOut"
         );
         assert!(CALLS.iter().all(|need| need.who.includes(&Rights::admin())));
     }

@@ -272,6 +272,11 @@ impl About<'_> {
             return Some((summary, Vec::new(), vec![advice]));
         }
         match task.status.state {
+            TaskState::Running if service.canary().is_some() && task.spec_version == service.spec_version => {
+                let message = service.update.as_ref().map_or("", |status| status.message.as_str());
+                let advice = format!("continue the update now: rswarm service promote {}", service.spec.name);
+                Some((format!("is a canary; {message}"), Vec::new(), vec![advice]))
+            }
             TaskState::Running => self.passed_over(task, &node),
             TaskState::New if !task.status.error.is_empty() => {
                 let advice = "remove unused services from the network, or use a larger network".to_owned();

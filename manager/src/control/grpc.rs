@@ -74,6 +74,7 @@ forward! {
     list_backups(pb::ListBackupsRequest) -> pb::StoredBackupList = backups;
     create_service(pb::CreateServiceRequest) -> pb::ServiceAnswer = make_service;
     update_service(pb::UpdateServiceRequest) -> pb::ServiceAnswer = change_service, name;
+    promote_service(pb::PromoteServiceRequest) -> pb::ServiceAnswer = promote_canaries, name;
     remove_service(pb::Ref) -> pb::Empty = drop_service, name;
     list_services(pb::Empty) -> pb::ServiceList = services;
     get_service(pb::Ref) -> pb::ServiceView = service, name;

@@ -214,6 +214,23 @@ impl ControlService {
         self.service_answer(&before, answer)
     }
 
+    pub(super) async fn promote_canaries(
+        &self,
+        request: Request<pb::PromoteServiceRequest>,
+    ) -> Result<pb::ServiceAnswer, Status> {
+        let ask = self.ask("PromoteService", &request)?;
+        let (permit, pb::PromoteServiceRequest { name, revision }) = (ask.permit.clone(), request.into_inner());
+        let before = self.core.consensus.local().state;
+        let answer = self.change(ask, |state| {
+            let service = permit.service(state, &name)?;
+            permit.require("service.promote", AccessRole::Deployer, rules::stack_of_service(service))?;
+            // No canaries have the version 0, so the state refuses another revision.
+            let spec_version = if [0, service.revision].contains(&revision) { service.spec_version } else { 0 };
+            Ok(Body::PromoteService { id: service.id, spec_version })
+        });
+        self.service_answer(&before, answer.await?)
+    }
+
     fn service_answer(&self, before: &State, answer: Answer) -> Result<pb::ServiceAnswer, Status> {
         let Answer::Service { id, version } = answer else { return Err(unexpected(&answer)) };
         let after = self.core.consensus.local().state;

@@ -1,6 +1,8 @@
 //! The tasks of the leader: reconcile, detect dead nodes, change roles, rotate keys, start scheduled jobs, obtain
 //! certificates and commit the time.
 
+mod canaries;
+
 use std::time::Duration;
 
 use rswarm_raft::in_step;
@@ -120,6 +122,7 @@ async fn reign(core: &Core, term: u64) {
         rotate_gossip_keys(consensus, term),
         go_round(consensus, term),
         even_out(consensus, term),
+        canaries::try_out(core, term),
         keep_time(consensus, term),
         keep_certificates(consensus),
     );

@@ -19,13 +19,14 @@ use super::slots::{SlotView, TaskView};
 use super::update::{self, Rollout};
 
 /// Returns whether replacements must not rely on the service's current version: it waits for other services, its update
-/// is paused, none of its tasks has run yet, or one of them is stuck.
+/// is paused or tries canaries, none of its tasks has run yet, or one of them is stuck.
 pub(super) fn is_halted(p: &mut Proposal<'_>, service: &Service) -> bool {
     if p.state.level() < HEALING_LEVEL || service.spec.mode.is_job() || service.revisions.is_empty() {
         return false;
     }
     let progress = service.update.as_ref().map(|status| status.state);
-    if p.waits_for.is_some() || matches!(progress, Some(UpdateState::Paused | UpdateState::RollbackPaused)) {
+    let is_paused = matches!(progress, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+    if p.waits_for.is_some() || is_paused || service.canary().is_some() {
         return true;
     }
     // After a successful update, no earlier version may return, for example on a node that was away meanwhile.
@@ -50,6 +51,7 @@ pub(super) fn is_proven(state: &State, service: &Service, task: &Task) -> bool {
     let was_up = |revision: &Revision| revision.was_up && makes_same_tasks(&revision.spec, &task.spec);
     let has_run = |other: &Arc<Task>| other.spec_version == task.spec_version && other.has_run();
     task.spec_version != service.spec_version
+        && !service.has_rejected(task.spec_version)
         && (task.has_run() || service.revisions.iter().any(was_up) || state.tasks_of_service(service.id).any(has_run))
 }
 

@@ -29,6 +29,7 @@ mod stateful;
 
 pub(crate) mod depend;
 
+mod canary;
 mod heal;
 pub(crate) mod rebalance;
 pub(crate) mod restart;

@@ -30,7 +30,7 @@ pub(super) fn reconcile(p: &mut Proposal<'_>, service: &Arc<Service>, overload: 
     stop_misplaced(p, service, overload, &mut slots);
     match service.spec.mode {
         ServiceMode::Replicated { replicas } if service.spec.is_stateful => stateful::scale(p, replicas, &mut slots),
-        ServiceMode::Replicated { replicas } => replicated::scale(p, replicas, &mut slots),
+        ServiceMode::Replicated { replicas } => replicated::scale(p, service, replicas, &mut slots),
         ServiceMode::Global => global::cover(p, service, &mut slots),
         ServiceMode::ReplicatedJob { completions, max_concurrent } => {
             job::open(p, service, completions, max_concurrent, &mut slots);

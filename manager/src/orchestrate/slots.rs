@@ -106,6 +106,12 @@ impl<'a> SlotView<'a> {
         self.views.last()
     }
 
+    /// Returns the version of the slot's newest live task, or else of its newest task that is not about to be removed.
+    pub fn version(&self) -> Option<u64> {
+        let kept = || self.views.iter().rfind(|view| view.desired < DesiredState::Remove);
+        self.live().last().or_else(kept).map(|view| view.task.spec_version)
+    }
+
     /// Returns whether the slot still has a task that is not about to be removed.
     pub fn is_kept(&self) -> bool {
         self.views.iter().any(|view| view.desired < DesiredState::Remove)

@@ -32,7 +32,7 @@ pub(super) fn is_reason(text: &str) -> bool {
     [BY_UPDATE, BY_ROLLBACK].contains(&text)
 }
 
-fn is_rollback(service: &Service) -> bool {
+pub(super) fn is_rollback(service: &Service) -> bool {
     let state = service.update.as_ref().map(|status| status.state);
     matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused | UpdateState::RollbackCompleted))
 }
@@ -45,6 +45,15 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
     }
     let in_progress = status.filter(|s| matches!(s.state, UpdateState::Updating | UpdateState::RollbackStarted));
     let mut rollout = Rollout::of(service);
+    if let Some(status) = in_progress.filter(|_| service.canary().is_some()) {
+        // Any failure of a canary ends the update, and no old task is replaced before the promotion.
+        rollout.config.monitor = Duration::MAX;
+        rollout.config.failure_action = FailureAction::Rollback;
+        if let Some(reason) = rollout.note_failures(p, slots) {
+            rollout.give_up(p, status, &reason);
+        }
+        return;
+    }
     let mut has_news = false;
     if let Some(status) = in_progress {
         let failure = rollout.note_failures(p, slots);
@@ -324,12 +333,15 @@ impl<'a> Rollout<'a> {
         } else {
             (UpdateState::Completed, "update")
         };
-        let message = match self.failed.len() {
+        let mut message = match self.failed.len() {
             // Keep the reason for the rollback, because users want to know it.
             0 if status.message.starts_with(ROLLED_BACK) => status.message.clone(),
             0 => format!("{word} completed"),
             failed => format!("{word} completed, {failed} of {} tasks failed", slots.len()),
         };
+        if let Some(trial) = &status.trial {
+            message = format!("{message}; the canaries were promoted: {}", trial.evidence());
+        }
         let completed_at = wall(status, slots, p.now);
         Some(UpdateStatus { state, message, last_slot, completed_at, ..status.clone() })
     }

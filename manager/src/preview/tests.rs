@@ -114,6 +114,16 @@ fn scaling_and_updates_do_what_their_previews_say() {
 }
 
 #[test]
+fn a_preview_continues_after_canaries_unless_they_find_no_room() {
+    let canary = Some(Default::default());
+    for (replicas, expected) in [(3, [1, 2, 1, 0, 0]), (4, [1, 0, 0, 4, 1])] {
+        let (lab, web) = running(1, ServiceSpec { canary: canary.clone(), ..reserving("web", replicas, 2) });
+        let body = update(&lab, web, |spec| spec.task.force_update += 1);
+        assert_eq!(numbers(&preview(&lab, &body, PREVIEW_WORK_MAX)[&web]), expected);
+    }
+}
+
+#[test]
 fn a_rollback_replaces_only_the_tasks_that_the_update_has_reached() {
     let (mut lab, web) = running(2, reserving("web", 4, 2));
     let stuck = check_update(&mut lab, web, |spec| spec.task.resources.reserve_memory = Bytes(9 << 30));

@@ -89,6 +89,7 @@ impl Trial {
             nodes::report_tasks(self, &tasks);
             tasks.clone_from(&self.dirty.tasks);
             nodes::move_volumes(self);
+            self.promote_canaries(watched);
             let is_quiet = self.dirty.task_services.is_disjoint(watched) && self.dirty.services.is_disjoint(watched);
             if is_quiet && watched.iter().all(|id| is_complete(&self.state, *id)) {
                 return;
@@ -102,6 +103,17 @@ impl Trial {
                 None => return,
             };
             self.now = next.max(self.now.after(Duration::from_millis(1)));
+        }
+    }
+
+    /// Assumes that canaries pass, because users want to see the whole update.
+    fn promote_canaries(&mut self, watched: &BTreeSet<ServiceId>) {
+        for &id in watched {
+            let service = self.state.service(id).filter(|service| self.state.are_canaries_running(service));
+            if let Some(spec_version) = service.map(|service| service.spec_version) {
+                // Only canaries that are not running, or a service that is being removed, cause a refusal.
+                let _ = self.apply(Body::PromoteService { id, spec_version });
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs};
 
+use crate::canaries;
 use crate::diagnose::{Check, Finding, shorten};
 use crate::orchestrate::home::{self, LeftBehind};
 use crate::orchestrate::{depend, restart};
@@ -65,6 +66,10 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
     let new = || tasks().filter(|task| task.spec_version == service.spec_version);
     if let Some(task) = new().find(|task| task.is_live() && task.is_unplaced()) {
         return Some(format!("{} cannot be placed: {}", task.short_name(), task.status.error));
+    }
+    if let Some((canary, trial)) = service.trial().filter(|_| state.are_canaries_running(service)) {
+        let is_late = canaries::due(canary, trial)?.after(Duration::from_millis(UPDATE_STALL_MS)) <= now;
+        return is_late.then(|| status.message.clone());
     }
     let config = config.unwrap_or_default();
     // Restarts are no progress, so only the first start in each slot counts.

@@ -1,5 +1,6 @@
 //! Tests that services get tasks, that tasks are replaced, and that old records are removed.
 
+mod canary;
 mod drain;
 mod heal;
 mod home;
