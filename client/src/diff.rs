@@ -81,8 +81,8 @@ impl Settings {
     fn of(spec: &ServiceSpec, names: &NetworkNames) -> Self {
         #[rustfmt::skip]
         let ServiceSpec {
-            name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given: _,
-            shows_uname: _,
+            name, labels, task, mode, update, rollback, canary, endpoint, depends_on, schedule, is_stateful,
+            as_given: _, shows_uname: _,
         } = spec;
         let TaskSpec {
             container,
@@ -138,6 +138,7 @@ impl Settings {
         all.when("Restart attempts", max_attempts > 0, &max_attempts);
         all.time("Restart window", Some(window).filter(|window| !window.is_zero()));
         all.rollout("Update", update.unwrap_or_default());
+        all.list("Canaries", canary.iter().map(ToString::to_string).collect());
         all.rollout("Rollback", rollback.unwrap_or_default());
         all.one("Log driver", &log_driver.as_ref().map_or("", |driver| driver.name.as_str()));
         all.list("Log options", log_driver.as_ref().map(|driver| pairs(&driver.options)).unwrap_or_default());

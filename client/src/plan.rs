@@ -129,6 +129,7 @@ fn effect(effects: &pb::TaskEffects, service: &Service) -> String {
         return "No task changes".to_owned();
     }
     parts.extend((effects.kept > 0).then(|| format!("keeps {}", effects.kept)));
+    parts.extend(service.canary().map(|_| "old tasks stay until the canaries are promoted".to_owned()));
     capital(&parts.join("; "))
 }
 

@@ -1,4 +1,4 @@
-//! Reads the cluster's objects, and scales, restarts and rolls back services.
+//! Reads the cluster's objects, and scales, restarts, promotes and rolls back services.
 
 use rswarm_api::{Wire, pb};
 use rswarm_types::network::Network;
@@ -66,6 +66,11 @@ impl Action {
     }
 }
 
+/// Returns the command line that does the same as [`Daemon::promote_service`].
+pub fn promote_command(service: &str) -> String {
+    shell::command(&["service", "promote", service])
+}
+
 impl Daemon {
     /// Applies an action to a service, and retries if somebody else changes the service at the same time.
     ///
@@ -80,6 +85,15 @@ impl Daemon {
                 answer => return answer,
             }
         }
+    }
+
+    /// Continues an update that tries canaries. `revision` is the one that the user has seen; 0 = the current one.
+    ///
+    /// # Errors
+    /// Returns the reason why the cluster refuses the promotion or cannot answer.
+    pub async fn promote_service(&self, name: &str, revision: u64) -> Result<pb::ServiceAnswer, Status> {
+        let request = pb::PromoteServiceRequest { name: name.to_owned(), revision };
+        self.change(request, |mut c, r| async move { c.promote_service(r).await }).await
     }
 
     /// Returns what [`Self::change_service`] would do.

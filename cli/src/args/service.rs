@@ -17,6 +17,7 @@ pub enum Service {
     Inspect(Inspect),
     Ps(Ps),
     Update(Box<Update>),
+    Promote(Promote),
     Rollback(Rollback),
     Scale(Scale),
     Rebalance(Rebalance),
@@ -140,6 +141,17 @@ pub struct Ps {
     /// Name or ID of a service
     #[arg(value_name = "SERVICE", required = true)]
     pub services: Vec<String>,
+}
+
+/// Continue an update that tries canaries
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm service promote web")]
+pub struct Promote {
+    #[command(flatten)]
+    pub wait: WaitFlags,
+    /// Name or ID of the service
+    #[arg(value_name = "SERVICE")]
+    pub service: String,
 }
 
 /// Revert changes to a service's configuration

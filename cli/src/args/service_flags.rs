@@ -166,6 +166,9 @@ pub struct UpdateFlags {
     /// Maximum time for a new task to reach the state running; 0s = no limit [default: 0s]
     #[arg(long, value_name = "DURATION")]
     pub update_progress_deadline: Option<String>,
+    /// Try updates on further tasks first, e.g. tasks=1,traffic=10%,for=5m,max-errors=1% [default: none]
+    #[arg(long, value_name = "SETTINGS")]
+    pub update_canary: Option<String>,
 }
 
 /// Flags for rollbacks.

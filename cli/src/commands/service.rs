@@ -21,6 +21,7 @@ pub async fn run(client: &Client, command: Service) -> Result<()> {
         Service::Inspect(args) => inspect(client, args).await,
         Service::Ps(args) => ps(client, args).await,
         Service::Update(args) => service_change::update(client, *args).await,
+        Service::Promote(args) => service_change::promote(client, &args.service, &args.wait).await,
         Service::Rollback(args) => service_change::rollback(client, &args.service, args.to, &args.wait).await,
         Service::Scale(args) => service_change::scale(client, args).await,
         Service::Rebalance(args) => placement::rebalance(client, args).await,

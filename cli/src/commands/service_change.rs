@@ -1,4 +1,4 @@
-//! The commands `service create`, `update`, `rollback` and `scale`.
+//! The commands `service create`, `update`, `promote`, `rollback` and `scale`.
 
 use std::time::Duration;
 
@@ -225,6 +225,15 @@ async fn act(client: &Client, service: &str, action: Action) -> Result<(ServiceI
         Ok((view.service.id, answer.version))
     })
     .await
+}
+
+pub async fn promote(client: &Client, service: &str, flags: &WaitFlags) -> Result<()> {
+    let request = pb::PromoteServiceRequest { name: service.to_owned(), revision: 0 };
+    let answer = client.change(request, async |mut c, r| c.promote_service(r).await).await?;
+    let id: ServiceId = Wire::from_pb(answer.id)?;
+    line(service)?;
+    let awaited = Awaited { id: id.to_string(), name: service.to_owned(), version: Some(answer.version) };
+    wait(client, &[awaited], &[], flags).await
 }
 
 pub async fn rollback(client: &Client, service: &str, to: Option<u64>, flags: &WaitFlags) -> Result<()> {

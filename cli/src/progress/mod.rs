@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rswarm_client::service::{Action, promote_command};
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::UPDATE_MONITOR_MS;
 use rswarm_types::service::{ROLLED_BACK, Service, UpdateState, UpdateStatus};
@@ -107,6 +108,8 @@ pub struct Tracker {
     asked: Option<Arc<ServiceSpec>>,
     /// Whether the managers started a rollback during the wait.
     was_rolled_back: bool,
+    /// Whether the wait has seen an unfinished update with canaries.
+    has_seen_canaries: bool,
     /// Error message for an automatic rollback, with its reason.
     undone: Option<String>,
 }
@@ -183,6 +186,7 @@ impl Tracker {
         let mut frame = Frame {
             overall: match view.service.spec.mode.is_job() {
                 true => format!("job progress: {good} out of {total} complete"),
+                false if view.service.canary().is_some() => format!("overall progress: {good} out of {total} canaries"),
                 false => format!("overall progress: {good} out of {total} tasks"),
             },
             bars: bars(view, &slots, total, nodes),
@@ -214,7 +218,8 @@ impl Tracker {
                         return (frame, Verdict::Failed(why.clone()));
                     }
                 }
-                UpdateState::Updating | UpdateState::Completed => {}
+                UpdateState::Updating => self.has_seen_canaries |= status.trial.is_some(),
+                UpdateState::Completed => {}
             }
         }
         let since = self.good.filter(|(count, _)| *count == good).map_or(now, |(_, since)| since);
@@ -225,6 +230,14 @@ impl Tracker {
             self.stable_since = None;
             return (frame, self.missing(view, &slots, since, now));
         }
+        if let Some((canary, trial)) = view.service.trial()
+            && let Some(status) = &view.service.update
+            && (canary.duration.is_some() || trial.since == TimestampMs(0))
+        {
+            self.stable_since = None;
+            frame.overall = format!("overall progress: {}", status.message);
+            return (frame, Verdict::Wait(None));
+        }
         // If all tasks were already running at the first look, their monitor period began when they started. If the
         // placement has changed, it begins now, because the managers may still move the tasks.
         let is_placed_anew = self.version == Some(view.service.meta.version)
@@ -233,13 +246,25 @@ impl Tracker {
             || slots.values().map(|slot| slot.task.status.at).max().filter(|at| at.0 > 0).map_or(now, |at| at.min(now));
         let since = *self.stable_since.get_or_insert_with(|| if is_first && !is_placed_anew { came_up() } else { now });
         let watched_until = since.after(if total == 0 { Duration::ZERO } else { self.monitor(&view.service.spec) });
-        let until = match is_being_updated(&view.service) {
+        // Canaries without a time limit wait for a person, so the command ends as soon as they are stable.
+        let awaits_promotion = view.service.canary().is_some();
+        let until = match is_being_updated(&view.service) && !awaits_promotion {
             true => watched_until.max(first_look).after(WORD_WITHIN),
             false => watched_until,
         };
         if until <= now {
             if let Some(why) = &self.undone {
                 return (frame, Verdict::Failed(why.clone()));
+            }
+            if awaits_promotion {
+                let name = &view.service.spec.name;
+                let [on, back] = [promote_command(name), Action::Rollback(0).command(name)];
+                frame.overall = format!("overall progress: the canaries run; go on with: {on}, or back with: {back}");
+                return (frame, Verdict::Converged);
+            }
+            let trial = view.service.update.as_ref().and_then(|status| status.trial);
+            if let Some(trial) = trial.filter(|_| self.has_seen_canaries) {
+                frame.overall = format!("{}; {}", frame.overall, trial.evidence());
             }
             if total == 0 && view.service.spec.mode == ServiceMode::Global {
                 frame.overall.push_str(", because no available node meets the service's constraints");
@@ -381,7 +406,7 @@ fn total(view: &ServiceView, slots: &BTreeMap<Slot, SlotView<'_>>) -> u64 {
     match view.service.spec.mode {
         // A service with a schedule has no tasks before its first run.
         _ if view.service.spec.schedule.is_some() && view.service.last_run == TimestampMs(0) => 0,
-        ServiceMode::Replicated { replicas } => replicas,
+        ServiceMode::Replicated { replicas } => view.service.canary().map_or(replicas, |canary| canary.count(replicas)),
         ServiceMode::ReplicatedJob { completions, .. } => completions,
         ServiceMode::Global => view.desired.max(slots.len() as u64),
         ServiceMode::GlobalJob => view.completed + view.desired,

@@ -102,6 +102,26 @@ fn play(messages: Vec<(u64, Progress)>) -> (String, Verdict) {
 const ANY: i32 = 2;
 const NEVER: i32 = 0;
 
+/// Returns the message about a service with two replicas, whose canary runs.
+fn with_canary(settings: &str) -> Progress {
+    let tasks = [(1, 1, RUNNING, 1, 6, ""), (2, 2, RUNNING, 1, 6, ""), (3, 3, RUNNING, 1, 7, "")];
+    let canary = rswarm_types::parse::parse_canary(settings).unwrap();
+    let mut progress = edited(message(2, ANY, Some((0, "trying canaries")), &tasks), |spec| spec.canary = canary);
+    let trial = rswarm_types::service::Trial { since: TimestampMs(1), ..Default::default() };
+    progress.service.as_mut().unwrap().service.update.as_mut().unwrap().trial = Some(trial);
+    progress
+}
+
+#[test]
+fn a_command_waits_for_canaries_with_a_time_limit_but_not_for_a_promotion() {
+    let (out, verdict) = play(vec![(0, with_canary("for=5m")), (100, with_canary("for=5m"))]);
+    assert!(out.contains("overall progress: trying canaries\n") && verdict == Verdict::Wait(None), "{out}");
+    assert_ne!(play(vec![(0, with_canary("tasks=1"))]).1, Verdict::Converged, "the canary may still crash");
+    let (out, verdict) = play(vec![(0, with_canary("tasks=1")), (5, with_canary("tasks=1"))]);
+    assert!(out.contains("1 out of 1 canaries") && out.contains("go on with: rswarm service promote web"), "{out}");
+    assert_eq!(verdict, Verdict::Converged);
+}
+
 #[test]
 fn a_service_that_comes_up_prints_dockers_lines() {
     let half = [(1, 1, RUNNING, 1, 7, ""), (2, 2, PREPARING, 1, 7, "")];

@@ -120,7 +120,9 @@ fn stopping_until(tasks: &[&Task], now: TimestampMs) -> Option<TimestampMs> {
 /// managers judge failed tasks, so such tasks do not end the wait.
 fn judged_by_managers(view: &ServiceView) -> Option<UpdateConfig> {
     let is_on_its_way = view.service.update.as_ref().is_some_and(|status| status.state == UpdateState::Updating);
-    view.service.spec.update.filter(|config| is_on_its_way && config.failure_action == FailureAction::Rollback)
+    let config = view.service.spec.update.unwrap_or_default();
+    let rolls_back = config.failure_action == FailureAction::Rollback || view.service.canary().is_some();
+    (is_on_its_way && rolls_back).then_some(config)
 }
 
 /// Returns why a task ended, without Docker's prefix `task: `.

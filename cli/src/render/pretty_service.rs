@@ -54,6 +54,9 @@ pub fn text(view: &ServiceView, networks: &Networks, now: TimestampMs) -> String
     placement(&mut page, spec);
     if !spec.mode.is_job() {
         rollout(&mut page, "UpdateConfig:", &spec.update.unwrap_or_default());
+        if let Some(canary) = &spec.canary {
+            page.line(" Canaries:", canary);
+        }
         rollout(&mut page, "RollbackConfig:", &spec.rollback.unwrap_or_default());
     }
     container(&mut page, &spec.task.container);

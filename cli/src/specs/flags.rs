@@ -5,7 +5,8 @@ use std::time::Duration;
 use rswarm_types::device::{is_class, parse_gpus};
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::{
-    ParseError, parse_bytes, parse_cpus, parse_duration, parse_label, parse_ratio, parse_user, split_words,
+    ParseError, parse_bytes, parse_canary, parse_cpus, parse_duration, parse_label, parse_ratio, parse_user,
+    split_words,
 };
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{
@@ -62,6 +63,7 @@ pub fn apply(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Problems)
     schedule(flags, &mut spec.schedule, problems);
     update(&flags.update, &mut spec.update, problems);
     rollback(&flags.rollback, &mut spec.rollback, problems);
+    set!(spec.canary, problems.read("--update-canary", flags.update.update_canary.as_ref(), parse_canary));
 }
 
 /// Replaces the GPUs of a service. An empty value removes them.

@@ -71,8 +71,8 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     // The patterns name every field, so that a new one does not compile until somebody has decided whether it stays.
     #[rustfmt::skip]
     let ServiceSpec {
-        name: _, labels: _, task, mode: _, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given: _,
-        shows_uname: _,
+        name: _, labels: _, task, mode: _, update, rollback, canary, endpoint, depends_on, schedule, is_stateful,
+        as_given: _, shows_uname: _,
     } = now;
     #[rustfmt::skip]
     let TaskSpec {
@@ -102,6 +102,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
         mode: _, balance, ports,
     } = endpoint;
     spec.depends_on.clone_from(depends_on);
+    spec.canary.clone_from(canary);
     spec.is_stateful = *is_stateful;
     let container = &mut spec.task.container;
     container.devices.clone_from(devices);
@@ -602,6 +603,7 @@ mod tests {
         spec.task.resources.limit_swap = Some(0);
         spec.task.resources.swappiness = Some(0);
         spec.update.as_mut().unwrap().progress_deadline = Duration::from_secs(90);
+        spec.canary = Some(Default::default());
         (spec.task.container.files[0].version, spec.task.container.files[0].on_update) = (3, OnUpdate::Keep);
         spec.is_stateful = true;
         spec.task.container.devices = vec!["nvidia.com/gpu=0".into()];

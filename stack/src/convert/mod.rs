@@ -12,7 +12,8 @@ use crate::report::{Report, is_extension};
 use crate::tree::{Node, Value};
 
 pub mod build;
-pub mod container;
+pub mod canary;
+mod container;
 mod depend;
 mod deploy;
 mod devices;

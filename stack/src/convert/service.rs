@@ -6,13 +6,15 @@ use rswarm_types::edge::domain;
 use rswarm_types::host_access::is_usual_runtime;
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::format_duration;
-use rswarm_types::spec::{Balance, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait};
+use rswarm_types::spec::{
+    Balance, Canary, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait,
+};
 use rswarm_types::validate::{self, Violation};
 
 use super::networks::Networks;
 use super::payloads::{self, Names};
 use super::volumes::{Volumes, mounts};
-use super::{Context, EXTENSION, build, container, deploy, devices, domains, environment, labels, ports};
+use super::{Context, EXTENSION, build, canary, container, deploy, devices, domains, environment, labels, ports};
 use crate::IMAGE_LABEL;
 use crate::keys;
 use crate::report::{Report, is_extension};
@@ -103,6 +105,7 @@ pub fn service(
         spec.update.get_or_insert_default().progress_deadline = progress_deadline;
     }
     spec.rollback = deploy.rollback;
+    spec.canary = own.canary;
     if own.is_stateful {
         // Other services use the name within the stack.
         spec.make_stateful(&entry.key);
@@ -142,6 +145,7 @@ struct Extension {
     balance: Balance,
     volume_wait: Option<Duration>,
     progress_deadline: Option<Duration>,
+    canary: Option<Canary>,
     schedule: Option<Schedule>,
     is_stateful: bool,
     /// Texts for the labels with domains.
@@ -150,10 +154,11 @@ struct Extension {
 
 /// Reads `{affinity: none|client-ip|cookie, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
 /// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL, domain: DOMAINS,
-/// drain: DURATION}`.
+/// drain: DURATION, canary: SETTINGS}`.
 fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
-    const KEYS: [&str; 10] = [
+    const KEYS: &[&str] = &[
         "affinity",
+        "canary",
         "domain",
         "drain",
         "prefer",
@@ -167,7 +172,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
     let mut own = Extension::default();
     let mut schedule = Schedule::default();
     let mut for_domains = Vec::new();
-    for Entry { key, value, place } in report.map(path, node, &KEYS) {
+    for Entry { key, value, place } in report.map(path, node, KEYS) {
         let path = format!("{path}.{key}");
         match key.as_str() {
             "affinity" if value.value == Value::Text("cookie".into()) => for_domains.push("affinity=cookie".into()),
@@ -177,6 +182,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
             "affinity" => own.balance.by_client = report.choice(&path, value) == Some(AffinityWord::ClientIp),
             "prefer" => own.balance.prefers_local = report.choice(&path, value) == Some(PreferWord::Local),
             "progress_deadline" => own.progress_deadline = report.duration(&path, value),
+            "canary" => own.canary = canary::canary(&path, value, report),
             "schedule" => schedule.cron = report.text(&path, value).unwrap_or_default(),
             "schedule_overlap" => schedule.overlap = report.choice(&path, value).unwrap_or_default(),
             "stateful" => own.is_stateful = report.boolean(&path, value).unwrap_or_default(),
@@ -265,6 +271,7 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "domain" => &[EXTENSION, "domain"],
         "schedule" => &[EXTENSION, "schedule"],
         "stateful" => &[EXTENSION, "stateful"],
+        "update-canary" => &[EXTENSION, "canary"],
         "update-order" => &["deploy", "update_config", "order"],
         "rollback-order" => &["deploy", "rollback_config", "order"],
         "device" => &["devices"],

@@ -324,6 +324,18 @@ volumes:
 }
 
 #[test]
+fn canaries_are_a_text_or_a_mapping() {
+    let expected = rswarm_types::parse::parse_canary("tasks=2,traffic=10%,for=5m,max-errors=0.5%,header=a:b").unwrap();
+    for canary in [
+        "'tasks=2,traffic=10%,for=5m,max-errors=0.5%,header=a:b'",
+        "{tasks: 2, traffic: 10%, for: 5m, max_errors: 0.5%, header: 'A: b'}",
+        "{tasks: '2', traffic: 10, for: 5m, max-errors: 0.5%, header: a=b}",
+    ] {
+        assert_eq!(service(&format!("x-rswarm: {{canary: {canary}}}\n")).canary, expected, "{canary}");
+    }
+}
+
+#[test]
 fn updates_and_rollbacks_are_as_docker_has_them() {
     let spec = service(
         "deploy:\n  update_config: {failure_action: rollback, max_failure_ratio: 0.25, order: start-first}\n  \
