@@ -46,7 +46,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     (
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
-         RemoveService DeployStack PlanStack RemoveStack",
+         PromoteService RemoveService DeployStack PlanStack RemoveStack",
     ),
     ("NodeApi", "ResolveImage"),
 ];

@@ -7,10 +7,12 @@
 //! | `/events` | an event stream without an end |
 //! | `/socket` | switches to the requested protocol, and returns all bytes |
 //! | `/login` | 200 with `remote-user` if the request has the cookie `user=ann`, else a redirect |
+//! | `/flaky` | like the others, but a server whose name is `bad` answers every fifth request with 500 |
 //! | `/die` | none: the server closes the connection |
 //! | others | the request's line and headers |
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,7 +39,8 @@ fn text(text: String) -> Body {
 }
 
 async fn answer(mut request: Request<Incoming>, name: String) -> io::Result<Response<Body>> {
-    let response = Response::builder().header("x-task", name);
+    static FLAKY: AtomicU64 = AtomicU64::new(1);
+    let response = Response::builder().header("x-task", &name);
     let response = match request.uri().path() {
         "/echo" => {
             let trailers = HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), 0.into())]);
@@ -73,6 +76,9 @@ async fn answer(mut request: Request<Incoming>, name: String) -> io::Result<Resp
             .header("set-cookie", "a=1")
             .body(text(String::new())),
         "/login" => response.status(302).header("location", "/form").body(text(head(&request))),
+        "/flaky" if name == "bad" && FLAKY.fetch_add(1, Relaxed).is_multiple_of(5) => {
+            response.status(500).body(text(String::new()))
+        }
         "/die" => return Err(io::ErrorKind::ConnectionAborted.into()),
         _ => response.body(text(head(&request))),
     };
