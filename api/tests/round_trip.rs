@@ -143,6 +143,10 @@ fn full_spec() -> ServiceSpec {
             force_update: 11,
         },
         mode: ServiceMode::Replicated { replicas: 4 },
+        autoscale: rswarm_types::parse::parse_autoscale(
+            "min=2,max=9,cpu=3,requests=4,active=5,at=@daily:6,time-zone=UTC,idle=7m",
+        )
+        .unwrap(),
         update: Some(UpdateConfig { parallelism: 0, order: UpdateOrder::StartFirst, ..UpdateConfig::default() }),
         rollback: Some(UpdateConfig::default()),
         canary: rswarm_types::parse::parse_canary("tasks=all,traffic=0%,for=1m,header=a:b,cookie=c:d").unwrap(),
@@ -292,6 +296,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             node: NodeId(3),
             node_number: 4,
             slot: Slot::Number(5),
+            spec_version: 6,
             state: EndpointState::Ready,
             addresses: vec![(NetworkId(1), six(4).into())],
             hostname: "db-1".into(),
@@ -438,6 +443,7 @@ fn commands_survive() {
                     ..Default::default()
                 },
             },
+            Change::Scale { service: ServiceId(1), version: 2, from: 3, to: 4, reason: "r".into() },
             Change::SetRebalance {
                 service: ServiceId(1),
                 version: 2,
@@ -649,11 +655,21 @@ fn edge_messages_survive_a_round_trip() {
             scheme: Scheme::H2c,
             sticky: Some(StickyCookie::default()),
             socket: text(),
+            can_sleep: true,
             ..Backend::default()
         }),
     };
     let edge = Arc::new(EdgeTable {
         routes: vec![route],
+        splits: vec![(
+            ServiceId(2),
+            rswarm_types::service::Split {
+                spec_version: 3,
+                percent: Some(0),
+                header: Some(("a".into(), "b".into())),
+                cookie: Some(("c".into(), "d".into())),
+            },
+        )],
         certificates: vec![table::Certificate { names: vec![text()], chain: vec![key().0], key: key() }],
         challenges: vec![Challenge { kind: ChallengeKind::TlsAlpn01, ..Challenge::default() }],
         ..EdgeTable::default()

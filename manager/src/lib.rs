@@ -5,6 +5,7 @@ pub mod admission;
 pub mod announce;
 mod assign;
 pub mod autolock;
+mod autoscale;
 pub mod ca;
 mod canaries;
 pub mod cluster_backup;
@@ -52,6 +53,7 @@ pub mod token;
 pub mod troubles;
 mod volume_relay;
 mod volumes;
+mod wake;
 
 pub use assign::SentTable;
 pub use core::Core;

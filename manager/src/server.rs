@@ -271,6 +271,14 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
         Ok(Response::new(pb::ReportLoadReply {}))
     }
 
+    async fn wake(&self, request: Request<pb::WakeRequest>) -> Answer<pb::WakeReply> {
+        node_of(&self.core, &request)?;
+        let services = Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
+        let woken = crate::wake::wake(&self.core.consensus, services).await;
+        woken.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(pb::WakeReply {}))
+    }
+
     async fn set_place(&self, request: Request<pb::SetPlaceRequest>) -> Answer<pb::SetPlaceReply> {
         let identity = node_of(&self.core, &request)?;
         let id = crate::control::request_id(&request)?;
@@ -464,6 +472,13 @@ impl pb::managers_server::Managers for ManagersService {
     async fn collect_load(&self, request: Request<pb::CollectLoadRequest>) -> Answer<Self::CollectLoadStream> {
         manager_of(&self.core, &request)?;
         Ok(Response::new(self.core.take_load_request(request.into_inner())?.map(Ok).boxed()))
+    }
+
+    async fn explain_scaling(&self, request: Request<pb::ExplainScalingRequest>) -> Answer<pb::ScalingVerdicts> {
+        manager_of(&self.core, &request)?;
+        let services: Vec<rswarm_types::ServiceId> =
+            Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
+        Ok(Response::new(pb::ScalingVerdicts { verdicts: self.core.scaling.of(&services) }))
     }
 
     async fn give_way(&self, request: Request<pb::GiveWayRequest>) -> Answer<pb::GiveWayReply> {

@@ -8,6 +8,7 @@
 //! | `/socket` | switches to the requested protocol, and returns all bytes |
 //! | `/login` | 200 with `remote-user` if the request has the cookie `user=ann`, else a redirect |
 //! | `/flaky` | like the others, but a server whose name is `bad` answers every fifth request with 500 |
+//! | `/fail` | 500 |
 //! | `/die` | none: the server closes the connection |
 //! | others | the request's line and headers |
 
@@ -79,6 +80,7 @@ async fn answer(mut request: Request<Incoming>, name: String) -> io::Result<Resp
         "/flaky" if name == "bad" && FLAKY.fetch_add(1, Relaxed).is_multiple_of(5) => {
             response.status(500).body(text(String::new()))
         }
+        "/fail" => response.status(500).body(text(String::new())),
         "/die" => return Err(io::ErrorKind::ConnectionAborted.into()),
         _ => response.body(text(head(&request))),
     };

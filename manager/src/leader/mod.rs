@@ -2,6 +2,7 @@
 //! certificates and commit the time.
 
 mod canaries;
+pub(crate) mod scaling;
 
 use std::time::Duration;
 
@@ -123,6 +124,7 @@ async fn reign(core: &Core, term: u64) {
         go_round(consensus, term),
         even_out(consensus, term),
         canaries::try_out(core, term),
+        scaling::follow_load(core, term),
         keep_time(consensus, term),
         keep_certificates(consensus),
     );

@@ -20,7 +20,10 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec, Version};
-use rswarm_types::service::{Rebalance, RegistryAuth, Revision, Service, SlotFailure, UpdateState, VirtualIp};
+use rswarm_types::service::{
+    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp,
+};
+use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
     Availability, Balance, BindOptions, ClusterSpec, ContainerSpec, Control, Dependency, DependencyCondition,
@@ -80,11 +83,16 @@ wrappers!(
     UnlockKey
 );
 
+/// The options after a semicolon have no bytes if they are `None`, so that older states keep their digests.
 macro_rules! records {
-    ($($type:ty { $($field:ident),* $(,)? })*) => { $(impl Canonical for $type {
+    ($($type:ty { $($field:ident),* $(,)? $(; $($option:ident),*)? })*) => { $(impl Canonical for $type {
         fn write(&self, out: &mut Vec<u8>) {
-            let Self { $($field),* } = self;
+            let Self { $($field,)* $($($option),*)? } = self;
             $($field.write(out);)*
+            $($(if let Some(value) = $option {
+                stringify!($option).write(out);
+                value.write(out);
+            })*)?
         }
     })* };
 }
@@ -417,10 +425,14 @@ records! {
     EndpointSpec { mode, balance, ports }
     Dependency { service, condition }
     Schedule { cron, time_zone, overlap }
+    ScheduledMin { cron, min }
+    Autoscale { min, max, cpu, requests, active, at, time_zone, idle }
     ServiceSpec {
-        name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname,
+        name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
+        autoscale, canary
     }
 
+    Scaling { at, from, to, reason }
     SlotFailure { slot, at }
     Rebalance { started, limit, moved, is_over, message }
     VirtualIp { network, addresses }
@@ -460,8 +472,10 @@ impl Canonical for WithSpec<'_, Service> {
             author,
             revisions,
             last_run,
+            scalings,
             ports,
             vips,
+            image_port,
             update,
             rebalance,
             removing,
@@ -481,10 +495,18 @@ impl Canonical for WithSpec<'_, Service> {
         rebalance.write(out);
         removing.write(out);
         registry_auth.write(out);
+        // Only services of feature level 4 have this port.
+        if *image_port != 0 {
+            image_port.write(out);
+        }
         // Authors come last and only if there are any, so that older services keep their digests.
         let authors = || revisions.iter().map(|revision| &revision.author).chain([author]);
         if authors().any(|name| !name.is_empty()) {
             authors().for_each(|name| name.write(out));
+        }
+        if !scalings.is_empty() {
+            "scalings".write(out);
+            scalings.write(out);
         }
     }
 }
