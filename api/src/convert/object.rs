@@ -8,7 +8,8 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, Tally, Trial, UpdateState, UpdateStatus, VirtualIp,
+    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, Tally, Trial, UpdateState, UpdateStatus,
+    VirtualIp,
 };
 use rswarm_types::task::{Attachment, EndpointState, Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use rswarm_types::device::{is_class, parse_gpus};
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::{
-    ParseError, parse_autoscale, parse_bytes, parse_canary, parse_cpus, parse_duration, parse_label, parse_ratio, parse_user,
-    split_words,
+    ParseError, parse_autoscale, parse_bytes, parse_canary, parse_cpus, parse_duration, parse_label, parse_ratio,
+    parse_user, split_words,
 };
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{

@@ -158,6 +158,8 @@ fn under_load(cluster: &Cluster, work: impl FnOnce()) -> Vec<Answer> {
     let outcome = catch_unwind(AssertUnwindSafe(work));
     is_over.store(true, SeqCst);
     let answers = clients.into_iter().flat_map(|client| client.join().unwrap()).collect();
-    outcome.unwrap_or_else(|panic| resume_unwind(panic));
+    if let Err(panic) = outcome {
+        resume_unwind(panic);
+    }
     answers
 }

@@ -71,8 +71,8 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     // The patterns name every field, so that a new one does not compile until somebody has decided whether it stays.
     #[rustfmt::skip]
     let ServiceSpec {
-        name: _, labels: _, task, mode: _, autoscale, update, rollback, canary, endpoint, depends_on, schedule, is_stateful,
-        as_given: _, shows_uname: _,
+        name: _, labels: _, task, mode: _, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
+        is_stateful, as_given: _, shows_uname: _,
     } = now;
     #[rustfmt::skip]
     let TaskSpec {

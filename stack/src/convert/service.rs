@@ -14,7 +14,9 @@ use rswarm_types::validate::{self, Violation};
 use super::networks::Networks;
 use super::payloads::{self, Names};
 use super::volumes::{Volumes, mounts};
-use super::{Context, EXTENSION, autoscale, build, canary, container, deploy, devices, domains, environment, labels, ports};
+use super::{
+    Context, EXTENSION, autoscale, build, canary, container, deploy, devices, domains, environment, labels, ports,
+};
 use crate::IMAGE_LABEL;
 use crate::keys;
 use crate::report::{Report, is_extension};

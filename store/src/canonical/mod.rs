@@ -20,9 +20,7 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec, Version};
-use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp,
-};
+use rswarm_types::service::{Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp};
 use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{

@@ -75,8 +75,8 @@ fn canaries_run_beside_the_old_tasks_until_their_time_is_over() {
     judge(&mut lab, web, &counts(1, 100));
     lab.run_for(MINUTE);
     assert_eq!((running(&lab, web), lab.status(web).state), ((0, 3), UpdateState::Completed));
-    let expected = "update completed; the canaries were promoted: 1 of 100 (1.0%) requests to canaries failed, and 0 of \
-                    900 to old tasks";
+    let expected = "update completed; the canaries were promoted: 1 of 100 (1.0%) requests to canaries failed, and \
+                    0 of 900 to old tasks";
     assert_eq!(lab.status(web).message, expected);
     lab.assert_converged();
 }
