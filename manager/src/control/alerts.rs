@@ -229,7 +229,10 @@ fn missing_tasks(state: &State) -> Vec<Finding> {
         let update = service.update.as_ref().map(|update| update.state);
         let is_this = |alert: &Alert| alert.code == finding.code && alert.object == finding.object;
         let is_recorded = state.alerts().is_some_and(|record| record.alerts.iter().any(is_this));
-        if is_recorded || !matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted)) {
+        // Canaries replace no task, and may wait for a long time.
+        let replaces_tasks =
+            matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted)) && service.canary().is_none();
+        if is_recorded || !replaces_tasks {
             found.push(finding);
         }
     }
