@@ -8,6 +8,7 @@ mod assign;
 pub mod autolock;
 mod autoscale;
 pub mod ca;
+mod canaries;
 pub mod cluster_backup;
 pub mod consensus;
 mod control;

@@ -48,7 +48,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     (
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
-         RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback",
+         PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback",
     ),
     ("NodeApi", "ResolveImage"),
 ];

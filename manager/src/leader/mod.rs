@@ -1,6 +1,7 @@
 //! The tasks of the leader: reconcile, detect dead nodes, change roles, rotate keys, start scheduled jobs, obtain
 //! certificates and commit the time.
 
+mod canaries;
 pub(crate) mod scaling;
 
 use std::time::Duration;
@@ -122,6 +123,7 @@ async fn reign(core: &Core, term: u64) {
         rotate_gossip_keys(consensus, term),
         go_round(consensus, term),
         even_out(consensus, term),
+        canaries::try_out(core, term),
         scaling::follow_load(core, term),
         keep_time(consensus, term),
         keep_certificates(consensus),

@@ -13,7 +13,8 @@ use crate::tree::{Node, Value};
 
 mod autoscale;
 pub mod build;
-pub mod container;
+pub mod canary;
+mod container;
 mod depend;
 mod deploy;
 mod devices;

@@ -7,14 +7,16 @@ use rswarm_types::host_access::is_usual_runtime;
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::format_duration;
 use rswarm_types::spec::{
-    Autoscale, Balance, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait,
+    Autoscale, Balance, Canary, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait,
 };
 use rswarm_types::validate::{self, Violation};
 
 use super::networks::Networks;
 use super::payloads::{self, Names};
 use super::volumes::{Volumes, mounts};
-use super::{Context, EXTENSION, autoscale, build, container, deploy, devices, domains, environment, labels, ports};
+use super::{
+    Context, EXTENSION, autoscale, build, canary, container, deploy, devices, domains, environment, labels, ports,
+};
 use crate::IMAGE_LABEL;
 use crate::keys;
 use crate::report::{Report, is_extension};
@@ -106,6 +108,7 @@ pub fn service(
         spec.update.get_or_insert_default().progress_deadline = progress_deadline;
     }
     spec.rollback = deploy.rollback;
+    spec.canary = own.canary;
     if own.is_stateful {
         // Other services use the name within the stack.
         spec.make_stateful(&entry.key);
@@ -146,6 +149,7 @@ struct Extension {
     balance: Balance,
     volume_wait: Option<Duration>,
     progress_deadline: Option<Duration>,
+    canary: Option<Canary>,
     schedule: Option<Schedule>,
     is_stateful: bool,
     /// Texts for the labels with domains.
@@ -154,11 +158,12 @@ struct Extension {
 
 /// Reads `{affinity: none|client-ip|cookie, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
 /// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL, domain: DOMAINS,
-/// drain: DURATION, autoscale: SETTINGS}`.
+/// drain: DURATION, autoscale: SETTINGS, canary: SETTINGS}`.
 fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
-    const KEYS: [&str; 11] = [
+    const KEYS: &[&str] = &[
         "affinity",
         "autoscale",
+        "canary",
         "domain",
         "drain",
         "prefer",
@@ -172,7 +177,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
     let mut own = Extension::default();
     let mut schedule = Schedule::default();
     let mut for_domains = Vec::new();
-    for Entry { key, value, place } in report.map(path, node, &KEYS) {
+    for Entry { key, value, place } in report.map(path, node, KEYS) {
         let path = format!("{path}.{key}");
         match key.as_str() {
             "affinity" if value.value == Value::Text("cookie".into()) => for_domains.push("affinity=cookie".into()),
@@ -183,6 +188,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
             "autoscale" => own.autoscale = autoscale::autoscale(&path, value, report),
             "prefer" => own.balance.prefers_local = report.choice(&path, value) == Some(PreferWord::Local),
             "progress_deadline" => own.progress_deadline = report.duration(&path, value),
+            "canary" => own.canary = canary::canary(&path, value, report),
             "schedule" => schedule.cron = report.text(&path, value).unwrap_or_default(),
             "schedule_overlap" => schedule.overlap = report.choice(&path, value).unwrap_or_default(),
             "stateful" => own.is_stateful = report.boolean(&path, value).unwrap_or_default(),
@@ -272,6 +278,7 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "domain" => &[EXTENSION, "domain"],
         "schedule" => &[EXTENSION, "schedule"],
         "stateful" => &[EXTENSION, "stateful"],
+        "update-canary" => &[EXTENSION, "canary"],
         "update-order" => &["deploy", "update_config", "order"],
         "rollback-order" => &["deploy", "rollback_config", "order"],
         "device" => &["devices"],

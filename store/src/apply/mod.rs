@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod canary;
 mod cluster;
 mod container_networks;
 mod edge;
@@ -243,6 +244,7 @@ impl Draft {
                 self.forget_history_after(*id);
                 Ok(Answer::Done)
             }
+            Body::PromoteService { id, spec_version } => self.promote_service(*id, *spec_version),
             Body::DeployStack(stack) => self.deploy_stack(stack),
             Body::RemoveStack { name } => self.remove_stack(name),
             Body::RollBackStack(rollback) => self.roll_back_stack(rollback),

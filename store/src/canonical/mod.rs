@@ -20,9 +20,7 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec, Version};
-use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, UpdateState, UpdateStatus, VirtualIp,
-};
+use rswarm_types::service::{Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp};
 use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
@@ -109,6 +107,7 @@ macro_rules! unit_enums {
 mod access;
 mod alerts;
 mod history;
+mod canaries;
 mod ui;
 mod volumes;
 
@@ -430,13 +429,12 @@ records! {
     Autoscale { min, max, cpu, requests, active, at, time_zone, idle }
     ServiceSpec {
         name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
-        autoscale
+        autoscale, canary
     }
 
     Scaling { at, from, to, reason }
     SlotFailure { slot, at }
     Rebalance { started, limit, moved, is_over, message }
-    UpdateStatus { state, message, started, last_slot, started_at, completed_at, failures }
     VirtualIp { network, addresses }
     Attachment { network, addresses, aliases }
     TaskStatus { state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port }
