@@ -2330,6 +2330,32 @@ pub struct PortRange {
     #[prost(uint32, tag = "2")]
     pub last: u32,
 }
+/// See `Canary` in types/src/spec/canary.rs. tasks 0 = all. max_errors: in millionths.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Canary {
+    #[prost(uint32, tag = "1")]
+    pub tasks: u32,
+    #[prost(uint32, optional, tag = "2")]
+    pub traffic_percent: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "3")]
+    pub duration: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "4")]
+    pub max_errors: u32,
+    #[prost(message, optional, tag = "5")]
+    pub header: ::core::option::Option<canary::Selector>,
+    #[prost(message, optional, tag = "6")]
+    pub cookie: ::core::option::Option<canary::Selector>,
+}
+/// Nested message and enum types in `Canary`.
+pub mod canary {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Selector {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub value: ::prost::alloc::string::String,
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortConfig {
     #[prost(enumeration = "Protocol", tag = "1")]
@@ -2451,6 +2477,8 @@ pub struct ServiceSpec {
     pub endpoint: ::core::option::Option<EndpointSpec>,
     #[prost(message, repeated, tag = "70")]
     pub depends_on: ::prost::alloc::vec::Vec<Dependency>,
+    #[prost(message, optional, tag = "1700")]
+    pub canary: ::core::option::Option<Canary>,
     #[prost(message, optional, tag = "71")]
     pub schedule: ::core::option::Option<Schedule>,
     #[prost(bool, tag = "600")]
@@ -2792,6 +2820,33 @@ pub struct UpdateStatus {
     pub completed_at: u64,
     #[prost(message, repeated, tag = "70")]
     pub failures: ::prost::alloc::vec::Vec<SlotFailure>,
+    #[prost(message, optional, tag = "1700")]
+    pub trial: ::core::option::Option<Trial>,
+    #[prost(uint64, repeated, tag = "1701")]
+    pub rejected: ::prost::alloc::vec::Vec<u64>,
+}
+/// See `Trial` in types/src/service.rs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Trial {
+    #[prost(bool, tag = "1")]
+    pub is_promoted: bool,
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    #[prost(uint64, tag = "3")]
+    pub counted_at: u64,
+    #[prost(message, optional, tag = "4")]
+    pub canaries: ::core::option::Option<Tally>,
+    #[prost(message, optional, tag = "5")]
+    pub old: ::core::option::Option<Tally>,
+    #[prost(uint64, optional, tag = "6")]
+    pub unanswered_at_start: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tally {
+    #[prost(uint64, tag = "1")]
+    pub requests: u64,
+    #[prost(uint64, tag = "2")]
+    pub errors: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlotFailure {
@@ -3257,7 +3312,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -3425,6 +3480,13 @@ pub mod body {
         pub revision: u64,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct PromoteService {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub id: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "2")]
+        pub spec_version: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct RemoveService {
         #[prost(bytes = "bytes", tag = "1")]
         pub id: ::prost::bytes::Bytes,
@@ -3520,6 +3582,8 @@ pub mod body {
         CreateService(CreateService),
         #[prost(message, tag = "15")]
         UpdateService(UpdateService),
+        #[prost(message, tag = "1700")]
+        PromoteService(PromoteService),
         #[prost(message, tag = "16")]
         RemoveService(RemoveService),
         #[prost(message, tag = "17")]
@@ -9142,6 +9206,14 @@ pub struct UpdateServiceRequest {
     #[prost(uint64, tag = "70")]
     pub revision: u64,
 }
+/// revision: the one whose canaries the user has tried; 0 = the current one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteServiceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceAnswer {
     #[prost(bytes = "bytes", tag = "1")]
@@ -10752,6 +10824,19 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Continues an update that tries canaries.
+        pub fn promote_service(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteServiceRequest>,
+        ) -> Reply<'static, super::ServiceAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::PromoteServiceRequest>,
+            ) -> Reply<'static, super::ServiceAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/PromoteService", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn remove_service(
             &mut self,
             request: impl tonic::IntoRequest<super::Ref>,
@@ -11360,6 +11445,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
         ) -> Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
+        /// Continues an update that tries canaries.
+        async fn promote_service(
+            &self,
+            request: tonic::Request<super::PromoteServiceRequest>,
+        ) -> Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
         async fn remove_service(
             &self,
             request: tonic::Request<super::Ref>,
@@ -11709,6 +11799,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/UpdateService" => {
                     call.unary(|service, request| service.update_service(request))
+                }
+                "/rswarm.v1.ControlApi/PromoteService" => {
+                    call.unary(|service, request| service.promote_service(request))
                 }
                 "/rswarm.v1.ControlApi/RemoveService" => {
                     call.unary(|service, request| service.remove_service(request))
@@ -13227,6 +13320,7 @@ crate::grpc::coded!(Payload);
 crate::grpc::coded!(PayloadList);
 crate::grpc::coded!(PayloadRef);
 crate::grpc::coded!(PlannedService);
+crate::grpc::coded!(PromoteServiceRequest);
 crate::grpc::coded!(ProposeReply);
 crate::grpc::coded!(ProposeRequest);
 crate::grpc::coded!(PruneBuildCacheRequest);

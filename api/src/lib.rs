@@ -1,7 +1,7 @@
 //! The protobuf messages, their conversions to the crate `types`, and the identities of callers.
 
-mod convert;
 pub mod caller;
+mod convert;
 pub mod events;
 pub mod expired;
 pub mod grpc;

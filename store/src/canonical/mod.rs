@@ -106,8 +106,8 @@ macro_rules! unit_enums {
 // The modules use the macros above.
 mod access;
 mod alerts;
-mod history;
 mod canaries;
+mod history;
 mod ui;
 mod volumes;
 
