@@ -365,7 +365,7 @@ impl Wire for Change {
                 Self::RollBack { service: Wire::from_pb(m.service)?, version: m.version, reason: m.reason }
             }
             Pb::StartRun(m) => Self::StartRun { service: Wire::from_pb(m.service)?, version: m.version },
-            Pb::Scale(m::Scale { service, version, from, to, reason }) => {
+            Pb::Scale(pb::change::Scale { service, version, from, to, reason }) => {
                 Self::Scale { service: Wire::from_pb(service)?, version, from, to, reason }
             }
             Pb::SetRebalance(m) => Self::SetRebalance {
