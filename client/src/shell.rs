@@ -16,6 +16,11 @@ pub fn word(text: &str) -> String {
     }
 }
 
+/// Returns a long flag with its value. A value that starts with a dash needs `=`, or it would be read as a flag.
+pub fn flag(name: &str, value: &str) -> String {
+    format!("--{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, word(value))
+}
+
 /// Returns the command line that runs `rswarm` with these arguments.
 pub fn command(arguments: &[&str]) -> String {
     arguments.iter().fold("rswarm".to_owned(), |line, argument| format!("{line} {}", word(argument)))

@@ -1,7 +1,10 @@
-//! Describes the state, the backups and the copies of the cluster's volumes.
+//! Describes the state, the progress, the backups and the copies of the cluster's volumes.
+
+use std::time::Duration;
 
 use rswarm_api::{Wire, WireError, pb};
-use rswarm_types::volume::{Phase, Purpose, Replica, VolumeGroup, VolumeSettings};
+use rswarm_types::parse::format_duration;
+use rswarm_types::volume::{BackupRun, Phase, Progress, Purpose, Replica, VolumeGroup, VolumeSettings};
 use rswarm_types::{NodeId, TimestampMs};
 
 use crate::human::{ago, size};
@@ -95,6 +98,86 @@ impl ClusterVolume {
         let folders =
             self.view.leftovers.iter().map(|left| format!("folder on {} ({})", left.node, measured(left.size)));
         joined(&kept.chain(former).chain(folders).collect::<Vec<_>>())
+    }
+}
+
+/// The state of some work, for users.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stage {
+    pub text: String,
+    /// Bytes that are done, and their total; `None` = unknown.
+    pub bytes: Option<(u64, u64)>,
+}
+
+impl Stage {
+    pub fn new(text: impl Into<String>) -> Self {
+        Self { text: text.into(), bytes: None }
+    }
+
+    fn of(text: String, progress: Progress) -> Self {
+        let (done, total) = (progress.done.0, progress.total.0);
+        Self { text, bytes: (total > 0).then_some((done.min(total), total)) }
+    }
+
+    /// Returns how much is done, from 0 to 100.
+    pub fn percent(&self) -> u128 {
+        self.bytes.map_or(0, |(done, total)| u128::from(done) * 100 / u128::from(total.max(1)))
+    }
+
+    /// Returns the text with the numbers.
+    pub fn line(&self) -> String {
+        match self.bytes {
+            Some((done, total)) => format!("{}: {} of {} ({}%)", self.text, size(done), size(total), self.percent()),
+            None => self.text.clone(),
+        }
+    }
+}
+
+/// Describes the move, restore or failover that is under way, if any.
+pub fn stage(group: &VolumeGroup, volume: &ClusterVolume) -> Option<Stage> {
+    let progress = group.progress;
+    let stage = match &group.phase {
+        Phase::Copying(moving) if moving.is_drafted && !moving.has_images => {
+            Stage::new(format!("{} pulls the images", volume.node(moving.to)))
+        }
+        Phase::Copying(moving) if progress.pass == 0 => {
+            Stage::new(format!("preparing the copy to {}", volume.node(moving.to)))
+        }
+        Phase::Copying(moving) => {
+            let text = format!("copying to {} while the tasks run, pass {}", volume.node(moving.to), progress.pass);
+            Stage::of(format!("{text}{}", downtime(progress)), progress)
+        }
+        Phase::Stopping(moving) => {
+            let text = format!("stopping the tasks and sending the last changes to {}", volume.node(moving.to));
+            Stage::new(format!("{text}{}", downtime(progress)))
+        }
+        Phase::Restoring(restore) if restore.is_filled => Stage::new("stopping the tasks"),
+        Phase::Restoring(restore) => Stage::of(format!("restoring on {}", volume.node(restore.to)), progress),
+        Phase::Fencing { .. } => Stage::new(format!("waiting until the lease of {} has expired", volume.view.node)),
+        Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return None,
+    };
+    Some(Stage { text: with_obstacle(volume, stage.text), bytes: stage.bytes })
+}
+
+/// Describes a running backup.
+pub fn backup_stage(run: &BackupRun, volume: &ClusterVolume) -> Stage {
+    Stage::of(format!("backing up to {} from {}", run.target, volume.node(run.node)), run.progress)
+}
+
+fn downtime(progress: Progress) -> String {
+    let text = |time: Duration| {
+        let time = format_duration(Duration::from_secs(time.as_secs() + 1));
+        format!(" (expected downtime: a restart and about {time})")
+    };
+    progress.last_pass.map(text).unwrap_or_default()
+}
+
+/// Adds the reason why the volume is stuck to a text, if there is one.
+pub fn with_obstacle(volume: &ClusterVolume, text: String) -> String {
+    let problem = volume.group.as_ref().map_or("", |group| group.problem.as_str());
+    match [volume.view.obstacle.as_str(), problem].into_iter().find(|why| !why.is_empty()) {
+        Some(why) => format!("{text}; {why}"),
+        None => text,
     }
 }
 

@@ -1,9 +1,8 @@
 //! Decides from a volume's record whether a command's work has ended, and describes its progress. Pure.
 
-use std::time::Duration;
-
-use rswarm_types::parse::format_duration;
-use rswarm_types::volume::{Origin, Phase, Progress, VolumeGroup};
+pub use rswarm_client::volume::{Stage, stage};
+use rswarm_client::volume::{backup_stage, with_obstacle};
+use rswarm_types::volume::{Origin, Phase, VolumeGroup};
 
 use crate::human::{rfc3339, size};
 use crate::render::cluster_volume::ClusterVolume;
@@ -28,14 +27,6 @@ pub enum Goal {
     KeptRemoved(String),
 }
 
-/// The state of some work, for users.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stage {
-    pub text: String,
-    /// Bytes that are done, and their total; `None` = unknown.
-    pub bytes: Option<(u64, u64)>,
-}
-
 /// Whether a command must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
@@ -50,30 +41,6 @@ pub enum Standing {
     /// The work has ended; the text may be empty.
     Done(String),
     Failed(String),
-}
-
-impl Stage {
-    pub fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), bytes: None }
-    }
-
-    fn of(text: String, progress: Progress) -> Self {
-        let (done, total) = (progress.done.0, progress.total.0);
-        Self { text, bytes: (total > 0).then_some((done.min(total), total)) }
-    }
-
-    /// Returns how much is done, from 0 to 100.
-    pub fn percent(&self) -> u128 {
-        self.bytes.map_or(0, |(done, total)| u128::from(done) * 100 / u128::from(total.max(1)))
-    }
-
-    /// Returns the text with the numbers.
-    pub fn line(&self) -> String {
-        match self.bytes {
-            Some((done, total)) => format!("{}: {} of {} ({}%)", self.text, size(done), size(total), self.percent()),
-            None => self.text.clone(),
-        }
-    }
 }
 
 /// Returns whether the work has ended. `before` is the record from before the command's change.
@@ -123,48 +90,6 @@ pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Stand
     }
 }
 
-/// Describes the move, restore or failover that is under way, if any.
-pub fn stage(group: &VolumeGroup, volume: &ClusterVolume) -> Option<Stage> {
-    let progress = group.progress;
-    let stage = match &group.phase {
-        Phase::Copying(moving) if moving.is_drafted && !moving.has_images => {
-            Stage::new(format!("{} pulls the images", volume.node(moving.to)))
-        }
-        Phase::Copying(moving) if progress.pass == 0 => {
-            Stage::new(format!("preparing the copy to {}", volume.node(moving.to)))
-        }
-        Phase::Copying(moving) => {
-            let text = format!("copying to {} while the tasks run, pass {}", volume.node(moving.to), progress.pass);
-            Stage::of(format!("{text}{}", downtime(progress)), progress)
-        }
-        Phase::Stopping(moving) => {
-            let text = format!("stopping the tasks and sending the last changes to {}", volume.node(moving.to));
-            Stage::new(format!("{text}{}", downtime(progress)))
-        }
-        Phase::Restoring(restore) if restore.is_filled => Stage::new("stopping the tasks"),
-        Phase::Restoring(restore) => Stage::of(format!("restoring on {}", volume.node(restore.to)), progress),
-        Phase::Fencing { .. } => Stage::new(format!("waiting until the lease of {} has expired", volume.view.node)),
-        Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return None,
-    };
-    Some(Stage { text: with_obstacle(volume, stage.text), bytes: stage.bytes })
-}
-
-fn downtime(progress: Progress) -> String {
-    let text = |time: Duration| {
-        let time = format_duration(Duration::from_secs(time.as_secs() + 1));
-        format!(" (expected downtime: a restart and about {time})")
-    };
-    progress.last_pass.map(text).unwrap_or_default()
-}
-
-fn with_obstacle(volume: &ClusterVolume, text: String) -> String {
-    let problem = volume.group.as_ref().map_or("", |group| group.problem.as_str());
-    match [volume.view.obstacle.as_str(), problem].into_iter().find(|why| !why.is_empty()) {
-        Some(why) => format!("{text}; {why}"),
-        None => text,
-    }
-}
-
 /// Judges a volume that has its new owner.
 fn arrival(group: &VolumeGroup, volume: &ClusterVolume, message: String) -> Standing {
     let view = &volume.view;
@@ -194,17 +119,14 @@ fn backup(before: &VolumeGroup, group: &VolumeGroup, volume: &ClusterVolume) -> 
             Standing::Failed(format!("the backup of volume {name} failed: {}", last.error))
         }
         (Some(last), _) => Standing::Failed(format!("the backup of volume {name} was stored, but: {}", last.error)),
-        (None, Some(run)) => Standing::Works(Stage::of(
-            format!("backing up to {} from {}", run.target, volume.node(run.node)),
-            run.progress,
-        )),
+        (None, Some(run)) => Standing::Works(backup_stage(run, volume)),
         (None, None) => Standing::Failed(format!("the backup of volume {name} ended without a result")),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::volume::{BackupResult, CopyLabel, EntryId, Move, Outcome};
+    use rswarm_types::volume::{BackupResult, CopyLabel, EntryId, Move, Outcome, Progress};
     use rswarm_types::{Bytes, NodeId};
 
     use super::*;
