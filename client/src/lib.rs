@@ -18,6 +18,7 @@ mod subnets;
 pub mod deploy;
 pub mod diff;
 pub mod drain;
+pub mod history;
 pub mod human;
 pub mod left_data;
 pub mod plan;

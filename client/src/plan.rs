@@ -28,7 +28,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn new(fate: Fate, kind: &'static str, name: &str) -> Self {
+    pub(crate) fn new(fate: Fate, kind: &'static str, name: &str) -> Self {
         Self { fate, kind, name: name.to_owned(), effect: String::new(), differences: Vec::new(), warnings: Vec::new() }
     }
 }
@@ -129,6 +129,7 @@ fn effect(effects: &pb::TaskEffects, service: &Service) -> String {
         return "No task changes".to_owned();
     }
     parts.extend((effects.kept > 0).then(|| format!("keeps {}", effects.kept)));
+    parts.extend(service.canary().map(|_| "old tasks stay until the canaries are promoted".to_owned()));
     capital(&parts.join("; "))
 }
 

@@ -1,4 +1,4 @@
-//! Reads the cluster's objects, and scales, restarts and rolls back services.
+//! Reads the cluster's objects, and scales, restarts, promotes and rolls back services.
 
 use rswarm_api::{Wire, pb};
 use rswarm_types::network::Network;
@@ -28,8 +28,11 @@ impl Action {
     /// Returns the request that applies the action to this version of a service.
     ///
     /// # Errors
-    /// Returns the message for the user if a global service is scaled.
+    /// Returns the message for the user if a service is scaled that is global or scales automatically.
     pub fn request(self, service: &Service) -> Result<pb::UpdateServiceRequest, String> {
+        if let (Self::Scale(_), Some(why)) = (self, service.spec.objection_to_scaling()) {
+            return Err(why);
+        }
         let mut spec = service.spec.as_ref().clone();
         let mut revision = None;
         match self {
@@ -66,6 +69,11 @@ impl Action {
     }
 }
 
+/// Returns the command line that does the same as [`Daemon::promote_service`].
+pub fn promote_command(service: &str) -> String {
+    shell::command(&["service", "promote", service])
+}
+
 impl Daemon {
     /// Applies an action to a service, and retries if somebody else changes the service at the same time.
     ///
@@ -82,6 +90,15 @@ impl Daemon {
         }
     }
 
+    /// Continues an update that tries canaries. `revision` is the one that the user has seen; 0 = the current one.
+    ///
+    /// # Errors
+    /// Returns the reason why the cluster refuses the promotion or cannot answer.
+    pub async fn promote_service(&self, name: &str, revision: u64) -> Result<pb::ServiceAnswer, Status> {
+        let request = pb::PromoteServiceRequest { name: name.to_owned(), revision };
+        self.change(request, |mut c, r| async move { c.promote_service(r).await }).await
+    }
+
     /// Returns what [`Self::change_service`] would do.
     ///
     /// # Errors
@@ -89,6 +106,16 @@ impl Daemon {
     pub async fn plan_service(&self, name: &str, action: Action) -> Result<pb::PlannedService, Status> {
         let request = self.request_for(name, action).await?;
         self.read(request, |mut c, r| async move { c.plan_service(r).await }).await
+    }
+
+    /// Returns why a service has its number of tasks. `None`: it does not scale automatically.
+    ///
+    /// # Errors
+    /// If the service does not exist, or the managers do not answer.
+    pub async fn explain_scaling(&self, name: &str) -> Result<Option<pb::Explanation>, Status> {
+        let request = pb::ListTasksRequest { service: name.to_owned(), ..Default::default() };
+        let mut list = self.read(request, |mut c, r| async move { c.explain_tasks(r).await }).await?;
+        Ok(list.scaling.pop())
     }
 
     async fn request_for(&self, name: &str, action: Action) -> Result<pb::UpdateServiceRequest, Status> {

@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use prost::Message as _;
 use rswarm_api::pb::control_api_client::ControlApiClient;
 use rswarm_api::pb::managers_client::ManagersClient;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_raft::{MESSAGE_BYTES, MemberId, SLOWEST_BYTES_PER_MS, Transport, TransportError};
-use rswarm_types::NodeId;
 use rswarm_types::command::Command;
 use rswarm_types::examination::ExamineRequest;
 use rswarm_types::session::StreamRequest;
+use rswarm_types::{NodeId, ServiceId};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -193,17 +195,18 @@ impl GrpcPeers {
         client.open_logs(message).await.map(tonic::Response::into_inner)
     }
 
-    /// Asks another manager for the samples of the nodes whose sessions are with it. The caller limits the wait.
+    /// Asks the leader why these services have their number of tasks.
     ///
     /// # Errors
-    /// Returns that manager's error. Version 0.3.0 does not know the call.
-    pub async fn collect_load(
+    /// Returns an error if the leader does not reply in time.
+    pub async fn scaling_verdicts(
         &self,
         to: SocketAddr,
-        request: pb::CollectLoadRequest,
-    ) -> Result<tonic::Streaming<pb::NodeSamples>, tonic::Status> {
+        services: &[ServiceId],
+    ) -> Result<Vec<pb::ScalingVerdict>, PeerError> {
         let mut client = self.client_on(to, Lane::Long);
-        client.collect_load(request).await.map(tonic::Response::into_inner)
+        let request = pb::ExplainScalingRequest { services: services.iter().map(Wire::to_pb).collect() };
+        Ok(within(to, READ_TIMEOUT, client.explain_scaling(request)).await?.verdicts)
     }
 
     /// Examines a node whose session is with another manager.
@@ -288,6 +291,16 @@ impl Peers for GrpcPeers {
             let managers = answer.managers.iter().map(standing_from_pb).collect();
             Ok(answer.is_leader.then_some(RelayAnswer { settled, managers }))
         })
+    }
+
+    fn collect_load(
+        &self,
+        to: SocketAddr,
+        request: pb::CollectLoadRequest,
+    ) -> BoxStream<'static, Result<pb::NodeSamples, PeerError>> {
+        let mut client = self.client_on(to, Lane::Long);
+        let opening = async move { client.collect_load(request).await.map(tonic::Response::into_inner) };
+        opening.try_flatten_stream().map_err(move |status| PeerError { address: to, reason: reason(&status) }).boxed()
     }
 
     fn is_gone(&self, to: SocketAddr) -> BoxFuture<'static, bool> {

@@ -2,14 +2,18 @@
 
 pub mod access;
 pub mod admission;
+mod alerts;
 pub mod announce;
 mod assign;
 pub mod autolock;
+mod autoscale;
 pub mod ca;
+mod canaries;
 pub mod cluster_backup;
 pub mod consensus;
 mod control;
 pub mod core;
+mod deploy_watch;
 mod diagnose;
 mod disconnect;
 pub mod dispatcher;
@@ -51,6 +55,7 @@ pub mod token;
 pub mod troubles;
 mod volume_relay;
 mod volumes;
+mod wake;
 
 pub use assign::SentTable;
 pub use core::Core;

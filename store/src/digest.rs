@@ -32,6 +32,7 @@ enum Table {
     Payloads = 11,
     Certificates = 12,
     EdgeKeys = 13,
+    Alerts = 25,
     Groups = 14,
     Policies = 15,
     Targets = 16,
@@ -39,6 +40,7 @@ enum Table {
     Tokens = 18,
     Allowances = 19,
     Audit = 20,
+    Deploys = 24,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -87,11 +89,13 @@ impl State {
             let spec = || self.hash_of_spec(row.record.service, &row.record.spec);
             sum.add(row.hash.get_or_init(|| hash_row(Table::Tasks, &WithSpec(&*row.record, &spec()))));
         }
+        sum.add_rows(Table::Deploys, self.deploys.values());
         sum.add_rows(Table::Restarts, self.restarts.values());
         sum.add_rows(Table::Requests, self.requests.values());
         sum.add_rows(Table::Retired, self.retired.values());
         sum.add_rows(Table::Certificates, self.certificates.values());
         sum.add_rows(Table::EdgeKeys, &self.edge_keys);
+        sum.add_rows(Table::Alerts, &self.alerts);
         sum.add_rows(Table::Groups, self.groups.values());
         sum.add_rows(Table::Policies, self.policies.values());
         sum.add_rows(Table::Targets, self.targets.values());

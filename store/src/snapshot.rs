@@ -35,11 +35,13 @@ impl State {
         let payloads = self.payloads().map(|p| Record::Payload(Box::new(p.as_ref().clone())));
         let services = self.services().map(|s| Record::Service(Box::new(s.as_ref().clone())));
         let tasks = self.tasks().map(|t| Record::Task(Box::new(t.as_ref().clone())));
+        let deploys = self.deploys().map(|d| Record::Deploy(Box::new(d.as_ref().clone())));
         let restarts = self.restarts.values().map(|r| Record::Restarts(Box::new(r.record.as_ref().clone())));
         let requests = self.requests.values().map(|r| Record::Request(Box::new(r.record.as_ref().clone())));
         let retired = self.retired.values().map(|r| Record::Retired(*r.record));
         let certificates = self.certificates().map(|c| Record::Certificate(Box::new(c.as_ref().clone())));
         let edge_keys = self.edge_keys().map(|k| Record::EdgeKeys(Box::new(k.as_ref().clone())));
+        let alerts = self.alerts().map(|a| Record::Alerts(Box::new(a.as_ref().clone())));
         let groups = self.volume_groups().map(|g| Record::VolumeGroup(Box::new(g.as_ref().clone())));
         let policies = self.volume_policies().map(|p| Record::VolumePolicy(Box::new(p.as_ref().clone())));
         let targets = self.backup_targets().map(|t| Record::BackupTarget(Box::new(t.as_ref().clone())));
@@ -48,11 +50,12 @@ impl State {
         let allowances = self.allowances().map(|a| Record::Allowance(Box::new(a.as_ref().clone())));
         let audit = self.audit_log().map(|e| Record::Audit(Box::new(e.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
+            .chain(deploys)
             .chain(restarts)
             .chain(requests)
             .chain(retired)
             .chain(certificates)
-            .chain(edge_keys)
+            .chain(edge_keys.into_iter().chain(alerts))
             .chain(groups.chain(policies).chain(targets))
             .chain(subjects.chain(tokens).chain(allowances).chain(audit))
             .chain(std::iter::once(Record::Cursor(cursor)))
@@ -92,6 +95,11 @@ impl State {
                     once(!state.services.contains_key(&service.id), || format!("service {}", service.id))?;
                     state.put_service(*service);
                 }
+                Record::Deploy(deploy) => {
+                    let (stack, number) = (&deploy.stack, deploy.number);
+                    once(state.deploy(stack, number).is_none(), || format!("deploy {number} of stack {stack}"))?;
+                    state.put_deploy(*deploy);
+                }
                 Record::Task(mut task) => {
                     once(!state.tasks.contains_key(&task.id), || format!("task {}", task.id))?;
                     task.spec = state.shared_spec(&task);
@@ -115,6 +123,10 @@ impl State {
                     let name = &certificate.name;
                     once(state.certificate(name).is_none(), || format!("the certificate of {name}"))?;
                     state.put_certificate(*certificate);
+                }
+                Record::Alerts(alerts) => {
+                    once(state.alerts.is_none(), || "the alerts".into())?;
+                    state.set_alerts(Some(*alerts));
                 }
                 Record::EdgeKeys(keys) => {
                     once(state.edge_keys.is_none(), || "the keys of the edge".into())?;

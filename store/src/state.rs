@@ -7,9 +7,11 @@ use imbl::OrdMap;
 use rswarm_types::access::allowance::Allowance;
 use rswarm_types::access::audit::AuditEntry;
 use rswarm_types::access::{Subject, SubjectKind, Token};
+use rswarm_types::alert::Alerts;
 use rswarm_types::cluster::Cluster;
 use rswarm_types::command::{RequestRecord, RestartHistory, RetiredNumber};
 use rswarm_types::edge::certificate::{EdgeKeys, ManagedCertificate};
+use rswarm_types::history::Deploy;
 use rswarm_types::limits::{FEATURE_LEVEL, NODE_NUMBER_REST_MS};
 use rswarm_types::network::{Addresses, Network};
 use rswarm_types::node::Node;
@@ -31,12 +33,15 @@ pub struct State {
     pub(crate) networks: OrdMap<NetworkId, Row<Network>>,
     pub(crate) payloads: OrdMap<PayloadId, Row<Payload>>,
     pub(crate) services: OrdMap<ServiceId, Row<Service>>,
+    /// The history of stacks, by stack and number.
+    pub(crate) deploys: OrdMap<(String, u64), Row<Deploy>>,
     pub(crate) tasks: OrdMap<TaskId, Row<Task>>,
     pub(crate) restarts: OrdMap<(ServiceId, Slot), Row<RestartHistory>>,
     pub(crate) requests: OrdMap<(NodeId, RequestId), Row<RequestRecord>>,
     pub(crate) retired: OrdMap<u16, Row<RetiredNumber>>,
     pub(crate) certificates: OrdMap<String, Row<ManagedCertificate>>,
     pub(crate) edge_keys: Option<Row<EdgeKeys>>,
+    pub(crate) alerts: Option<Row<Alerts>>,
     pub(crate) groups: OrdMap<GroupId, Row<VolumeGroup>>,
     pub(crate) policies: OrdMap<String, Row<VolumePolicy>>,
     pub(crate) targets: OrdMap<String, Row<BackupTarget>>,
@@ -149,6 +154,10 @@ impl State {
     /// Returns the records of the edge's certificates, ordered by name.
     pub fn certificates(&self) -> impl Iterator<Item = &Arc<ManagedCertificate>> {
         self.certificates.values().map(|row| &row.record)
+    }
+
+    pub fn alerts(&self) -> Option<&Arc<Alerts>> {
+        self.alerts.as_ref().map(|row| &row.record)
     }
 
     pub fn edge_keys(&self) -> Option<&Arc<EdgeKeys>> {

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use crate::access::allowance::Allowance;
 use crate::access::audit::{AuditEntry, Author, Note};
 use crate::access::{AccessChange, Subject, Token};
+use crate::alert::Alerts;
 use crate::cluster::{Cluster, GossipKey, JoinTokens, RootCa, UnlockKey};
 use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
+use crate::history::{Deploy, StackRollback};
 use crate::id::{MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
 use crate::network::Network;
 use crate::node::{Node, NodeDescription, NodeState};
@@ -98,6 +100,8 @@ pub enum Body {
         keys: Vec<GossipKey>,
         primary: u32,
     },
+    /// Replaces the record of alerts. Refused if the record no longer has the given version.
+    SetAlerts(Box<Alerts>),
 
     /// Admits a node. A retry with the same key within an hour returns the same node.
     Admit {
@@ -185,6 +189,11 @@ pub enum Body {
         /// For a rollback: revision to return to; 0 = the spec before the last change.
         revision: u64,
     },
+    /// Continues the update whose canaries have this version of the spec.
+    PromoteService {
+        id: ServiceId,
+        spec_version: u64,
+    },
     RemoveService {
         id: ServiceId,
     },
@@ -194,6 +203,16 @@ pub enum Body {
     /// Removes all services, networks, secrets and configs with the label of this stack, in this order.
     RemoveStack {
         name: String,
+    },
+    /// Restores an entry of a stack's history. If one part is refused, nothing changes.
+    RollBackStack(StackRollback),
+    /// The leader's verdict on a deploy with `--rollback-on-failure`, which has this number and log index. `failure` is
+    /// empty after a success. Ignored if the deploy is no longer watched.
+    EndDeploy {
+        stack: String,
+        number: u64,
+        index: u64,
+        failure: String,
     },
 
     /// Decisions of the reconcilers. Each change contains the version of the object that it is based on. Outdated
@@ -253,6 +272,8 @@ pub struct StackChange {
     /// Checksum of the stack when the user saw the plan. The deploy is refused if the stack has changed since. Empty:
     /// no check.
     pub basis: String,
+    /// The leader watches the deploy, and rolls the stack back if it fails.
+    pub rolls_back_on_failure: bool,
 }
 
 /// Service in a [`StackChange`].
@@ -316,6 +337,15 @@ pub enum Change {
     StartRun {
         service: ServiceId,
         version: u64,
+    },
+    /// Changes the number of tasks of a service that scales automatically. Ignored unless the service has `from` tasks,
+    /// and `to` is within its range.
+    Scale {
+        service: ServiceId,
+        version: u64,
+        from: u64,
+        to: u64,
+        reason: String,
     },
     /// Starts, continues or ends the rebalancing of a service.
     SetRebalance {
@@ -405,10 +435,12 @@ pub enum Record {
     Network(Box<Network>),
     Payload(Box<Payload>),
     Service(Box<Service>),
+    Deploy(Box<Deploy>),
     Task(Box<Task>),
     Restarts(Box<RestartHistory>),
     Request(Box<RequestRecord>),
     Retired(RetiredNumber),
+    Alerts(Box<Alerts>),
     Certificate(Box<ManagedCertificate>),
     EdgeKeys(Box<EdgeKeys>),
     VolumeGroup(Box<VolumeGroup>),

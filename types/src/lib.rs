@@ -12,7 +12,9 @@ pub mod units;
 pub mod spec;
 
 pub mod access;
+pub mod alert;
 pub mod cluster;
+pub mod history;
 pub mod network;
 pub mod node;
 pub mod payload;

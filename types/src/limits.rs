@@ -127,6 +127,16 @@ pub const AUDIT_REPEAT_MS: u64 = 60_000;
 
 /// Maximum number of earlier specs kept per service for `rollback`.
 pub const REVISIONS_KEPT: usize = 10;
+/// Number of deploys and rollbacks in the history of a stack.
+pub const DEPLOYS_KEPT: usize = 10;
+/// Maximum size of the services in one entry of a stack's history, in bytes. Each entry is one snapshot record.
+pub const DEPLOY_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of a stack's history, in bytes. Every snapshot and backup contains it.
+pub const STACK_HISTORY_BYTES_MAX: usize = 3 * DEPLOY_BYTES_MAX;
+/// Number of restarts in one slot after which a service of a watched deploy counts as failing.
+pub const DEPLOY_RESTARTS_MAX: u64 = 3;
+/// Time without progress after which a watched deploy has failed, in milliseconds. It allows for large images.
+pub const DEPLOY_DEADLINE_MS: u64 = 600_000;
 /// Number of finished tasks kept per slot (Swarm's default).
 pub const TASK_HISTORY_LIMIT: i64 = 5;
 /// Number of failures of one service on one node within [`FAULT_WINDOW_MS`] after which the scheduler uses that node
@@ -141,6 +151,17 @@ pub const OLD_TASK_WAIT_MS: u64 = 60_000;
 pub const MOVE_WAIT_MS: u64 = 5 * 60 * 1_000;
 /// Time without progress after which an update counts as stalled, in milliseconds. Most tasks start much faster.
 pub const UPDATE_STALL_MS: u64 = 30_000;
+/// Maximum number of canaries, except with `tasks=all`. A larger number is probably a mistake.
+pub const CANARY_TASKS_MAX: u32 = 1_000;
+/// Range of the time for which canaries are tried, in milliseconds. The leader judges them once a second.
+pub const CANARY_DURATION_MIN_MS: u64 = 1_000;
+pub const CANARY_DURATION_MAX_MS: u64 = 7 * 24 * 3_600 * 1_000;
+/// Default for how far the canaries' share of errors may exceed that of the old tasks, in millionths.
+pub const CANARY_MAX_ERRORS_MILLIONTHS: u32 = 10_000;
+/// Number of requests below which the canaries' share of errors proves nothing: one error is more than 5 % of them.
+pub const CANARY_REQUESTS_MIN: u64 = 20;
+/// Maximum length of the name and of the value of the header or cookie that selects canaries, in bytes.
+pub const CANARY_MATCH_LENGTH_MAX: usize = 128;
 /// Delay between restarts, in milliseconds (Swarm's default).
 pub const RESTART_DELAY_MS: u64 = 5_000;
 /// A service with at least this restart delay counts as periodic, in milliseconds. Swarm has no schedules, so people run
@@ -205,6 +226,10 @@ const _: () = assert!(CONFIG_BYTES_MAX < BATCH_BYTES_MAX);
 /// Maximum number of versions of one secret or config. Old versions are kept while services use them, and all versions
 /// are in one snapshot record.
 pub const PAYLOAD_VERSIONS_MAX: usize = 10;
+/// Like [`PAYLOAD_VERSIONS_MAX`], together with the versions that only the history of a stack names. A snapshot record
+/// holds 16 MiB.
+pub const PAYLOAD_VERSIONS_KEPT: usize = 15;
+const _: () = assert!(DEPLOYS_KEPT < PAYLOAD_VERSIONS_KEPT && PAYLOAD_VERSIONS_KEPT * CONFIG_BYTES_MAX < (15 << 20));
 /// Maximum number of routes that a node reports. Routers with more of them still work, but new networks may overlap
 /// with their smallest subnets.
 pub const HOST_ROUTES_MAX: usize = 256;
@@ -231,8 +256,29 @@ pub const PREVIEW_WAIT_MS: u64 = 3_000;
 /// Maximum length of each setting of the OIDC provider, and maximum number of scopes. They must fit into a URL.
 pub const OIDC_SETTING_BYTES_MAX: usize = 512;
 pub const OIDC_SCOPES_MAX: usize = 16;
+/// How long a problem must last before an alert is sent, in milliseconds. The default lets a daemon or a task restart.
+pub const ALERT_AFTER_MS: u64 = 60_000;
+pub const ALERT_AFTER_MS_MIN: u64 = 1_000;
+pub const ALERT_AFTER_MS_MAX: u64 = 3_600_000;
+/// Maximum number of problems in the record of alerts. Each change writes the whole record to the log.
+pub const ALERTS_MAX: usize = 200;
+/// Maximum number of codes in `--notify-ignore`, and maximum size of each. Both are more than `doctor` needs.
+pub const ALERT_CODES_IGNORED_MAX: usize = 100;
+pub const ALERT_CODE_BYTES_MAX: usize = 64;
 /// Maximum number of replicas per service.
 pub const REPLICAS_MAX: u64 = 1_000_000;
+/// Highest target for autoscaling by processor use, in percent: a task may use many times its reservation.
+pub const AUTOSCALE_CPU_MAX_PERCENT: u64 = 10_000;
+/// Highest target for autoscaling by requests, per task. No task handles more.
+pub const AUTOSCALE_REQUESTS_MAX: u64 = 1_000_000;
+/// Maximum number of scheduled minimums per service: one for each hour of a day.
+pub const AUTOSCALE_SCHEDULES_MAX: usize = 24;
+/// Shortest time without requests before a service sleeps, in milliseconds: one step of the nodes' samples.
+pub const AUTOSCALE_IDLE_MIN_MS: u64 = crate::load::STEP_MS;
+/// Longest time without requests before a service sleeps, in milliseconds: a week. A new leader starts from zero.
+pub const AUTOSCALE_IDLE_MAX_MS: u64 = 7 * 24 * 3_600_000;
+/// Number of automatic changes of its number of tasks that a service remembers, for `service ps --explain`.
+pub const SCALINGS_KEPT: usize = 10;
 /// Minimum memory limit, in bytes. Measurements show that containers do not start with less.
 pub const MEMORY_LIMIT_MIN_BYTES: u64 = 6 * 1_024 * 1_024;
 /// Minimum CPU limit (Swarm's): a quota of 1 ms in a period of 1 s.

@@ -1,9 +1,11 @@
 //! Conversions between the types of the crate `types` and protobuf messages.
 
 mod access;
+mod alert;
 mod assignment;
 mod command;
 mod edge;
+mod history;
 mod object;
 mod payload;
 mod session;

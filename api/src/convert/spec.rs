@@ -23,7 +23,7 @@ wire_enum!(PublishMode { Ingress = 0, Host = 1 });
 
 wire_struct!(ClusterSpec => pb::ClusterSpec {
     name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit, snapshot_interval,
-    heartbeat, moves_per_hour, autolock, entries_kept, roots_counted, edge, ui
+    heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui
 });
 wire_struct!(NodeSpec => pb::NodeSpec { name, labels, role, availability, control });
 wire_struct!(SubnetSpec => pb::SubnetSpec { subnet, gateway, range, aux_addresses });
@@ -69,9 +69,44 @@ wire_struct!(EndpointSpec => pb::EndpointSpec { mode, balance, ports });
 wire_struct!(Dependency => pb::Dependency { service, condition });
 wire_enum!(Overlap { Wait = 0, Replace = 1 });
 wire_struct!(Schedule => pb::Schedule { cron, time_zone, overlap });
+wire_struct!(ScheduledMin => pb::ScheduledMin { cron, min });
+wire_struct!(Autoscale => pb::Autoscale { min, max, cpu, requests, active, at, time_zone, idle });
 wire_struct!(ServiceSpec => pb::ServiceSpec {
-    name, labels, update, rollback, depends_on, schedule, is_stateful, as_given, shows_uname; task, mode, endpoint
+    name, labels, autoscale, update, rollback, canary, depends_on, schedule, is_stateful, as_given, shows_uname;
+    task, mode, endpoint
 });
+
+impl Wire for Canary {
+    type Pb = pb::Canary;
+
+    fn to_pb(&self) -> pb::Canary {
+        let Self { tasks, traffic_percent, duration, max_errors, header, cookie } = self;
+        let selector = |(name, value)| pb::canary::Selector { name, value };
+        pb::Canary {
+            tasks: match tasks {
+                CanaryTasks::Count(count) => *count,
+                CanaryTasks::All => 0,
+            },
+            traffic_percent: traffic_percent.to_pb(),
+            duration: duration.to_pb(),
+            max_errors: max_errors.to_pb(),
+            header: header.clone().map(selector),
+            cookie: cookie.clone().map(selector),
+        }
+    }
+
+    fn from_pb(pb: pb::Canary) -> Result<Self, WireError> {
+        let pair = |selector: pb::canary::Selector| (selector.name, selector.value);
+        Ok(Self {
+            tasks: if pb.tasks == 0 { CanaryTasks::All } else { CanaryTasks::Count(pb.tasks) },
+            traffic_percent: Wire::from_pb(pb.traffic_percent)?,
+            duration: Wire::from_pb(pb.duration)?,
+            max_errors: Wire::from_pb(pb.max_errors)?,
+            header: pb.header.map(pair),
+            cookie: pb.cookie.map(pair),
+        })
+    }
+}
 
 /// The default value is omitted from the message.
 impl Wire for Balance {

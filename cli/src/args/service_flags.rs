@@ -76,6 +76,9 @@ pub struct SpecFlags {
     /// Number of tasks, or for a job, number of tasks that must complete
     #[arg(long, value_name = "N")]
     pub replicas: Option<u64>,
+    /// Scale automatically, e.g. min=2,max=10,cpu=70; other keys: requests, active, at, time-zone, idle; none = off
+    #[arg(long, value_name = "SETTINGS")]
+    pub autoscale: Option<String>,
     /// Maximum number of tasks per node; 0 = no limit
     #[arg(long, value_name = "N")]
     pub replicas_max_per_node: Option<u64>,
@@ -166,6 +169,9 @@ pub struct UpdateFlags {
     /// Maximum time for a new task to reach the state running; 0s = no limit [default: 0s]
     #[arg(long, value_name = "DURATION")]
     pub update_progress_deadline: Option<String>,
+    /// Try updates on further tasks first, e.g. tasks=1,traffic=10%,for=5m,max-errors=1% [default: none]
+    #[arg(long, value_name = "SETTINGS")]
+    pub update_canary: Option<String>,
 }
 
 /// Flags for rollbacks.

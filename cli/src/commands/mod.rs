@@ -65,6 +65,7 @@ mod sign_in;
 mod stack;
 mod stack_build;
 mod stack_diff;
+mod stack_history;
 mod status;
 mod swarm_import;
 mod ui;

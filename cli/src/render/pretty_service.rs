@@ -54,6 +54,9 @@ pub fn text(view: &ServiceView, networks: &Networks, now: TimestampMs) -> String
     placement(&mut page, spec);
     if !spec.mode.is_job() {
         rollout(&mut page, "UpdateConfig:", &spec.update.unwrap_or_default());
+        if let Some(canary) = &spec.canary {
+            page.line(" Canaries:", canary);
+        }
         rollout(&mut page, "RollbackConfig:", &spec.rollback.unwrap_or_default());
     }
     container(&mut page, &spec.task.container);
@@ -82,6 +85,9 @@ fn mode(page: &mut Page, service: &Service, now: TimestampMs) {
         ServiceMode::Replicated { replicas } => {
             page.line("Service Mode:", "Replicated");
             page.line(" Replicas:", replicas);
+            if let Some(autoscale) = &spec.autoscale {
+                page.line(" Autoscaling:", autoscale);
+            }
         }
         ServiceMode::Global => page.line("Service Mode:", "Global"),
         ServiceMode::ReplicatedJob { completions, max_concurrent } => {

@@ -35,7 +35,8 @@ const FOR_VIEWERS: [(&str, &str); 2] = [
         "ControlApi",
         "GetCluster WatchCluster Events ListTroubles Diagnose GetLoad ListNodes GetNode ListNetworks GetNetwork \
          ListPayloads GetPayload ListServices GetService WatchService Logs ListTasks GetTask ExplainTasks Enter \
-         ListClusterVolumes GetClusterVolume FindImage ListDomains EdgeLogs GetEdgeRoot GetCaller ListAccess ReadAudit",
+         ListClusterVolumes GetClusterVolume FindImage ListDomains EdgeLogs GetEdgeRoot GetCaller ListAccess ReadAudit \
+         GetStackHistory",
     ),
     (
         "NodeApi",
@@ -47,7 +48,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     (
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
-         RemoveService DeployStack PlanStack RemoveStack",
+         PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback",
     ),
     ("NodeApi", "ResolveImage"),
 ];

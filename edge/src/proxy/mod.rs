@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
+use rswarm_types::ServiceId;
 use rswarm_types::edge::table::EdgeTable;
 use rustls::RootCertStore;
 use serde::{Deserialize, Serialize};
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::access_log::{AccessLog, Page, Query};
-use crate::counts::Counts;
+use crate::counts::{Counts, SplitCounts};
 use crate::endpoints::Endpoints;
 use crate::limits::{ACCEPT_PAUSE, Timeouts};
 use crate::memory::Memory;
@@ -90,8 +91,10 @@ impl Proxy {
     /// Uses this table for new requests, and returns its problems. Open requests are not affected.
     pub fn set_table(&self, table: &EdgeTable) -> Vec<String> {
         let mut errors = Vec::new();
+        self.upstreams.set_splits(&table.splits);
         let routes = Routes::new(table, &self.routes.load(), &self.upstreams, &self.metrics, &mut errors);
         let certificates = Certificates::new(table, &self.certificates.load(), &mut errors);
+        self.upstreams.set_sleepers(table);
         self.routes.store(Arc::new(routes));
         self.certificates.store(Arc::new(certificates));
         errors
@@ -102,6 +105,12 @@ impl Proxy {
         self.upstreams.set_endpoints(endpoints);
     }
 
+    /// Waits until the proxy holds requests for sleeping services, and returns these services. It returns each one
+    /// again every second until it has a task.
+    pub async fn wakes(&self) -> Vec<ServiceId> {
+        self.upstreams.wakes().await
+    }
+
     /// Returns the metrics in Prometheus' text format.
     pub fn metrics(&self) -> String {
         self.metrics.page(&self.certificates.load())
@@ -110,6 +119,11 @@ impl Proxy {
     /// Returns the requests of each service and task so far.
     pub fn counts(&self) -> Counts {
         self.upstreams.counts()
+    }
+
+    /// Returns the attempts at canaries and old tasks since each split began.
+    pub fn split_counts(&self) -> Vec<SplitCounts> {
+        self.upstreams.split_counts()
     }
 
     /// Returns lines of the access log.

@@ -75,6 +75,7 @@ pub(super) const CALLS: &[Need] = &[
     write("GetUnlockKey", "cluster.read-unlock-key", Who::Admin),
     write("ApplyAutolock", "cluster.autolock", Who::Admin),
     write("ChangeRoot", "cluster.rotate-ca", Who::Admin),
+    write("TestNotify", "cluster.notify-test", Who::Admin),
     read("WatchCluster", "cluster.watch", Who::Viewer),
     read("Events", "cluster.events", Who::Viewer),
     read("ListTroubles", "cluster.status", Who::Viewer),
@@ -102,6 +103,7 @@ pub(super) const CALLS: &[Need] = &[
     write("CreateService", "service.create", Who::Deployer),
     write("UpdateService", "service.update", Who::Deployer),
     read("PlanService", "service.plan", Who::Deployer),
+    write("PromoteService", "service.promote", Who::Deployer),
     write("RemoveService", "service.remove", Who::Deployer),
     read("ListServices", "service.list", Who::Viewer),
     read("GetService", "service.inspect", Who::Viewer),
@@ -116,6 +118,10 @@ pub(super) const CALLS: &[Need] = &[
     write("DeployStack", "stack.deploy", Who::Deployer),
     read("PlanStack", "stack.plan", Who::Deployer),
     write("RemoveStack", "stack.remove", Who::Deployer),
+    // The history has the same facts as the audit log.
+    read("GetStackHistory", "stack.history", Who::LogReader),
+    write("RollBackStack", "stack.rollback", Who::Deployer),
+    read("PlanStackRollback", "stack.plan-rollback", Who::Deployer),
     read("ListClusterVolumes", "volume.list", Who::Viewer),
     read("GetClusterVolume", "volume.inspect", Who::Viewer),
     read("ChangeVolume", "volume.update", Who::Admin),
@@ -224,7 +230,7 @@ mod tests {
         assert_eq!(
             allowed(rights(&["deployer"])),
             "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService \
-             RemoveService Enter DeployStack RemoveStack SignIn SignOut"
+             PromoteService RemoveService Enter DeployStack RemoveStack RollBackStack SignIn SignOut"
         );
         assert!(CALLS.iter().all(|need| need.who.includes(&Rights::admin())));
     }

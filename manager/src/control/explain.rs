@@ -77,9 +77,11 @@ impl ControlService {
     pub(super) async fn explain(&self, request: Request<pb::ListTasksRequest>) -> Result<pb::ExplanationList, Status> {
         let permit = self.permit(&request, "ExplainTasks")?;
         let state = self.read().await?.state;
-        let tasks = selected(&state, &request.into_inner(), &permit)?;
+        let wanted = request.into_inner();
+        let scaling = self.explain_scaling(&state, &wanted, &permit).await?;
+        let tasks = selected(&state, &wanted, &permit)?;
         let now = self.core.consensus.now();
-        Ok(pb::ExplanationList { explanations: explanations(&state, &tasks, now), tasks: tasks.len() as u64 })
+        Ok(pb::ExplanationList { explanations: explanations(&state, &tasks, now), tasks: tasks.len() as u64, scaling })
     }
 }
 
@@ -272,6 +274,11 @@ impl About<'_> {
             return Some((summary, Vec::new(), vec![advice]));
         }
         match task.status.state {
+            TaskState::Running if service.canary().is_some() && task.spec_version == service.spec_version => {
+                let message = service.update.as_ref().map_or("", |status| status.message.as_str());
+                let advice = format!("continue the update now: rswarm service promote {}", service.spec.name);
+                Some((format!("is a canary; {message}"), Vec::new(), vec![advice]))
+            }
             TaskState::Running => self.passed_over(task, &node),
             TaskState::New if !task.status.error.is_empty() => {
                 let advice = "remove unused services from the network, or use a larger network".to_owned();

@@ -55,6 +55,7 @@ forward! {
     get_unlock_key(pb::Empty) -> pb::UnlockKey = unlock_key;
     apply_autolock(pb::ApplyAutolockRequest) -> pb::ApplyAutolockReply = apply_autolock;
     change_root(pb::ChangeRootRequest) -> pb::Empty = change_root;
+    test_notify(pb::Empty) -> pb::NotifyTest = send_test_alert;
     list_nodes(pb::Empty) -> pb::NodeList = nodes;
     get_node(pb::Ref) -> pb::NodeView = node;
     update_node(pb::UpdateNodeRequest) -> pb::Empty = change_node, name;
@@ -74,6 +75,7 @@ forward! {
     list_backups(pb::ListBackupsRequest) -> pb::StoredBackupList = backups;
     create_service(pb::CreateServiceRequest) -> pb::ServiceAnswer = make_service;
     update_service(pb::UpdateServiceRequest) -> pb::ServiceAnswer = change_service, name;
+    promote_service(pb::PromoteServiceRequest) -> pb::ServiceAnswer = promote_canaries, name;
     remove_service(pb::Ref) -> pb::Empty = drop_service, name;
     list_services(pb::Empty) -> pb::ServiceList = services;
     get_service(pb::Ref) -> pb::ServiceView = service, name;
@@ -99,6 +101,9 @@ forward! {
     deploy_stack(pb::StackChange) -> pb::StackAnswer = deploy, name;
     remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack, name;
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
+    get_stack_history(pb::Ref) -> pb::StackHistory = stack_history, name;
+    roll_back_stack(pb::StackRollback) -> pb::StackAnswer = restore_stack, name;
+    plan_stack_rollback(pb::StackRollback) -> pb::StackPlan = plan_rollback, name;
     watch_cluster(pb::Empty) -> Stream<pb::ClusterRows> = watch_cluster;
     get_load(pb::LoadRequest) -> pb::Load = load;
     plan_service(pb::UpdateServiceRequest) -> pb::PlannedService = plan_service, name;

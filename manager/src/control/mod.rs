@@ -1,6 +1,7 @@
 //! The control API, which clients use to read and change the cluster. Every manager serves it.
 
 mod access;
+mod alerts;
 mod audit;
 mod authorize;
 mod autolock;
@@ -16,6 +17,7 @@ mod edge;
 mod enter;
 mod events;
 mod explain;
+mod explain_scaling;
 mod grpc;
 mod images;
 mod load;
@@ -30,6 +32,7 @@ mod port_capacity;
 mod rebalance;
 mod services;
 mod sign_in;
+mod stack_history;
 mod stack_volumes;
 mod stacks;
 mod visible;

@@ -52,6 +52,9 @@ pub(super) fn prepare(
     if let Some(Err(message)) = spec.schedule.as_ref().map(|schedule| schedule::time_zone(&schedule.time_zone)) {
         violations.push(validate::Violation { field: "--time-zone".into(), message });
     }
+    if let Some(Err(message)) = spec.autoscale.as_ref().map(|autoscale| schedule::time_zone(&autoscale.time_zone)) {
+        violations.push(validate::Violation { field: "autoscale".into(), message });
+    }
     for attachment in &mut spec.task.networks {
         if let Some(id) = own(&attachment.target) {
             attachment.target = id;
@@ -212,6 +215,23 @@ impl ControlService {
         let before = self.core.consensus.local().state;
         let answer = self.change(ask, |state| update_body(&permit, state, message)).await?;
         self.service_answer(&before, answer)
+    }
+
+    pub(super) async fn promote_canaries(
+        &self,
+        request: Request<pb::PromoteServiceRequest>,
+    ) -> Result<pb::ServiceAnswer, Status> {
+        let ask = self.ask("PromoteService", &request)?;
+        let (permit, pb::PromoteServiceRequest { name, revision }) = (ask.permit.clone(), request.into_inner());
+        let before = self.core.consensus.local().state;
+        let answer = self.change(ask, |state| {
+            let service = permit.service(state, &name)?;
+            permit.require("service.promote", AccessRole::Deployer, rules::stack_of_service(service))?;
+            // No canaries have the version 0, so the state refuses another revision.
+            let spec_version = if [0, service.revision].contains(&revision) { service.spec_version } else { 0 };
+            Ok(Body::PromoteService { id: service.id, spec_version })
+        });
+        self.service_answer(&before, answer.await?)
     }
 
     fn service_answer(&self, before: &State, answer: Answer) -> Result<pb::ServiceAnswer, Status> {

@@ -30,7 +30,7 @@ pub(super) fn reconcile(p: &mut Proposal<'_>, service: &Arc<Service>, overload: 
     stop_misplaced(p, service, overload, &mut slots);
     match service.spec.mode {
         ServiceMode::Replicated { replicas } if service.spec.is_stateful => stateful::scale(p, replicas, &mut slots),
-        ServiceMode::Replicated { replicas } => replicated::scale(p, replicas, &mut slots),
+        ServiceMode::Replicated { replicas } => replicated::scale(p, service, replicas, &mut slots),
         ServiceMode::Global => global::cover(p, service, &mut slots),
         ServiceMode::ReplicatedJob { completions, max_concurrent } => {
             job::open(p, service, completions, max_concurrent, &mut slots);
@@ -186,7 +186,11 @@ fn fill(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
             p.wake(until);
         }
         Verdict::Replace { start_after, is_restart } => {
-            p.create(service, slot, Birth { start_after, replaces, is_restart, ..Birth::default() });
+            // The edge holds requests for a service that wakes up, and its last task may need longer than that to stop.
+            let is_waking = service.spec.can_sleep() && last.desired == DesiredState::Remove;
+            let is_start_first = is_waking && !service.spec.writes_data() && p.waits_for.is_none();
+            let start_after = if is_start_first { TimestampMs(0) } else { start_after };
+            p.create(service, slot, Birth { start_after, replaces, is_restart, is_start_first, ..Birth::default() });
         }
     }
 }

@@ -8,13 +8,14 @@ use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::parse::format_duration;
-use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::service::{ROLLED_BACK, Service, UpdateState};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::RestartCondition;
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs};
 
+use crate::canaries;
 use crate::diagnose::{Check, Finding, shorten};
 use crate::orchestrate::home::{self, LeftBehind};
 use crate::orchestrate::{depend, restart};
@@ -50,6 +51,12 @@ pub(crate) fn unplaced_job(state: &State, service: &Service) -> Option<Finding> 
     Some(finding("task-unplaced", true, service, &problem, advice))
 }
 
+/// Reports a service that has fewer tasks than it should. `status` shows the same from the numbers of tasks.
+pub(crate) fn missing_tasks(service: &Service, running: u64, desired: u64) -> Finding {
+    let advice = format!("find out why: rswarm service ps --explain {}", service.spec.name);
+    finding("tasks-missing", true, service, &format!("{running} of {desired} tasks run"), advice)
+}
+
 /// Returns why a service's update or rollback makes no progress. `None`: it does, or there is none.
 pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<String> {
     let status = service.update.as_ref()?;
@@ -65,6 +72,10 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
     let new = || tasks().filter(|task| task.spec_version == service.spec_version);
     if let Some(task) = new().find(|task| task.is_live() && task.is_unplaced()) {
         return Some(format!("{} cannot be placed: {}", task.short_name(), task.status.error));
+    }
+    if let Some((canary, trial)) = service.trial().filter(|_| state.are_canaries_running(service)) {
+        let is_late = canaries::due(canary, trial)?.after(Duration::from_millis(UPDATE_STALL_MS)) <= now;
+        return is_late.then(|| status.message.clone());
     }
     let config = config.unwrap_or_default();
     // Restarts are no progress, so only the first start in each slot counts.
@@ -103,8 +114,9 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
 }
 
 fn finding(code: &'static str, is_fault: bool, service: &Service, problem: &str, advice: String) -> Finding {
-    let problem = format!("service {}: {problem}", service.spec.name);
-    Finding { code, check: Check::Services, is_fault, nodes: Vec::new(), problem, advice }
+    let object = format!("service {}", service.spec.name);
+    let problem = format!("{object}: {problem}");
+    Finding { code, check: Check::Services, object, is_fault, nodes: Vec::new(), problem, advice }
 }
 
 fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding> {
@@ -128,6 +140,10 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
         }
         _ if !status.failures.is_empty() && state.tasks_of_service(service.id).any(is_old) => {
             ("update-incomplete", format!("{}; the previous version still runs", status.message))
+        }
+        UpdateState::RollbackCompleted if status.message.starts_with(ROLLED_BACK) => {
+            let advice = format!("find out why: rswarm service logs {name}; then update the service again");
+            return Some(finding("update-rolled-back", false, service, &status.message, advice));
         }
         _ => return None,
     };
@@ -227,7 +243,7 @@ fn name_of(state: &State, node: Option<NodeId>) -> String {
 }
 
 /// Returns why a task ended.
-fn cause(task: &Task) -> String {
+pub(crate) fn cause(task: &Task) -> String {
     let error = task.status.error.strip_prefix("task: ").unwrap_or(&task.status.error);
     match task.status.state {
         _ if !task.desired_reason.is_empty() => format!("it was stopped: {}", task.desired_reason),

@@ -11,8 +11,10 @@ use crate::keys;
 use crate::report::{Report, is_extension};
 use crate::tree::{Node, Value};
 
+mod autoscale;
 pub mod build;
-pub mod container;
+pub mod canary;
+mod container;
 mod depend;
 mod deploy;
 mod devices;

@@ -2,10 +2,12 @@
 
 mod access;
 mod audit;
+mod canary;
 mod cluster;
 mod container_networks;
 mod edge;
 mod edge_network;
+mod history;
 mod network;
 mod node;
 mod payload;
@@ -14,6 +16,7 @@ mod report;
 mod revisions;
 mod service;
 mod stack;
+mod stack_rollback;
 mod task;
 mod volume;
 
@@ -203,6 +206,7 @@ impl Draft {
                 self.update_cluster(*version, spec, unlock_key.as_ref())
             }
             Body::SetGossipKeys { since, keys, primary } => self.set_gossip_keys(*since, keys, *primary),
+            Body::SetAlerts(alerts) => self.set_alerts(alerts),
             Body::RaiseLevel { level } => self.raise_level(*level),
             Body::RotateTokens { tokens, worker, manager } => self.rotate_tokens(tokens, *worker, *manager),
             Body::ChangeRoot { next, cross } => self.change_root(next, cross),
@@ -235,9 +239,19 @@ impl Draft {
                 let wanted = if *rollback { Wanted::Former(*revision) } else { Wanted::Spec(spec) };
                 self.update_service(*id, *version, wanted, auth.as_ref())
             }
-            Body::RemoveService { id } => self.remove_service(*id).map(|()| Answer::Done),
+            Body::RemoveService { id } => {
+                self.remove_service(*id)?;
+                self.forget_history_after(*id);
+                Ok(Answer::Done)
+            }
+            Body::PromoteService { id, spec_version } => self.promote_service(*id, *spec_version),
             Body::DeployStack(stack) => self.deploy_stack(stack),
             Body::RemoveStack { name } => self.remove_stack(name),
+            Body::RollBackStack(rollback) => self.roll_back_stack(rollback),
+            Body::EndDeploy { stack, number, index, failure } => {
+                self.end_deploy(stack, *number, *index, failure);
+                Ok(Answer::Done)
+            }
             Body::Edge(change) => self.change_edge(change),
             Body::Volume(change) => self.change_volume(change),
             Body::Access(change) => self.change_access(change),
@@ -282,8 +296,10 @@ impl Draft {
 
     fn put_service(&mut self, service: Service) {
         self.changed.services.insert(service.id);
-        // A route can name any service for its logins, so it matters whether a service without labels exists.
-        let is_plain = |service: &Service| !service.removing && !has_labels(&service.spec);
+        // A route can name any service for its logins, so it matters whether a service without labels exists or
+        // has canaries.
+        let is_plain =
+            |service: &Service| !service.removing && !has_labels(&service.spec) && service.traffic_split().is_none();
         self.changed.routes |= !(is_plain(&service) && self.state.service(service.id).is_some_and(|old| is_plain(old)));
         self.state.put_service(service);
     }

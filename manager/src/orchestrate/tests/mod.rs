@@ -1,11 +1,13 @@
 //! Tests that services get tasks, that tasks are replaced, and that old records are removed.
 
+mod canary;
 mod drain;
 mod heal;
 mod home;
 mod job;
 pub(crate) mod random;
 mod rollback;
+mod sleep;
 mod update;
 mod volumes;
 
