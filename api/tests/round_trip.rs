@@ -227,7 +227,8 @@ fn a_spec_with_every_field_set_survives() {
         ..ClusterSpec::default()
     });
     let alert = Alert { nodes: vec!["n1".into()], ended_at: Some(TimestampMs(0)), is_sent: true, ..Alert::default() };
-    let alerts = Box::new(Alerts { version: 3, alerts: vec![alert], rested_at: TimestampMs(4), error: "none".into() });
+    let (rested_at, delivered_at) = (TimestampMs(4), TimestampMs(5));
+    let alerts = Box::new(Alerts { version: 3, alerts: vec![alert], rested_at, error: "none".into(), delivered_at });
     check(&Record::Alerts(alerts.clone()));
     check(&Body::SetAlerts(alerts));
     check(&ClusterSpec { address_pools: vec![net("10.0.0.0/8"), net("fd00::/48")], ..ClusterSpec::default() });

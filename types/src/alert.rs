@@ -42,7 +42,7 @@ pub enum NotifyFormat {
 }
 
 impl NotifyFormat {
-    const ALL: [Self; 5] = [Self::Auto, Self::Json, Self::Slack, Self::Discord, Self::Ntfy];
+    pub const ALL: [Self; 5] = [Self::Auto, Self::Json, Self::Slack, Self::Discord, Self::Ntfy];
 
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -83,6 +83,8 @@ pub struct Alerts {
     pub rested_at: TimestampMs,
     /// Why the waiting message was not delivered; empty = no attempt has failed.
     pub error: String,
+    /// Wall time at which the webhook accepted the last message; 0 = there was none.
+    pub delivered_at: TimestampMs,
 }
 
 /// A finding of `rswarm doctor` over time.

@@ -6,7 +6,7 @@ use crate::pb;
 use crate::wire::{Wire, WireError, wire_enum, wire_struct};
 
 wire_enum!(NotifyFormat { Auto = 0, Json = 1, Slack = 2, Discord = 3, Ntfy = 4 });
-wire_struct!(Alerts => pb::Alerts { version, alerts, rested_at, error });
+wire_struct!(Alerts => pb::Alerts { version, alerts, rested_at, error, delivered_at });
 wire_struct!(Alert => pb::Alert {
     code, object, nodes, is_fault, problem, advice, is_measured, began_at, ended_at, is_sent
 });

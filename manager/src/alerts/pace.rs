@@ -28,6 +28,7 @@ pub fn delivered(record: &Alerts, wall: TimestampMs) -> Alerts {
         alerts: open.map(|alert| Alert { is_sent: true, ..alert.clone() }).collect(),
         rested_at: wall.after(used(record, wall) + INTERVAL),
         error: String::new(),
+        delivered_at: wall,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_api::pb;
+use rswarm_api::{Wire, pb};
 use rswarm_raft::in_step;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
@@ -69,6 +69,12 @@ impl Notifier {
 }
 
 impl ControlService {
+    pub(super) async fn alert_record(&self, request: Request<pb::Empty>) -> Result<pb::Alerts, Status> {
+        self.permit(&request, "GetAlerts")?;
+        let state = self.read().await?.state;
+        Ok(state.alerts().map(|record| record.to_pb()).unwrap_or_default())
+    }
+
     pub(super) async fn send_test_alert(&self, request: Request<pb::Empty>) -> Result<pb::NotifyTest, Status> {
         self.permit(&request, "TestNotify")?;
         let state = self.read().await?.state;

@@ -75,6 +75,7 @@ pub(super) const CALLS: &[Need] = &[
     write("GetUnlockKey", "cluster.read-unlock-key", Who::Admin),
     write("ApplyAutolock", "cluster.autolock", Who::Admin),
     write("ChangeRoot", "cluster.rotate-ca", Who::Admin),
+    read("GetAlerts", "cluster.alerts", Who::Admin),
     write("TestNotify", "cluster.notify-test", Who::Admin),
     read("WatchCluster", "cluster.watch", Who::Viewer),
     read("Events", "cluster.events", Who::Viewer),

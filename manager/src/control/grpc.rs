@@ -56,6 +56,7 @@ forward! {
     apply_autolock(pb::ApplyAutolockRequest) -> pb::ApplyAutolockReply = apply_autolock;
     change_root(pb::ChangeRootRequest) -> pb::Empty = change_root;
     test_notify(pb::Empty) -> pb::NotifyTest = send_test_alert;
+    get_alerts(pb::Empty) -> pb::Alerts = alert_record;
     list_nodes(pb::Empty) -> pb::NodeList = nodes;
     get_node(pb::Ref) -> pb::NodeView = node;
     update_node(pb::UpdateNodeRequest) -> pb::Empty = change_node, name;

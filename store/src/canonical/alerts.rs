@@ -5,7 +5,7 @@ use rswarm_types::alert::{Alert, Alerts, NotifySpec};
 use super::Canonical;
 
 records! {
-    Alerts { version, alerts, rested_at, error }
+    Alerts { version, alerts, rested_at, error, delivered_at }
     Alert { code, object, nodes, is_fault, problem, advice, is_measured, began_at, ended_at, is_sent }
 }
 
