@@ -1,7 +1,7 @@
 // The view of src/pages/access.rs.
 
 import type { Entry } from "./audit.ts";
-import type { Badge, Fact, Icon, Later, Rows, Text } from "./frame.ts";
+import type { Badge, Fact, Icon, Later, Rows, Text, Tone } from "./frame.ts";
 
 export type Holder = {
   id: string;
@@ -22,4 +22,14 @@ export type Allowances = {
   locked: string[];
 };
 export type Lists = { holders: Rows<Holder>; sessions: Rows<Session>; stacks: string[]; allowances: Allowances | null };
-export type View = { facts: Fact[]; is_admin: boolean; lists: Later<Lists>; recent: Later<Entry[]> };
+/** src/pages/alerts.rs. `record` is null while alerts are off. */
+export type Alerts = { state: Badge; target: Text; error: string; record: Later<AlertRecord> | null };
+export type AlertRecord = { delivered: Text; open: Alert[]; more: number };
+export type Alert = { id: string; tone: Tone; problem: string; note: Text };
+export type View = {
+  facts: Fact[];
+  is_admin: boolean;
+  lists: Later<Lists>;
+  alerts: Alerts | null;
+  recent: Later<Entry[]>;
+};

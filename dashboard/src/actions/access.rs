@@ -255,7 +255,7 @@ impl Form<'_> {
             }
             AccessRole::Deployer => (
                 &mut dialog.notes,
-                "A deployer can change the stack's services and open terminals in them, and can therefore read its secrets.",
+                "A deployer can change the stack's services and open terminals, and can therefore read its secrets.",
             ),
             AccessRole::Admin => {
                 (&mut dialog.warnings, "An admin can do everything, and is therefore root on every node.")

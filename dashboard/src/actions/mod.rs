@@ -4,6 +4,7 @@
 //! preview drops that future, and a run awaits it, so both use the same code.
 
 mod access;
+mod alert;
 mod dialog;
 mod doctor;
 mod domain;
@@ -112,6 +113,7 @@ async fn conclude(
 async fn plan(context: &Context, action: &str, dialog: &mut Dialog) -> Result<Run, Status> {
     match action.split_once('.').unwrap_or_default() {
         ("access", verb) => access::plan(context, verb, dialog).await,
+        ("alert", verb) => alert::plan(context, verb, dialog).await,
         ("doctor", verb) => doctor::plan(context, verb, dialog).await,
         ("domain", verb) => domain::plan(context, verb, dialog).await,
         ("network", verb) => network::plan(context, verb, dialog).await,

@@ -8,7 +8,7 @@ use rswarm_types::edge::rule::url_host;
 use rswarm_types::sort::SortExt as _;
 use serde::Serialize;
 
-use super::audit;
+use super::{alerts, audit};
 use crate::calls;
 use crate::mirror::Mirror;
 use crate::scene::Scene;
@@ -42,6 +42,8 @@ pub struct View {
     facts: Vec<Fact>,
     is_admin: bool,
     lists: Later<Lists>,
+    /// Only for admins.
+    alerts: Option<alerts::Section>,
     /// The newest first.
     recent: Later<Vec<audit::Entry>>,
 }
@@ -117,6 +119,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         facts,
         is_admin: scene.mirror.rights.is_admin(),
         lists: scene.ask(&calls::ACCESS, ()).show(|list| lists(scene, list)),
+        alerts: scene.mirror.rights.is_admin().then(|| alerts::section(scene)),
         recent: recent.show(|entries| entries.iter().rev().map(audit::entry).collect()),
     })
 }
@@ -292,7 +295,7 @@ pub mod tests {
     }
 
     fn admin() -> Example {
-        Example::default().answer(&calls::ACCESS, list()).answer(&calls::AUDIT, audit::tests::entries())
+        alerts::tests::with_alerts().answer(&calls::ACCESS, list()).answer(&calls::AUDIT, audit::tests::entries())
     }
 
     fn shown(example: &Example, url: &str) -> Lists {
@@ -316,7 +319,9 @@ pub mod tests {
 
     #[test]
     fn others_see_only_themselves_without_actions() {
-        assert_eq!(ids(&shown(&admin().with_grants(&["viewer:shop"]), "/access")), [":ops"]);
+        let viewer = admin().with_grants(&["viewer:shop"]);
+        assert_eq!(ids(&shown(&viewer, "/access")), [":ops"]);
+        assert!(viewer.at("/access", view).unwrap().alerts.is_none());
     }
 
     #[test]

@@ -23,6 +23,7 @@ const FOUND: Call<Question, Found> =
 const PHRASES: &[(&str, &str, &str)] = &[
     ("certificate.retry", "Requested a new certificate for", "request a new certificate for"),
     ("cluster.backup", "Backed up the cluster:", "back up the cluster:"),
+    ("cluster.notify-test", "Sent a test alert", "send a test alert"),
     ("cluster.read-join-tokens", "Read the join tokens", "read the join tokens"),
     ("cluster.read-unlock-key", "Read the unlock key", "read the unlock key"),
     ("cluster.rotate-ca", "Rotated the root certificate", "rotate the root certificate"),
@@ -159,7 +160,7 @@ async fn search(daemon: Daemon, question: Question) -> Result<Found, Status> {
 }
 
 impl Question {
-    /// Adds the matches among the answer to `request`. Returns whether the search must continue, with the new `request`.
+    /// Adds the matches among the answer to `request`. Returns whether to continue with the changed `request`.
     fn collect(&self, entries: Vec<pb::AuditEntry>, request: &mut pb::AuditRequest, found: &mut Found) -> bool {
         let has_older = entries.len() as u64 >= request.limit;
         (request.before, request.limit) = (entries.first().map_or(0, |entry| entry.index), SEARCH_STEP);

@@ -1,6 +1,7 @@
 //! The views of the pages. Each is a pure function of a [`Scene`].
 
 pub mod access;
+pub mod alerts;
 pub mod audit;
 pub mod deploy;
 pub mod domains;

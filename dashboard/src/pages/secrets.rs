@@ -126,7 +126,10 @@ pub fn reaction(file: &FileRef) -> &'static str {
 
 /// Returns the flags of the cluster's settings that name a secret.
 fn settings(mirror: &Mirror, payload: &Payload) -> Vec<&'static str> {
-    let named = mirror.cluster.ui.secrets();
+    let spec = &mirror.cluster;
+    let others =
+        [("--acme-eab", &spec.edge.acme.eab), ("--acme-dns", &spec.edge.acme.dns), ("--notify", &spec.notify.secret)];
+    let named = spec.ui.secrets().chain(others.map(|(flag, name)| (flag, name.as_str())));
     let own = named.filter(|(_, name)| payload.spec.kind == PayloadKind::Secret && *name == payload.spec.name);
     own.map(|(flag, _)| flag).collect()
 }

@@ -31,7 +31,7 @@ export const page = {
       h("div", { class: "card-head" }, filter("Filter by name or service"), kinds),
       table(view.rows, columns(view.shown), nothing()),
     );
-    const text = ["Services get them as files. No page and no command shows the value of a secret."];
+    const text = ["Services get them as files. The API never returns the value of a secret."];
     return [
       heading("Secrets and configs", { facts: [{ icon: "lock", text }], actions }),
       h("div", { class: `payloads ${view.shown ? "split" : ""}` }, list, view.shown && details(view.shown)),

@@ -16,7 +16,7 @@ const BUTTONS = {
   restore: { label: "Restore…", icon: "undo" },
   remove: { label: "Remove…", icon: "trash" },
 };
-const DATE = new Intl.DateTimeFormat("en", { dateStyle: "medium", timeStyle: "short", hour12: false });
+const DATE = new Intl.DateTimeFormat("en", { dateStyle: "medium", timeStyle: "short", hourCycle: "h23" });
 
 /** @type {import("../routes.js").Page<View>} */
 export const page = {
