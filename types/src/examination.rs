@@ -171,6 +171,25 @@ pub struct DiskProbe {
     pub error: String,
 }
 
+const FREE_BYTES_FAULT: u64 = 32 << 20;
+const FREE_BYTES_WARN: u64 = 512 << 20;
+const _: () = assert!(FREE_BYTES_FAULT < FREE_BYTES_WARN);
+/// A disk is only low on space if less than 1/20 of it is free. Otherwise, every small disk would be reported.
+const FREE_SHARE_WARN: u64 = 20;
+
+impl DiskProbe {
+    /// Returns whether the disk of a node is full, and the words for the problem. `None` = it has enough space.
+    #[must_use]
+    pub fn lack_of_space(&self, node: &str) -> Option<(bool, String)> {
+        let (path, free_mib) = (&self.path, self.free_bytes >> 20);
+        if self.size_bytes > 0 && self.free_bytes < FREE_BYTES_FAULT {
+            return Some((true, format!("the disk of {path} on {node} is full: {free_mib} MiB free")));
+        }
+        let is_short = self.free_bytes < FREE_BYTES_WARN && self.free_bytes < self.size_bytes / FREE_SHARE_WARN;
+        is_short.then(|| (false, format!("the disk of {path} on {node} has {free_mib} MiB left")))
+    }
+}
+
 /// Difference between the kernel's configuration and the desired one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KernelDifference {

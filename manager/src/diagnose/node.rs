@@ -14,11 +14,7 @@ const SKEW_MS_WARN: u64 = 500;
 const SKEW_MS_FAULT: u64 = 30_000;
 /// Time to write to the disk that is reported as too slow. The Raft leader waits for the disk on each change.
 const SYNC_US_WARN: u64 = 100_000;
-const FREE_BYTES_FAULT: u64 = 32 << 20;
-const FREE_BYTES_WARN: u64 = 512 << 20;
-/// A disk is only low on space if less than 1/20 of it is free. Otherwise, every small disk would be reported.
-const FREE_SHARE_WARN: u64 = 20;
-const _: () = assert!(SKEW_MS_WARN < SKEW_MS_FAULT && FREE_BYTES_FAULT < FREE_BYTES_WARN);
+const _: () = assert!(SKEW_MS_WARN < SKEW_MS_FAULT);
 /// A certificate is reported if less than this fraction of its validity period remains: 1/7 for a warning, 1/20 for a
 /// fault. It should have been renewed earlier.
 const CERTIFICATE_SHARE_WARN: u64 = 7;
@@ -132,24 +128,9 @@ fn disk(disk: &DiskProbe, name: &str) -> Option<Finding> {
             format!("on {name}: dmesg | tail; mount | grep ' ro,'; df {path}"),
         ));
     }
-    let free_mib = disk.free_bytes >> 20;
-    let is_short = disk.free_bytes < FREE_BYTES_WARN && disk.free_bytes < disk.size_bytes / FREE_SHARE_WARN;
-    let advice = format!("on {name}: rswarm image ls; rswarm volume ls; du -xh {path} | sort -h | tail");
-    if disk.size_bytes > 0 && disk.free_bytes < FREE_BYTES_FAULT {
-        return Some(finding(
-            "disk-full",
-            true,
-            format!("the disk of {path} on {name} is full: {free_mib} MiB free"),
-            advice,
-        ));
-    }
-    if is_short {
-        return Some(finding(
-            "disk-low",
-            false,
-            format!("the disk of {path} on {name} has {free_mib} MiB left"),
-            advice,
-        ));
+    if let Some((is_full, problem)) = disk.lack_of_space(name) {
+        let advice = format!("on {name}: rswarm image ls; rswarm volume ls; du -xh {path} | sort -h | tail");
+        return Some(finding(if is_full { "disk-full" } else { "disk-low" }, is_full, problem, advice));
     }
     (disk.sync_us > SYNC_US_WARN).then(|| {
         finding(
