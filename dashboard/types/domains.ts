@@ -1,3 +1,16 @@
 // The view of src/pages/domains.rs.
 
-export type View = { title: string };
+import type { Badge, Fact, Rows, Text } from "./frame.ts";
+
+export type Row = {
+  id: string;
+  name: string;
+  href: string;
+  service: Text;
+  state: Badge;
+  certificate: Text;
+  notes: Text[];
+  host: string;
+  can_retry: boolean;
+};
+export type View = { facts: Fact[]; problems: string[]; domains: Rows<Row> };

@@ -56,6 +56,7 @@ pub fn cluster() -> Mirror {
     update_web(&mut mirror);
     edit_task(&mut mirror, "search_query.4", &|task| {
         (task.status.state, task.created, task.running_since) = (TaskState::Starting, ago(10), TimestampMs(0));
+        task.status.at = task.created;
     });
     let failed = edit_task(&mut mirror, "mail_relay.2", &|task| {
         (task.status.state, task.desired, task.status.at) = (TaskState::Failed, DesiredState::Shutdown, ago(3));

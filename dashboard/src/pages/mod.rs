@@ -6,6 +6,7 @@ pub mod deploy;
 pub mod domains;
 pub mod frame;
 pub mod logs;
+pub mod map;
 pub mod networks;
 pub mod node;
 pub mod nodes;
