@@ -25,6 +25,7 @@ pub mod view;
 
 pub mod actions;
 mod streams;
+mod styled;
 mod terminal;
 
 #[cfg(test)]

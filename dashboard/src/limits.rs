@@ -63,6 +63,39 @@ pub const CALL_RETRY: Duration = Duration::from_secs(10);
 pub const LINKS_MAX: usize = 16;
 pub const LINK_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
+/// Lines of a log that a tab keeps, as in `web/log-lines.js`, and the size of those that wait for a slow browser.
+pub const LOG_LINES_MAX: usize = 10_000;
+pub const LOG_WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Earlier lines that a tab asks for, divided among the running tasks, and their size, divided among the services.
+pub const LOG_HISTORY_LINES: usize = 30_000;
+pub const LOG_HISTORY_BYTES: usize = 32 * 1024 * 1024;
+/// Size of the new lines that a tab reads from one service in a second. Above it, the tab pauses and skips ahead.
+pub const LOG_BYTES_PER_S: usize = 1024 * 1024;
+pub const LOG_FLOOD_PAUSE: Duration = Duration::from_secs(2);
+/// Length of a line, and its changes of colour. The rest is cut off, or keeps the last colour.
+pub const LOG_LINE_BYTES_MAX: usize = 8 * 1024;
+pub const LOG_LINE_SPANS_MAX: usize = 200;
+/// Size of the lines in one message, and the shortest time between two messages.
+pub const LOG_BATCH_BYTES: usize = 256 * 1024;
+pub const LOG_BATCH_GAP: Duration = Duration::from_millis(80);
+/// Services in one merged log. Each needs a call.
+pub const LOG_SERVICES_MAX: usize = 50;
+
+/// Size of a terminal in cells.
+pub const TERMINAL_COLUMNS_MAX: usize = 400;
+pub const TERMINAL_ROWS_MAX: usize = 150;
+/// Rows that a terminal keeps above its screen, as in `web/terminal.js`, and the cells of those not sent yet.
+pub const SCROLLBACK_ROWS: usize = 2_000;
+pub const SCROLLBACK_CELLS_MAX: usize = 200_000;
+/// Size of the input that waits for a program that does not read.
+pub const TERMINAL_INPUT_BYTES_MAX: usize = 1024 * 1024;
+const _: () = assert!(MESSAGE_BYTES_MAX < TERMINAL_INPUT_BYTES_MAX);
+/// Shortest time between two frames of a terminal, and the time that each row adds, for the browser to draw it.
+pub const FRAME_GAP: Duration = Duration::from_millis(15);
+pub const FRAME_ROW_GAP: Duration = Duration::from_micros(250);
+/// Time for which a terminal interprets output at once. It then rests three times as long.
+pub const TERMINAL_SLICE: Duration = Duration::from_millis(4);
+
 /// Rows on one page of a table.
 pub const PAGE_ROWS: usize = 100;
 /// Results of a search.

@@ -1,5 +1,10 @@
 //! Streams on a tab's socket, such as logs. A page reads one with `follow` in `web/socket.js`.
 
+mod backlog;
+mod events;
+mod logs;
+mod resume;
+
 use futures::stream::BoxStream;
 use serde_json::Value;
 use tonic::Status;
@@ -11,6 +16,9 @@ use crate::Context;
 pub type Items = BoxStream<'static, Result<Value, Status>>;
 
 /// Opens a stream. Calls belong inside the stream, because the tab's view waits for this function.
-pub fn open(_context: Context, kind: &str, _request: Value) -> Result<Items, Status> {
-    Err(Status::invalid_argument(format!("this version of rswarm has no stream {kind:?}; reload the page")))
+pub fn open(context: Context, kind: &str, request: Value) -> Result<Items, Status> {
+    match kind {
+        "logs" => logs::open(context, request),
+        _ => Err(Status::invalid_argument(format!("this version of rswarm has no stream {kind:?}; reload the page"))),
+    }
 }
