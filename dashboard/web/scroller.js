@@ -58,8 +58,10 @@ export class Scroller {
   #readScroll() {
     const element = this.element;
     if (!element?.isConnected || element.scrollTop === this.#scrollTop) return false;
+    // A touchpad starts with small steps, which must not snap back.
+    const tolerance = element.scrollTop < this.#scrollTop ? 1 : ROW_PX / 2;
     this.#scrollTop = element.scrollTop;
-    const isAtEnd = element.scrollHeight - element.scrollTop - element.clientHeight < ROW_PX / 2;
+    const isAtEnd = element.scrollHeight - element.scrollTop - element.clientHeight <= tolerance;
     if (isAtEnd !== this.isAtEnd) redraw();
     this.isAtEnd = isAtEnd;
     let offset = element.scrollTop;

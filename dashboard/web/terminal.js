@@ -12,6 +12,8 @@ import { command, icon, notice, toast } from "./ui.js";
 const SCROLLBACK_ROWS = 2000;
 /** The server closes the socket after a larger message. */
 const MESSAGE_BYTES_MAX = 256 * 1024;
+/** Each size makes the program draw again, and a narrow one pushes rows off the screen, so only the last one counts. */
+const RESIZE_MS = 150;
 
 /** @type {Session | null} */
 let current = null;
@@ -141,7 +143,11 @@ class Session {
   });
   #live = element("div", { class: "cells-live" }, this.#rows, this.#cursor, this.#input);
   #screen = element("div", { class: "screen", tabindex: "-1" }, this.#scrollback, this.#live);
-  #resizes = new ResizeObserver(() => this.#measure());
+  #resizing = 0;
+  #resizes = new ResizeObserver(() => {
+    clearTimeout(this.#resizing);
+    this.#resizing = window.setTimeout(() => this.#measure(), RESIZE_MS);
+  });
 
   /**
    * @param {string} key
@@ -244,6 +250,7 @@ class Session {
     };
     if (size.columns === this.#size.columns && size.rows === this.#size.rows) return;
     this.#size = size;
+    this.#screen.scrollTop = this.#screen.scrollHeight;
     if (this.#socket?.readyState === WebSocket.OPEN) this.#socket.send(JSON.stringify({ type: "resize", ...size }));
   }
 

@@ -1,6 +1,7 @@
 import { h } from "../dom.js";
 import { logButtons, logCard, stopLogs } from "../log.js";
 import { query, setQuery } from "../router.js";
+import { state } from "../state.js";
 import { closeTerminal, terminalCard } from "../terminal.js";
 import { blank, card, filter, heading, icon, linkButton, table, tile } from "../ui.js";
 
@@ -30,8 +31,10 @@ function draw({ title, about, source, choices, terminal }) {
     setQuery({ terminal: "" });
     document.getElementById("open-terminal")?.focus();
   };
-  if (!query("terminal")) closeTerminal();
-  const shell = query("terminal") && terminalCard(source.name, terminal, close);
+  // The browser's URL changes before the view does, and a shell must start only in the view's container.
+  const isOpen = query("terminal") === "open" && state.screen?.url.includes("terminal=open");
+  if (!isOpen) closeTerminal();
+  const shell = isOpen && terminalCard(source.name, terminal, close);
   const onclick = () => setQuery({ terminal: shell ? "" : "open" });
   const props = { class: "button", id: "open-terminal", "aria-expanded": Boolean(shell), onclick };
   const actions = [terminal && h("button", props, icon("terminal"), "Terminal"), logButtons()];
