@@ -31,7 +31,7 @@ type Labels = BTreeMap<String, String>;
 /// Finds a caller's role for the containers of this node.
 struct Roles {
     rights: Rights,
-    /// Asks for the stacks of services; `None` if the caller has no grant for a single stack.
+    /// Asks for the stacks of services; `None` if the caller has the same role in all of them and outside.
     team: Option<Client>,
     /// Stacks by service id; `None` for services outside the caller's stacks.
     stacks: BTreeMap<String, Option<String>>,
@@ -39,7 +39,8 @@ struct Roles {
 
 impl Roles {
     fn new(visitor: &Visitor) -> Self {
-        let has_stacks = visitor.rights.grants.iter().any(|grant| grant.stack.is_some());
+        let mut grants = visitor.rights.grants.iter();
+        let has_stacks = grants.any(|grant| grant.stack.is_some() || grant.role == AccessRole::Deployer);
         Self {
             rights: visitor.rights.clone(),
             team: visitor.team.clone().filter(|_| has_stacks),
@@ -66,9 +67,9 @@ impl Roles {
 
     /// Returns the role for a container of a service that [`Self::learn`] has seen, or for a standalone container.
     fn role(&self, service: Option<&String>) -> Option<AccessRole> {
-        match service {
-            Some(id) => self.rights.role(self.stacks.get(id).and_then(Option::as_deref)),
-            // Standalone containers belong to admins.
+        match service.and_then(|id| self.stacks.get(id)?.as_deref()) {
+            Some(stack) => self.rights.role(Some(stack)),
+            // Standalone containers, and services outside stacks, belong to admins.
             None => self.rights.role(None).map(|_| AccessRole::Viewer),
         }
     }
@@ -83,7 +84,7 @@ impl Roles {
     async fn shown(&mut self, mut event: pb::Event) -> Result<Option<pb::Event>, Status> {
         let role = match event.kind.as_str() {
             "container" => self.of(&event.id, &event.attributes).await?,
-            _ => self.rights.role(None),
+            _ => self.role(None),
         };
         if role == Some(AccessRole::Viewer) {
             hide_labels(&mut event.attributes, &self.rights);
@@ -357,6 +358,13 @@ mod tests {
         assert_eq!(exec_seen("viewer:shop", &task).await.as_deref(), Some("exec_start"));
         assert_eq!(exec_seen("deployer:blog", &task).await, None);
         assert_eq!(exec_seen("deployer", &[]).await.as_deref(), Some("exec_start"));
+    }
+
+    #[tokio::test]
+    async fn a_deployer_of_the_cluster_gets_no_values_of_a_service_outside_stacks() {
+        let task = |service| [(SERVICE_LABEL, service), (TASK_LABEL, "t1")];
+        assert_eq!(exec_seen("deployer", &task("s1")).await.as_deref(), Some("exec_start: login hunter2"));
+        assert_eq!(exec_seen("deployer", &task("s2")).await.as_deref(), Some("exec_start"));
     }
 
     #[tokio::test]
