@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
+use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder};
 use rswarm_api::pb::sign_in_request::Oidc;
 use rswarm_domains::cause;
@@ -19,6 +20,7 @@ use super::id_token::{self, Expected};
 /// Maximum time for one request to the provider.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
+const REDIRECTS_MAX: usize = 10;
 /// How long the provider's endpoints are kept, and how long a failure. Anybody can make a manager ask for them.
 const KEPT: Duration = Duration::from_secs(300);
 const FAILURE_KEPT: Duration = Duration::from_secs(5);
@@ -74,8 +76,24 @@ impl Discovery {
     }
 }
 
+/// Returns a client that sends codes and secrets to no other machine without TLS.
+fn client(issuer: &str, roots: &str) -> Result<Client, String> {
+    let own = issuer.to_owned();
+    // A redirect with status 307 or 308 repeats the request's body.
+    let policy = Policy::custom(move |attempt| {
+        if is_provider_url(attempt.url().as_str(), &own) {
+            Policy::limited(REDIRECTS_MAX).redirect(attempt)
+        } else {
+            attempt.error("it redirects to a URL without https://")
+        }
+    });
+    let builder = rswarm_domains::client_builder(roots)?.redirect(policy);
+    let builder = if issuer.starts_with("https://") { builder } else { builder.no_proxy() };
+    builder.build().map_err(|error| cause(&error))
+}
+
 async fn discover(issuer: &str, roots: &str) -> Result<Provider, String> {
-    let http = rswarm_domains::client(roots)?;
+    let http = client(issuer, roots)?;
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let description = send(http.get(url), issuer, "the request for its description").await?;
     Ok(Provider { endpoints: Endpoints::read(&description, issuer)?, http })
@@ -164,9 +182,6 @@ impl Provider {
 async fn send(request: RequestBuilder, issuer: &str, what: &str) -> Result<Value, String> {
     let unreachable = |error: reqwest::Error| format!("cannot reach the provider {issuer}: {}", cause(&error));
     let mut response = request.header(ACCEPT, "application/json").timeout(TIMEOUT).send().await.map_err(unreachable)?;
-    if !is_provider_url(response.url().as_str(), issuer) {
-        return Err(format!("the provider redirects {what} to a URL without https://"));
-    }
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
         body.extend_from_slice(&chunk);
@@ -186,6 +201,7 @@ async fn send(request: RequestBuilder, issuer: &str, what: &str) -> Result<Value
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
@@ -207,6 +223,26 @@ mod tests {
         assert!(Endpoints::read(&given, "https://id.test/").unwrap_err().contains("calls itself \"https://id.test\""));
         given["jwks_uri"] = "http://id.test/keys".into();
         assert!(Endpoints::read(&given, ISSUER).unwrap_err().contains("no jwks_uri with https://"));
+    }
+
+    #[tokio::test]
+    async fn a_redirect_to_a_url_without_tls_is_not_followed() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/token", listener.local_addr().unwrap());
+        // This issuer is not on the loopback interface, so its URLs need TLS.
+        let issuer = "http://id.test";
+        let serving = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
+            let answer = format!("HTTP/1.1 307 Moved\r\nlocation: {url}\r\nconnection: close\r\n\r\n");
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            listener.accept().await
+        };
+        let asking = send(client(issuer, "").unwrap().post(url.as_str()), issuer, "the code");
+        tokio::select! {
+            answer = asking => assert!(answer.unwrap_err().contains("without https://")),
+            _ = serving => panic!("the client follows the redirect"),
+        }
     }
 
     #[test]
