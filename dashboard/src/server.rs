@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rswarm_client::{Behalf, Daemon};
+use rswarm_client::{Behalf, Daemon, socket_channel};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -51,6 +52,8 @@ const HEADERS: &[(&str, &str)] = &[
 /// The dashboard's server.
 pub struct Dashboard {
     daemon: Daemon,
+    /// The daemon's socket, if several users share this server.
+    team_socket: Option<PathBuf>,
     door: Door,
     files: Files,
     feeds: Arc<Feeds>,
@@ -70,18 +73,20 @@ impl Dashboard {
     /// # Errors
     /// When the operating system has no random bits.
     pub fn local(daemon: Daemon, address: SocketAddr) -> io::Result<Arc<Self>> {
-        Ok(Self::with(daemon, Door::Local(Links::new(address)?), cfg!(debug_assertions)))
+        Ok(Self::with(daemon, None, Door::Local(Links::new(address)?), cfg!(debug_assertions)))
     }
 
-    /// Creates the server for a domain. Each call to `daemon` carries the token of a user who has signed in.
-    pub fn for_domain(daemon: Daemon, domain: String) -> Arc<Self> {
-        Self::with(daemon, Door::Domain(domain), false)
+    /// Creates the server for a domain. Each call on the socket carries the token of a user who has signed in.
+    pub fn for_domain(team_socket: &Path, domain: String) -> Arc<Self> {
+        let daemon = Daemon::new(socket_channel(team_socket));
+        Self::with(daemon, Some(team_socket.to_owned()), Door::Domain(domain), false)
     }
 
-    fn with(daemon: Daemon, door: Door, reads_disk: bool) -> Arc<Self> {
+    fn with(daemon: Daemon, team_socket: Option<PathBuf>, door: Door, reads_disk: bool) -> Arc<Self> {
         let (tasks, closing) = (TaskTracker::new(), CancellationToken::new());
         Arc::new(Self {
             daemon,
+            team_socket,
             door,
             files: Files::new(reads_disk),
             feeds: Arc::new(Feeds::new(tasks.clone(), closing.clone())),
@@ -246,7 +251,13 @@ impl Dashboard {
         };
         // The address of the user's own browser would say nothing in the audit log.
         let address = address.filter(|address| token.is_some() || !address.is_loopback());
-        let daemon = self.daemon.on_behalf(Behalf { token: token.clone(), address, client: "dashboard" });
+        // On a shared connection, terminals with more output than they can show would block all other users.
+        let own = self.team_socket.as_deref().map(socket_channel).map(Daemon::new);
+        let daemon = own.as_ref().unwrap_or(&self.daemon).on_behalf(Behalf {
+            token: token.clone(),
+            address,
+            client: "dashboard",
+        });
         self.feeds.context(daemon, token).await.map_err(|status| match status.code() {
             Code::Unauthenticated => unauthorized("your session has ended; sign in again"),
             _ => unavailable(&status),
@@ -348,6 +359,22 @@ mod tests {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         answer
+    }
+
+    #[tokio::test]
+    async fn the_users_of_a_domain_share_no_connection_to_the_daemon() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("team.sock");
+        let listener = tokio::net::UnixListener::bind(&path).unwrap();
+        let dashboard = Dashboard::for_domain(&path, "ui.test".into());
+        let head = |cookie: &str| Request::get("/").header(header::COOKIE, cookie).body(()).unwrap().into_parts().0;
+        let (first, second) = (head("__Host-rswarm=a"), head("__Host-rswarm=b"));
+        let asking = futures::future::join(dashboard.admit(&first, None), dashboard.admit(&second, None));
+        let accepting = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) };
+        tokio::select! {
+            _ = asking => panic!("the second user has not connected"),
+            _ = accepting => {}
+        }
     }
 
     #[tokio::test]

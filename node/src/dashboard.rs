@@ -14,23 +14,29 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::{HeaderMap, HeaderName};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rswarm_api::caller::ADDRESS_KEY;
 use rswarm_api::grpc::{self, Accepted};
+use rswarm_api::pb;
 use rswarm_client::{Daemon, socket_channel};
 use rswarm_dashboard::Dashboard;
 use rswarm_docker_api::Engine;
 use rswarm_edge::dashboard::{DAEMON_SOCKET, Sockets};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic::service::Routes;
-use tonic::transport::Server;
+use tonic::transport::{Channel, Server};
 use tower::{Service, ServiceExt as _};
+
+use crate::entrance::{SIGN_IN_CALLS, token_metadata};
 
 /// The edge replaces this header with the client's address.
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
@@ -41,6 +47,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const CALL_WINDOW_BYTES: u32 = 256 << 10;
 /// The edge sends the calls of up to 100 clients over one connection. One that stalls must not hold up the others.
 const CONNECTION_WINDOW_BYTES: u32 = 200 * CALL_WINDOW_BYTES;
+/// Maximum size of a sign-in's message, and the time for it to arrive. Anybody may send one.
+const SIGN_IN_BYTES_MAX: usize = 16 << 10;
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the process until the daemon ends. `args` are the arguments after `--run-dir`.
 ///
@@ -69,7 +78,7 @@ pub fn run_dashboard(args: &[OsString]) -> ExitCode {
 /// Serves the edge. No connection is of use without the daemon, so all tasks end with the process.
 async fn serve(sockets: Sockets, domain: String) -> io::Result<()> {
     let (socket, tasks, stop) = (Path::new(DAEMON_SOCKET), TaskTracker::new(), CancellationToken::new());
-    let dashboard = Dashboard::for_domain(Daemon::new(socket_channel(socket)), domain);
+    let dashboard = Dashboard::for_domain(socket, domain);
     let pages = serve_pages(dashboard, UnixListener::from_std(sockets.pages)?, &tasks);
     let engine = Engine::for_domain(socket, tasks.clone(), stop.clone());
     let docker = rswarm_docker_api::serve(engine, UnixListener::from_std(sockets.docker)?);
@@ -146,10 +155,34 @@ impl<const IS_CONTROL: bool> Service<http::Request<Body>> for Relay<IS_CONTROL> 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         name_client(request.headers_mut());
         // Each call has its own connection, so that a client that stops reading holds up nobody else.
-        let answer = socket_channel(&self.0).oneshot(request);
-        let unreachable = |_| tonic::Status::unavailable("the manager's daemon does not answer").into_http();
-        Box::pin(async move { Ok(answer.await.unwrap_or_else(unreachable)) })
+        let channel = socket_channel(&self.0);
+        Box::pin(async move {
+            let request = match admit(channel.clone(), request).await {
+                Ok(request) => request,
+                Err(status) => return Ok(status.into_http()),
+            };
+            let answer = channel.oneshot(request).await;
+            Ok(answer.unwrap_or_else(|_| Status::unavailable("the manager's daemon does not answer").into_http()))
+        })
     }
+}
+
+/// Returns a request if its token is valid, or if it is a small and complete step of a sign-in. The daemon reads a whole
+/// message before it checks the token, so strangers could otherwise fill its memory with messages that never end.
+async fn admit(daemon: Channel, request: http::Request<Body>) -> Result<http::Request<Body>, Status> {
+    let (head, body) = request.into_parts();
+    if !SIGN_IN_CALLS.contains(&head.uri.path()) {
+        let caller = Daemon::new(daemon).with_metadata(token_metadata(&head.headers));
+        let asking = caller.control().get_caller(pb::Empty {});
+        asking.await?;
+        return Ok(http::Request::from_parts(head, body));
+    }
+    let Ok(Ok(message)) = timeout(SIGN_IN_TIMEOUT, Limited::new(body, SIGN_IN_BYTES_MAX).collect()).await else {
+        return Err(Status::invalid_argument(format!(
+            "the sign-in is incomplete, or has more than {SIGN_IN_BYTES_MAX} bytes"
+        )));
+    };
+    Ok(http::Request::from_parts(head, Body::new(Full::new(message.to_bytes()))))
 }
 
 /// Replaces the address that a client claims with the one that the edge has seen.
@@ -165,6 +198,21 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
+
+    #[tokio::test]
+    async fn without_a_checked_token_only_a_small_sign_in_is_passed_on() {
+        let folder = tempfile::tempdir().unwrap();
+        for (path, size, is_passed) in [
+            (SIGN_IN_CALLS[1], SIGN_IN_BYTES_MAX, true),
+            (SIGN_IN_CALLS[1], SIGN_IN_BYTES_MAX + 1, false),
+            ("/rswarm.v1.ControlApi/DeployStack", 1, false),
+        ] {
+            let body = Body::new(Full::new(hyper::body::Bytes::from(vec![0_u8; size])));
+            let request = http::Request::post(path).header("authorization", "Bearer rswarm_a").body(body).unwrap();
+            let admitted = admit(socket_channel(&folder.path().join("none.sock")), request).await;
+            assert_eq!(admitted.is_ok(), is_passed, "{path} with {size} bytes");
+        }
+    }
 
     #[test]
     fn a_client_cannot_choose_its_address() {

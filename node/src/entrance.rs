@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use http::Extensions;
+use http::{Extensions, HeaderMap, HeaderName};
 use nix::unistd::{Uid, User};
 use rswarm_api::caller::{
     ADDRESS_KEY, AUTHOR_KEY, CLIENT_KEY, LIMIT_KEY, NEEDS_TOKEN, READ_ONLY, TOKEN_KEY, UID_PREFIX, certificate_author,
@@ -25,7 +25,7 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo, UdsConnectInfo};
 use tower::{Service, ServiceExt as _};
 
 /// Calls that need no token, because they lead to one.
-const SIGN_IN_CALLS: [&str; 2] = ["/rswarm.v1.ControlApi/GetSignInOptions", "/rswarm.v1.ControlApi/SignIn"];
+pub const SIGN_IN_CALLS: [&str; 2] = ["/rswarm.v1.ControlApi/GetSignInOptions", "/rswarm.v1.ControlApi/SignIn"];
 const CLIENTS: [&str; 3] = ["rswarm", "docker", "dashboard"];
 /// Maximum time to look up a user's name, which may need a directory server. The user's number is used after that.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
@@ -103,6 +103,12 @@ fn check(socket: Socket, origin: Origin, path: &str, metadata: &mut MetadataMap)
     }
     metadata.insert(LIMIT_KEY, MetadataValue::from_static(if is_read_only { READ_ONLY } else { NEEDS_TOKEN }));
     Ok(None)
+}
+
+/// Returns the metadata for a further call on behalf of a request's token.
+pub fn token_metadata(headers: &HeaderMap) -> MetadataMap {
+    let pair = |key: &'static str| Some((HeaderName::from_static(key), headers.get(key)?.clone()));
+    MetadataMap::from_headers([TOKEN_KEY, ADDRESS_KEY, CLIENT_KEY].into_iter().filter_map(pair).collect())
 }
 
 /// Names of Unix users, with the time of their lookup.

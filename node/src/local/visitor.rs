@@ -16,6 +16,7 @@ use tonic::{Code, Response, Status};
 
 use super::LocalApi;
 use crate::describe;
+use crate::entrance::token_metadata;
 
 /// Maximum time for a manager to say what a token may do.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -47,15 +48,9 @@ impl LocalApi {
             };
             return Ok(Visitor { author, rights, team: None });
         }
-        let mut passed = MetadataMap::new();
-        for key in [TOKEN_KEY, ADDRESS_KEY, CLIENT_KEY] {
-            if let Some(value) = metadata.get(key) {
-                passed.insert(key, value.clone());
-            }
-        }
         // Each call has its own connection, so that a reader who pauses does not block other callers.
         let channel = socket_channel(&self.daemon.settings.run_dir.join(TEAM_SOCKET));
-        let team = Client::new(channel).with_metadata(passed);
+        let team = Client::new(channel).with_metadata(token_metadata(&metadata.into_headers()));
         let view = holder(&team).await?;
         let rights = token::rights(&view);
         if rights.grants.is_empty() {
