@@ -9,8 +9,9 @@ use rswarm_types::TimestampMs;
 use rswarm_types::alert::{Alert, Alerts, NotifySpec};
 use rswarm_types::command::Body;
 use rswarm_types::node::NodeState;
-use rswarm_types::service::UpdateState;
+use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::CollectExt;
+use rswarm_types::task_state::TaskState;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
@@ -221,7 +222,8 @@ fn no_leader(name: String) -> Finding {
 fn missing_tasks(state: &State) -> Vec<Finding> {
     let mut found = Vec::new();
     for service in state.services().filter(|service| !service.removing) {
-        let (running, desired) = running_and_desired(state, service);
+        let (all, desired) = running_and_desired(state, service);
+        let running = all.saturating_sub(running_canaries(state, service, desired));
         if running >= desired || !service.spec.lacks_tasks(running, view(state, service).completed, desired) {
             continue;
         }
@@ -239,12 +241,39 @@ fn missing_tasks(state: &State) -> Vec<Finding> {
     found
 }
 
+/// Returns the number of running canaries. They may get no requests, so they do not count as replicas.
+fn running_canaries(state: &State, service: &Service, replicas: u64) -> u64 {
+    let Some(canary) = service.canary() else { return 0 };
+    let new = state.tasks_of_service(service.id).filter(|task| task.spec_version == service.spec_version);
+    let running = new.filter(|task| task.is_live() && task.status.state == TaskState::Running);
+    canary.count(replicas).min(running.count() as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use rswarm_types::NodeId;
+    use rswarm_types::parse::parse_canary;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::orchestrate::harness::{Fate, Lab, replicated};
+
+    #[test]
+    fn waiting_canaries_hide_no_missing_task() {
+        let mut lab = Lab::new(1);
+        let web = lab.create(50, replicated("web", 2));
+        lab.settle();
+        lab.update(web, |spec| {
+            spec.canary = parse_canary("tasks=2").unwrap();
+            spec.task.force_update = 1;
+        });
+        lab.settle();
+        assert!(lab.state.are_canaries_running(lab.service(web)) && missing_tasks(&lab.state).is_empty());
+        lab.fate = Box::new(|task| if task.spec.task.force_update == 0 { Fate::FailsAtOnce } else { Fate::Runs });
+        lab.scale(web, 3);
+        lab.settle();
+        let found = missing_tasks(&lab.state);
+        assert!(lab.service(web).canary().is_some() && found.len() == 1, "{found:?}");
+    }
 
     #[test]
     fn missing_tasks_are_a_problem_unless_an_update_replaces_them() {
