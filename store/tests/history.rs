@@ -180,6 +180,20 @@ fn a_rollback_returns_to_what_other_commands_had_made_before_the_deploy() {
 }
 
 #[test]
+fn a_forced_restart_is_no_change_that_a_rollback_undoes() {
+    let mut cell = Cell::new();
+    for image in ["web:1", "web:2"] {
+        deploy_with(&mut cell, vec![service("web", image), service("db", "db")], |_| {});
+    }
+    let db = named(&cell, "db").id;
+    cell.update(db, |spec| spec.task.force_update = 1).unwrap();
+    let restarted = named(&cell, "db").spec_version;
+    roll_back(&mut cell, 0).unwrap();
+    assert_eq!((image(&cell).as_str(), named(&cell, "db").spec_version), ("web:1", restarted));
+    assert_eq!(numbers(&cell), [1, 2, 3]);
+}
+
+#[test]
 fn a_number_of_tasks_that_the_cluster_chooses_is_no_change() {
     for (autoscale, is_same) in [(None, false), (Some(Default::default()), true)] {
         let with = |replicas| {

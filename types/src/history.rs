@@ -92,12 +92,16 @@ impl Deploy {
         self.services.iter().map(|service| &service.spec)
     }
 
-    /// Returns whether the entry has this service with these settings. The number of tasks does not count if the
-    /// cluster chooses it.
+    /// Returns whether the entry has this service with these settings. Forced restarts do not count, and
+    /// neither does a number of tasks that the cluster chooses.
     pub fn has(&self, spec: &Arc<ServiceSpec>) -> bool {
-        self.spec(&spec.name).is_some_and(|own| {
-            own == spec || own.autoscale.is_some() && ServiceSpec { mode: spec.mode, ..own.as_ref().clone() } == **spec
-        })
+        let is_alike = |own: &ServiceSpec| {
+            let mode = if own.autoscale.is_some() { spec.mode } else { own.mode };
+            let mut own = ServiceSpec { mode, ..own.clone() };
+            own.task.force_update = spec.task.force_update;
+            own == **spec
+        };
+        self.spec(&spec.name).is_some_and(|own| own == spec || is_alike(own))
     }
 
     /// Returns whether both entries have the same services with the same settings.

@@ -72,6 +72,10 @@ impl Draft {
                 }
             }
             let existing: Option<&Service> = present.iter().find(|service| service.spec.name == spec.name);
+            // As in a deploy, this counter stays. A change would restart the tasks, or run a job.
+            if let Some(service) = existing.filter(|service| service.spec.task.force_update != spec.task.force_update) {
+                Arc::make_mut(&mut spec).task.force_update = service.spec.task.force_update;
+            }
             // The service's present login is more likely to be valid, but it must not reach another registry.
             let kept = existing.filter(|service| registry(&service.spec) == registry(&spec));
             let auth = kept.map_or(auth, |service| &service.registry_auth).clone();
