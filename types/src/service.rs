@@ -75,7 +75,7 @@ pub struct Trial {
     pub is_promoted: bool,
     /// Cluster time from which all canaries were running; 0 = not yet.
     pub since: TimestampMs,
-    /// Cluster time at which the leader last stored the numbers of requests.
+    /// Cluster time at which the leader last stored the numbers of requests, or of the promotion.
     pub counted_at: TimestampMs,
     /// Attempts that got no answer while the canaries were starting, which are no errors. `None` = still starting.
     pub unanswered_at_start: Option<u64>,

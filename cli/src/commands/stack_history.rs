@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rswarm_api::Wire;
 use rswarm_types::history::{Deploy, DeployState, StackRollback};
+use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use tokio::time::Instant;
 
@@ -69,6 +70,12 @@ async fn present(client: &Client, stack: &str) -> Result<(Vec<Awaited>, Vec<Serv
     Ok((awaited.collect(), own.map(|service| service.spec.as_ref().clone()).collect()))
 }
 
+/// Returns whether one of the awaited services tries canaries until a user promotes them.
+fn awaits_promotion(service: &Service, awaited: &[Awaited]) -> bool {
+    service.canary().is_some_and(|canary| canary.duration.is_none())
+        && awaited.iter().any(|one| one.name == service.spec.name)
+}
+
 /// A deploy with `--rollback-on-failure`.
 pub struct Watch {
     stack: String,
@@ -109,8 +116,11 @@ impl Watch {
             Ok(true) => None,
             Err(error) => Some(error),
         };
+        // As without the flag, the command must end, so that its script can try the canaries and promote them.
+        let is_left_open =
+            problem.is_none() && services(client).await?.iter().any(|view| awaits_promotion(&view.service, awaited));
         let deploy = tokio::select! {
-            deploy = self.verdict(client, number, end) => deploy?,
+            deploy = self.verdict(client, number, if is_left_open { Some(Instant::now()) } else { end }) => deploy?,
             _ = tokio::signal::ctrl_c() => {
                 note(&format!("\nOperation continuing in background.\nUse `rswarm stack history {stack}` to check progress.\n"));
                 return Ok(());
@@ -136,6 +146,10 @@ impl Watch {
             DeployState::Failed => format!("deploy {number} failed: {reason}"),
             DeployState::Replaced => {
                 format!("another deploy or a rollback replaced deploy {number} before it finished")
+            }
+            DeployState::Watched if is_left_open => {
+                note(&format!("note: deploy {number} waits for a promotion; the cluster rolls it back if it fails\n"));
+                return edge::converge(client, &[], specs, nodes, &rest()).await;
             }
             DeployState::Watched => {
                 format!("deploy {number} has not finished within --timeout; the cluster rolls it back if it fails")
@@ -175,7 +189,28 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
+    use rswarm_types::parse::parse_canary;
+    use rswarm_types::service::{Trial, UpdateStatus};
+
     use super::*;
+
+    #[test]
+    fn only_own_canaries_without_a_time_limit_end_the_wait() {
+        let awaited = [Awaited { id: String::new(), name: "web".into(), version: None }];
+        for (name, settings, is_promoted, expected) in [
+            ("web", "tasks=1", false, true),
+            ("web", "tasks=1", true, false),
+            ("web", "for=5m", false, false),
+            ("other", "tasks=1", false, false),
+        ] {
+            let spec =
+                ServiceSpec { name: name.into(), canary: parse_canary(settings).unwrap(), ..ServiceSpec::default() };
+            let update =
+                UpdateStatus { trial: Some(Trial { is_promoted, ..Trial::default() }), ..UpdateStatus::default() };
+            let service = Service { spec: spec.into(), update: Some(update), ..Service::default() };
+            assert_eq!(awaits_promotion(&service, &awaited), expected, "{name} {settings}");
+        }
+    }
 
     #[test]
     fn a_deploy_follows_its_own_entry_or_one_that_was_still_in_progress() {

@@ -16,6 +16,7 @@ use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::{DependencyCondition, FailureAction, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::volume::Phase;
 
 use crate::orchestrate::{depend, restart};
 use crate::{runs, troubles};
@@ -134,7 +135,7 @@ impl Look<'_> {
                 return;
             }
             is_updating = matches!(status.state, UpdateState::Updating | UpdateState::RollbackStarted);
-            self.advance(status.started);
+            self.advance(troubles::continued_at(status));
             // The update has compared these failures with its `max_failure_ratio`.
             if config.failure_action != FailureAction::Continue {
                 tolerated.extend(status.failures.iter().map(|failure| failure.slot));
@@ -191,6 +192,15 @@ impl Look<'_> {
             }
             if is_final {
                 self.note(Kind::Failed, service, &ending(task));
+                return;
+            }
+        }
+        for (name, group) in state.groups_of(service.id, slot, spec) {
+            self.advance(group.since);
+            // A move or a restore may take hours, and a rollback would not shorten it.
+            if group.phase != Phase::Ready && live.is_none_or(|task| task.is_unplaced()) {
+                self.advance(group.progressed);
+                self.note(Kind::Starts, service, &format!("slot {slot} still waits for its volume {name}"));
                 return;
             }
         }

@@ -1,12 +1,14 @@
 //! Watched deploys with the real reconcilers. The tag of a task's image decides what its container does.
 
 use rswarm_types::ServiceId;
-use rswarm_types::command::{StackChange, StackService};
+use rswarm_types::command::{Record, StackChange, StackService};
+use rswarm_types::parse::parse_canary;
 use rswarm_types::service::{ROLLED_BACK, RegistryAuth};
 use rswarm_types::spec::{Dependency, RestartCondition, UpdateConfig};
+use rswarm_types::volume::DrainPolicy;
 
 use super::*;
-use crate::orchestrate::harness::{Fate, Lab, replicated};
+use crate::orchestrate::harness::{Fate, Lab, database, replicated};
 
 fn service(name: &str, tag: &str) -> ServiceSpec {
     let mut spec = replicated(&format!("shop_{name}"), 2);
@@ -22,6 +24,10 @@ fn job(tag: &str) -> ServiceSpec {
 fn after_job(spec: ServiceSpec) -> ServiceSpec {
     let on = Dependency { service: "shop_migrate".into(), condition: DependencyCondition::Completed };
     ServiceSpec { depends_on: vec![on], ..spec }
+}
+
+fn with_canary(tag: &str) -> ServiceSpec {
+    ServiceSpec { canary: parse_canary("tasks=1").unwrap(), ..service("web", tag) }
 }
 
 fn empty() -> Lab {
@@ -42,9 +48,7 @@ fn running() -> Lab {
     lab
 }
 
-/// Deploys the services, and runs the cluster until the verdict, with a new leader in each round. Returns the deploy,
-/// and the number of seconds that it took.
-fn outcome(lab: &mut Lab, specs: Vec<ServiceSpec>) -> (Arc<Deploy>, u64) {
+fn deploy(lab: &mut Lab, specs: Vec<ServiceSpec>, rolls_back_on_failure: bool) {
     let first = u128::from(lab.state.index()) * 100;
     let services = specs.into_iter().zip(first..);
     let services =
@@ -52,10 +56,16 @@ fn outcome(lab: &mut Lab, specs: Vec<ServiceSpec>) -> (Arc<Deploy>, u64) {
     let change = StackChange {
         name: "shop".into(),
         services: services.collect(),
-        rolls_back_on_failure: true,
+        rolls_back_on_failure,
         ..StackChange::default()
     };
     lab.run(Body::DeployStack(Box::new(change))).unwrap();
+}
+
+/// Deploys the services, and runs the cluster until the verdict, with a new leader in each round. Returns the deploy,
+/// and the number of seconds that it took.
+fn outcome(lab: &mut Lab, specs: Vec<ServiceSpec>) -> (Arc<Deploy>, u64) {
+    deploy(lab, specs, true);
     let (number, began) = (lab.state.deploys_of("shop").last().unwrap().number, lab.now);
     // The first look comes before the reconcilers have created any task.
     for _ in 0..4_000 {
@@ -151,4 +161,50 @@ fn a_first_deploy_that_fails_stays_and_its_broken_service_does_not_block_later_o
     assert!(deploy.state == DeployState::Failed && deploy.reason.ends_with("no earlier deploy"), "{deploy:#?}");
     let (deploy, _) = outcome(&mut lab, vec![service("web", "2"), service("broken", "crashes")]);
     assert_eq!(deploy.state, DeployState::Succeeded);
+}
+
+#[test]
+fn a_late_promotion_is_progress() {
+    let mut lab = running();
+    deploy(&mut lab, vec![with_canary("2")], true);
+    lab.run_for(Duration::from_secs(3_600));
+    let verdicts = |lab: &Lab| ended(&lab.state, TimestampMs(lab.now));
+    assert!(verdicts(&lab).is_empty());
+    let web = Arc::clone(lab.state.find_service("shop_web").unwrap());
+    lab.run(Body::PromoteService { id: web.id, spec_version: web.spec_version }).unwrap();
+    assert_eq!(troubles::stall(&lab.state, lab.service(web.id), TimestampMs(lab.now)), None);
+    assert!(verdicts(&lab).is_empty());
+    lab.run_for(Duration::from_secs(60));
+    assert!(matches!(verdicts(&lab).as_slice(), [Body::EndDeploy { failure, .. }] if failure.is_empty()));
+}
+
+#[test]
+fn a_failure_never_returns_to_canaries_that_were_not_promoted() {
+    let mut lab = running();
+    deploy(&mut lab, vec![with_canary("2")], false);
+    lab.run_for(Duration::from_secs(30));
+    assert_eq!(outcome(&mut lab, vec![with_canary("crashes")]).0.state, DeployState::RolledBack);
+    assert_eq!(images(&lab), ["app:1"; 2]);
+}
+
+#[test]
+fn a_task_that_waits_for_a_busy_volume_has_the_long_time_limit() {
+    let mut lab = running();
+    lab.create(7, database(1));
+    lab.settle();
+    lab.on_drain("pgdata", DrainPolicy::Move);
+    lab.settle();
+    let busy = |record| match record {
+        Record::VolumeGroup(mut group) => {
+            group.phase = Phase::Fencing { to: group.owner.unwrap() };
+            Record::VolumeGroup(group)
+        }
+        other => other,
+    };
+    lab.state = State::from_records(lab.state.records().map(busy)).unwrap();
+    let mut reader = service("reader", "1");
+    reader.task.container.mounts = database(1).task.container.mounts;
+    let (deploy, seconds) = outcome(&mut lab, vec![reader]);
+    assert!(deploy.reason.contains("waits for its volume pgdata"), "{deploy:#?}");
+    assert_eq!(seconds / 10, DEPLOY_DEADLINE_MS / 10_000);
 }

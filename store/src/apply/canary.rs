@@ -58,6 +58,13 @@ impl Draft {
         }
     }
 
+    /// Promotes the canaries for a user. The time limits of the update count from now on.
+    pub(super) fn end_trial(&self, service: &mut Service) {
+        let Some(status) = &mut service.update else { return };
+        status.trial = status.trial.map(|trial| Trial { counted_at: self.at, ..trial });
+        status.promote();
+    }
+
     pub(super) fn promote_service(&mut self, id: ServiceId, spec_version: u64) -> Result<Answer, Refusal> {
         self.resume(id)?;
         let mut service = self.service(id)?;
@@ -77,7 +84,7 @@ impl Draft {
         if let Some(objection) = objection {
             return Err(Refusal::Conflict(objection));
         }
-        service.update.iter_mut().for_each(UpdateStatus::promote);
+        self.end_trial(&mut service);
         // The new version drops what the leader has decided about these canaries meanwhile.
         self.touch(&mut service.meta);
         self.put_service(service);

@@ -15,7 +15,7 @@ use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
 use rswarm_types::{NetworkId, Refusal, ServiceId};
 
-use super::Draft;
+use super::{Draft, revisions};
 use crate::canonical::Canonical;
 
 /// The command that has changed a stack.
@@ -51,6 +51,17 @@ impl Draft {
                 .map(|it| DeployedService { spec: it.spec, auth: it.registry_auth })
                 .collect(),
             ..Deploy::default()
+        }
+    }
+
+    /// Gives the services that try canaries their former specs. A rollback would otherwise hand all requests to a
+    /// version that was never promoted.
+    pub(super) fn leave_out_canaries(&self, entry: &mut Deploy) {
+        for own in &mut entry.services {
+            let service = self.state.find_service(&own.spec.name).ok().filter(|service| service.canary().is_some());
+            if let Some(former) = service.and_then(|service| revisions::former(service, 0).ok()) {
+                own.spec = former;
+            }
         }
     }
 

@@ -204,7 +204,7 @@ impl Draft {
             service.update = (has_tasks && !spec.mode.is_job()).then(|| self.started_update(rollback, rejected));
             service.update.iter_mut().for_each(|status| self.begin_trial(id, &spec, status));
         } else if service.canary().is_some() && spec.canary.is_none() {
-            service.update.iter_mut().for_each(UpdateStatus::promote);
+            self.end_trial(&mut service);
         }
         service.previous = Some(std::mem::replace(&mut service.spec, spec));
         self.touch(&mut service.meta);

@@ -30,7 +30,10 @@ impl Draft {
                 stack.name,
             )));
         }
-        let before = self.present_entry(&stack.name);
+        let mut before = self.present_entry(&stack.name);
+        if stack.rolls_back_on_failure && self.state.pending_rollback(&stack.name).is_none() {
+            self.leave_out_canaries(&mut before);
+        }
         let outcomes = self.change_stack(stack, None)?;
         self.deploy_policies(&stack.name, &stack.volumes)?;
         self.record(before, if stack.rolls_back_on_failure { Cause::WatchedDeploy } else { Cause::Deploy })?;
