@@ -161,10 +161,25 @@ export function later({ value, error }, draw) {
  */
 export function diff(changes) {
   const rows = changes.map(({ field, before, after }) => {
-    const values = [before.map((line) => h("del", null, line)), after.map((line) => h("ins", null, line))];
+    const isPair = before.length === after.length;
+    const side = (/** @type {"del" | "ins"} */ tag, /** @type {string[]} */ lines, /** @type {string[]} */ others) =>
+      lines.map((line, index) => h(tag, null, isPair ? differing(line, others[index] ?? "") : line));
+    const values = [side("del", before, after), side("ins", after, before)];
     return h("div", null, h("dt", null, field), h("dd", null, values));
   });
   return rows.length > 0 && h("dl", { class: "diff" }, rows);
+}
+
+/**
+ * Marks a value from the first word on that the other value does not have.
+ * @param {string} line
+ * @param {string} other
+ */
+function differing(line, other) {
+  let start = 0;
+  for (let at = 0; at < line.length && line[at] === other[at]; at++)
+    if (/[ ,/:=@]/.test(line.charAt(at))) start = at + 1;
+  return [line.slice(0, start), h("b", null, line.slice(start))];
 }
 
 /**
