@@ -1,3 +1,34 @@
-// The view of src/pages/stack.rs.
+import type { Badge, Change, Charts, Fact, Later, Rows } from "./frame.ts";
+import type { Link } from "./service.ts";
+import type { Row } from "./services.ts";
 
-export type View = { title: string };
+export type Planned = {
+  fate: "new" | "changed" | "removed";
+  kind: string;
+  name: string;
+  effect: string;
+  changes: Change[];
+  warnings: string[];
+  note: string;
+};
+export type Deployed = {
+  number: number;
+  action: string;
+  summary: string;
+  author: string;
+  at: number;
+  badge: Badge | null;
+  reason: string;
+  services: Planned[];
+};
+export type View = {
+  name: string;
+  badge: Badge;
+  facts: Fact[];
+  logs: string;
+  deploy: string | null;
+  services: Rows<Row>;
+  load: Later<Charts>;
+  objects: { id: string; links: Link[] }[];
+  history: Later<Deployed[]>;
+};
