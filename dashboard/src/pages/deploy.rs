@@ -1,5 +1,7 @@
-//! The page `/deploy`.
+//! The page `/deploy`. The action `stack.deploy` makes its plan.
 
+use rswarm_types::access::AccessRole;
+use rswarm_types::sort::SortExt as _;
 use serde::Serialize;
 
 use crate::scene::Scene;
@@ -7,11 +9,22 @@ use crate::view::Blank;
 
 #[derive(Debug, Serialize)]
 pub struct View {
-    title: String,
+    /// The stacks that the caller may deploy: those that exist, and those that a grant names.
+    stacks: Vec<String>,
 }
 
 pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
-    Ok(View { title: if scene.name.is_empty() { "Deploy".into() } else { scene.name.clone() } })
+    let mirror = scene.mirror;
+    if !mirror.can_deploy() {
+        return Err(Blank::denied("You cannot deploy stacks", "Ask an admin for the role deployer."));
+    }
+    let grants = mirror.rights.grants.iter().filter(|grant| grant.role >= AccessRole::Deployer);
+    let mut stacks = mirror.stacks();
+    stacks.retain(|stack| mirror.can_change(Some(stack)));
+    stacks.extend(grants.filter_map(|grant| grant.stack.as_deref()));
+    stacks.order();
+    stacks.dedup();
+    Ok(View { stacks: stacks.into_iter().map(str::to_owned).collect() })
 }
 
 #[cfg(test)]
@@ -20,7 +33,10 @@ mod tests {
     use crate::example::{self, Example};
 
     #[test]
-    fn the_example_of_the_view_is_current() {
-        example::write("deploy", "deploy", "View", &[Example::default().at("/deploy", view).unwrap()]);
+    fn the_page_offers_the_stacks_that_the_caller_may_deploy() {
+        let shown = |grants: &[&str]| Example::default().with_grants(grants).at("/deploy", view);
+        assert_eq!(shown(&["viewer", "deployer:shop", "deployer:new"]).unwrap().stacks, ["new", "shop"]);
+        assert!(shown(&["viewer"]).is_err());
+        example::write("deploy", "deploy", "View", &[shown(&["admin"]).unwrap()]);
     }
 }
