@@ -1916,6 +1916,8 @@ pub struct Alerts {
     pub rested_at: u64,
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub delivered_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alert {
@@ -10594,6 +10596,19 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.4.0. The problems that the cluster has reported or will report, and the last delivery.
+        pub fn get_alerts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Empty>,
+        ) -> Reply<'static, super::Alerts> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Empty>,
+            ) -> Reply<'static, super::Alerts> {
+                caller.unary("/rswarm.v1.ControlApi/GetAlerts", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn list_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
@@ -11367,6 +11382,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::Empty>,
         ) -> Result<tonic::Response<super::NotifyTest>, tonic::Status>;
+        /// Since 0.4.0. The problems that the cluster has reported or will report, and the last delivery.
+        async fn get_alerts(
+            &self,
+            request: tonic::Request<super::Empty>,
+        ) -> Result<tonic::Response<super::Alerts>, tonic::Status>;
         async fn list_nodes(
             &self,
             request: tonic::Request<super::Empty>,
@@ -11742,6 +11762,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/TestNotify" => {
                     call.unary(|service, request| service.test_notify(request))
+                }
+                "/rswarm.v1.ControlApi/GetAlerts" => {
+                    call.unary(|service, request| service.get_alerts(request))
                 }
                 "/rswarm.v1.ControlApi/ListNodes" => {
                     call.unary(|service, request| service.list_nodes(request))
@@ -13228,6 +13251,7 @@ pub mod node_api_server {
 }
 crate::grpc::coded!(AccessAnswer);
 crate::grpc::coded!(AccessList);
+crate::grpc::coded!(Alerts);
 crate::grpc::coded!(ApplyAutolockReply);
 crate::grpc::coded!(ApplyAutolockRequest);
 crate::grpc::coded!(AuditBatch);
