@@ -263,6 +263,61 @@ fn a_service_or_task_with_more_than_is_allowed_locks_its_stack() {
     assert!(rules::check_enter(&cell.state, cell.task(task)).is_err());
 }
 
+fn roll_back_by_itself(spec: &mut ServiceSpec) {
+    spec.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
+}
+
+#[test]
+fn a_stack_stays_locked_while_a_failed_update_would_restore_more_than_is_allowed() {
+    for (spec, is_locked) in [(web(roll_back_by_itself), true), (web(|_| {}), false)] {
+        let mut cell = cluster();
+        cell.run(create(web(bind_root))).unwrap();
+        let worker = cell.worker(2);
+        let old = cell.assigned(60, WEB, 1, worker);
+        cell.run(update(&cell, Some(spec))).unwrap();
+        cell.report(old, TaskState::Failed, false);
+        let new = cell.assigned(61, WEB, 2, worker);
+        assert_eq!(rules::check_enter(&cell.state, cell.task(new)).is_err(), is_locked);
+    }
+}
+
+#[test]
+fn a_new_secret_starts_no_update_whose_failure_would_restore_more_than_is_allowed() {
+    let mut cell = cluster();
+    cell.run(secret(30, "shop_key", "shop")).unwrap();
+    cell.run(create(web(bind_root))).unwrap();
+    let mut spec = web(roll_back_by_itself);
+    spec.task.container.files.push(FileRef::new(PayloadKind::Secret, "shop_key"));
+    cell.run(update(&cell, Some(spec))).unwrap();
+    let new = payload(31, PayloadKind::Secret, "shop_key", "shop", "two");
+    let (version, content) = (cell.state.payload(PayloadId(30)).unwrap().meta.version, Some(new.content.clone()));
+    let by_hand = Body::UpdatePayload { id: PayloadId(30), version, labels: label("shop"), content, is_deploy: false };
+    let by_file = deploy(StackChange { name: "shop".into(), payloads: vec![new], ..StackChange::default() });
+    for body in [by_hand, by_file] {
+        denied(&mut cell, body, "can return to revision 1");
+    }
+}
+
+#[test]
+fn a_deployer_leaves_nothing_unchecked_for_an_admins_next_command() {
+    let mut cell = cluster();
+    passes(&mut cell, create(web(|_| {})));
+    let mut twice = stack(web(bind_root));
+    twice.services.extend(stack(web(|_| {})).services);
+    denied(&mut cell, deploy(twice), "the deploy has it twice");
+
+    let mut spec = web(|spec| spec.as_given = r#"[["TaskTemplate/ContainerSpec/Mounts",null,[{}]]]"#.into());
+    rules::prepare(&cell.state, "shop", &mut spec);
+    assert_eq!(spec, web(|_| {}));
+}
+
+#[test]
+fn the_secret_with_the_webhook_for_alerts_cannot_be_changed() {
+    let mut settings = ClusterSpec::default();
+    settings.notify.secret = "shop_hook".into();
+    denied(&mut with_token(Cell::with(settings)), secret(30, "shop_hook", "shop"), "in use outside the stack");
+}
+
 #[test]
 fn stacks_whose_names_overlap_are_locked() {
     let mut cell = cluster();
@@ -380,6 +435,7 @@ fn removing_a_stack_spares_objects_that_only_have_its_label() {
     passes(&mut cell, create(web(|_| {})));
     let agent = cell.service(51, ServiceSpec { labels: label("shop"), ..spec("agent") });
     denied(&mut cell, deploy(StackChange { prune: true, ..stack(web(|_| {})) }), "service agent");
+    denied(&mut cell, deploy(StackChange { rolls_back_on_failure: true, ..stack(web(|_| {})) }), "service agent");
     cell.run(Body::RemoveService { id: agent }).unwrap();
     cell.run(Body::CreateNetwork { id: NetworkId(20), spec: network("proxy") }).unwrap();
     cell.run(secret(30, "key", "shop")).unwrap();

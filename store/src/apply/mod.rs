@@ -36,6 +36,7 @@ use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, NodeId, Refusal, RequestId, ServiceId, TaskId, TimestampMs, TokenId, level};
 use sha2::{Digest as _, Sha256};
 
+pub(crate) use revisions::last_good;
 use service::Wanted;
 pub use service::makes_same_tasks;
 pub use task::kept_spec;

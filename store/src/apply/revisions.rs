@@ -34,7 +34,7 @@ pub(super) fn former(service: &Service, number: u64) -> Result<Arc<ServiceSpec>,
 }
 
 /// Returns the last spec with other tasks that was fully running, or else the last one with other tasks.
-fn last_good(service: &Service) -> Option<Arc<ServiceSpec>> {
+pub(crate) fn last_good(service: &Service) -> Option<Arc<ServiceSpec>> {
     let others = || service.revisions.iter().rev().filter(|r| !makes_same_tasks(&r.spec, &service.spec));
     let former = others().find(|revision| revision.was_up).or_else(|| others().next());
     former.map(|revision| Arc::clone(&revision.spec))

@@ -1,17 +1,19 @@
 //! Rules for the objects that a deployer changes. Unlike those of the review, they never lock a stack: an admin may
 //! run a stack's tasks on managers, choose any image, and share the stack's objects with other services.
 
+use std::collections::BTreeSet;
+
 use rswarm_types::access::allowance::{Allowed, repository};
 use rswarm_types::access::confine::{Reference, Review, has_prefix, is_limited_to};
 use rswarm_types::edge::domain;
 use rswarm_types::edge::rule::Rule;
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::{RegistryAuth, Service};
-use rswarm_types::spec::{FailureAction, Role, ServiceSpec};
+use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
 
 use super::owners::{services_of, services_outside, stack_of_service};
-use super::review::{Findings, allowed};
+use super::review::{Findings, allowed, rolls_back};
 use crate::state::State;
 
 /// Returns whether a service of the stack uses exactly this image, or can roll back to it.
@@ -37,19 +39,10 @@ impl Findings<'_> {
     /// Checks a created or updated service. `auth` is the registry login that the command brings.
     pub fn changed_service(&mut self, before: &State, service: &Service, auth: Option<&RegistryAuth>) {
         let (state, stack, spec) = (self.state, self.stack, &*service.spec);
-        let (object, old) = (format!("service {}", spec.name), before.service(service.id));
-        // A login names no registry, so nodes would send an admin's password to the deployer's own one.
-        let keeps_login = auth.is_none() && !service.registry_auth.0.is_empty();
-        let login_of = old.filter(|_| keeps_login).map(|old| registry(&old.spec));
-        let check_login = |review: &mut Review<'_>, spec: &ServiceSpec| {
-            if login_of.as_ref().is_some_and(|known| *known != registry(spec)) {
-                let advice = "log in to the new registry and add --with-registry-auth, or remove the service first";
-                review.refuse("the stored login for an image of another registry".into(), advice);
-            }
-        };
+        let (object, login_of) = (format!("service {}", spec.name), kept_login(before, service, auth));
         self.review(&object, |review| {
             review.service(spec);
-            check_login(review, spec);
+            check_login(review, login_of.as_deref(), spec);
             check_claims(before, review);
             let image = &spec.task.container.image;
             if !image.contains('@') && !has_image(before, stack, image) && !allows_copies(state, stack, image) {
@@ -60,17 +53,34 @@ impl Findings<'_> {
                 review.need("tasks without the constraint node.role==worker".into(), &Allowed::Managers);
             }
         });
-        // The managers' own rollback has no author, and a deployer can make an update fail.
-        let rolls_back = spec.update.is_some_and(|update| update.failure_action == FailureAction::Rollback);
-        if rolls_back || spec.canary.is_some() {
-            let cause = if rolls_back { "failure_action rollback" } else { "a failed canary" };
-            for revision in &service.revisions {
-                let object = format!("{object}, which {cause} can return to revision {}", revision.number);
-                self.review(&object, |review| {
-                    review.service(&revision.spec);
-                    check_login(review, &revision.spec);
-                });
+        self.revisions(service, login_of.as_deref());
+    }
+
+    /// Checks the services that get a new version of a secret or config, except those in `listed`. Their updates can
+    /// fail like any other.
+    pub fn followers(&mut self, before: &State, listed: &BTreeSet<&str>) {
+        for service in services_of(self.state, self.stack) {
+            let has_changed = before.service(service.id).is_some_and(|old| old.spec != service.spec);
+            if has_changed && !listed.contains(service.spec.name.as_str()) {
+                self.revisions(service, kept_login(before, service, None).as_deref());
             }
+        }
+    }
+
+    /// Checks the revisions to which a failed update returns. The managers' own rollback has no author, and a deployer
+    /// can make an update fail.
+    fn revisions(&mut self, service: &Service, login_of: Option<&str>) {
+        let spec = &service.spec;
+        if !rolls_back(spec) && spec.canary.is_none() {
+            return;
+        }
+        let cause = if rolls_back(spec) { "failure_action rollback" } else { "a failed canary" };
+        for revision in &service.revisions {
+            let object = format!("service {}, which {cause} can return to revision {}", spec.name, revision.number);
+            self.review(&object, |review| {
+                review.service(&revision.spec);
+                check_login(review, login_of, &revision.spec);
+            });
         }
     }
 
@@ -128,6 +138,20 @@ impl Findings<'_> {
                 self.refuse(&format!("volume {}", group.name), problem, "ask an admin to change them");
             }
         }
+    }
+}
+
+/// Returns the registry of a service's stored login, unless the command brings a login of its own.
+fn kept_login(before: &State, service: &Service, auth: Option<&RegistryAuth>) -> Option<String> {
+    let is_kept = auth.is_none() && !service.registry_auth.0.is_empty();
+    before.service(service.id).filter(|_| is_kept).map(|old| registry(&old.spec))
+}
+
+/// A login names no registry, so nodes would send an admin's password to the deployer's own one.
+fn check_login(review: &mut Review<'_>, login_of: Option<&str>, spec: &ServiceSpec) {
+    if login_of.is_some_and(|known| known != registry(spec)) {
+        let advice = "log in to the new registry and add --with-registry-auth, or remove the service first";
+        review.refuse("the stored login for an image of another registry".into(), advice);
     }
 }
 
@@ -205,7 +229,8 @@ pub(crate) fn registry(spec: &ServiceSpec) -> String {
 fn is_of_settings(state: &State, name: &str) -> bool {
     let Some(cluster) = state.cluster() else { return false };
     let (edge, ui) = (&cluster.spec.edge, &cluster.spec.ui);
-    [&edge.acme.eab, &edge.acme.dns, &ui.oidc_secret, &ui.tls].iter().any(|secret| secret.as_str() == name)
+    let named = [&edge.acme.eab, &edge.acme.dns, &ui.oidc_secret, &ui.tls, &cluster.spec.notify.secret];
+    named.iter().any(|secret| secret.as_str() == name)
         || edge.rules.values().any(|text| Rule::parse(text).is_ok_and(|rule| rule.auth == name))
         || state.backup_targets().any(|target| target.credentials == name)
 }

@@ -7,6 +7,8 @@ mod changes;
 mod owners;
 mod review;
 
+use std::collections::BTreeSet;
+
 use rswarm_types::access::confine;
 use rswarm_types::access::{AccessChange, AccessRole, Rights};
 use rswarm_types::command::{Body, StackChange};
@@ -68,6 +70,9 @@ pub fn check_enter(state: &State, task: &Task) -> Result<(), Refusal> {
 /// Adapts a deployer's spec to the rules, where the deployer has not asked for the opposite. A second call changes
 /// nothing.
 pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
+    // Docker's API shows this text in place of the real settings, and an admin's client sends what it was shown back
+    // with each update. The text could thus add a bind mount to an admin's `docker service scale`.
+    spec.as_given.clear();
     let placement = &mut spec.task.placement;
     let has_role = [Role::Worker, Role::Manager].into_iter().any(|role| confine::is_limited_to(placement, role));
     if needs_workers(state, stack) && !has_role {
@@ -120,6 +125,7 @@ impl Deployer<'_> {
             | Body::RemovePayload { id } => self.change(of_payload(before, *id), &|findings| {
                 let payload = after.payload(*id).or(before.payload(*id));
                 payload.into_iter().for_each(|payload| findings.changed_payload(payload));
+                findings.followers(before, &BTreeSet::new());
             }),
             Body::DeployStack(change) => self.change(Some(&change.name), &|findings| self.deploy(findings, change)),
             Body::RemoveStack { name } => self.change(Some(name), &|findings| self.removals(findings)),
@@ -189,10 +195,23 @@ impl Deployer<'_> {
                 findings.changed_payload(payload);
             }
         }
+        let mut listed = BTreeSet::new();
         for wanted in &change.services {
+            // The first spec would become the previous one without a review, and an admin's rollback would run it.
+            if !listed.insert(wanted.spec.name.as_str()) {
+                findings.refuse(&format!("service {}", wanted.spec.name), "the deploy has it twice", "remove one");
+            }
             let service = after.indexes.service_names.get(&wanted.spec.name).and_then(|id| after.service(*id));
             let auth = Some(&wanted.auth).filter(|auth| !auth.0.is_empty());
             service.into_iter().for_each(|service| findings.changed_service(before, service, auth));
+        }
+        findings.followers(before, &listed);
+        // The leader's rollback selects by the label alone, and the deployer chooses its moment.
+        for service in after.services().filter(|service| change.rolls_back_on_failure && !service.removing) {
+            if service.spec.labels.get(STACK_LABEL) == Some(&change.name) && stack_of_service(service).is_none() {
+                let problem = "it has the stack's label without its prefix, and a rollback would also restore it";
+                findings.refuse(&format!("service {}", service.spec.name), problem, "leave out --rollback-on-failure");
+            }
         }
         findings.changed_policies(before, &change.volumes);
         self.removals(findings);

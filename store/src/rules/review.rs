@@ -1,13 +1,17 @@
 //! Completes the review of specs with the objects that they name, and finds stacks that only admins may change.
 
+use std::sync::Arc;
+
 use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::confine::{Excess, Reference, Review, has_prefix};
 use rswarm_types::edge::domain::covers;
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::spec::{NetworkDriver, TaskSpec};
+use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::spec::{FailureAction, NetworkDriver, ServiceSpec, TaskSpec};
 use rswarm_types::{NetworkId, PayloadId};
 
 use super::owners::{services_of, stack_of_network, stack_of_payload, stack_of_service, stacks};
+use crate::apply::last_good;
 use crate::state::State;
 
 /// Returns why only admins can change or enter a stack; empty = its deployers can.
@@ -29,6 +33,10 @@ pub fn locked(state: &State, stack: &str) -> Vec<String> {
         if !service.removing {
             findings.review(&format!("service {name}"), |review| review.service(&service.spec));
             seen.push(&service.spec.task);
+            if let Some(spec) = pending_revision(service) {
+                let object = format!("the revision of service {name} that a failure of its update restores");
+                findings.review(&object, |review| review.service(&spec));
+            }
         }
         for task in state.tasks_of_service(service.id).filter(|task| !task.status.state.is_terminal()) {
             let spec = &task.spec.task;
@@ -46,6 +54,18 @@ pub fn locked(state: &State, stack: &str) -> Vec<String> {
         }
     }
     findings.lines
+}
+
+/// Returns whether a failed update rolls back by itself.
+pub(super) fn rolls_back(spec: &ServiceSpec) -> bool {
+    spec.update.is_some_and(|update| update.failure_action == FailureAction::Rollback)
+}
+
+/// Returns the spec to which the leader would return if a service's open update failed now. A deployer can cause that
+/// with `exec`, also after the last old task has stopped.
+fn pending_revision(service: &Service) -> Option<Arc<ServiceSpec>> {
+    let is_open = matches!(service.update.as_ref()?.state, UpdateState::Updating | UpdateState::Paused);
+    if is_open && (rolls_back(&service.spec) || service.canary().is_some()) { last_good(service) } else { None }
 }
 
 /// The reasons to refuse something of one stack.
