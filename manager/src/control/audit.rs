@@ -15,6 +15,7 @@ use rswarm_types::limits::AUDIT_ENTRY_BYTES_MAX;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
+use super::visible::has_prefix;
 use super::{ControlService, refuse};
 use crate::consensus::Consensus;
 
@@ -82,9 +83,11 @@ impl Reader {
     }
 
     fn batch(&mut self) -> pb::AuditBatch {
-        let is_admin = self.rights.is_admin();
+        let (is_admin, sees_all) = (self.rights.is_admin(), self.rights.has(AccessRole::Viewer, None));
         let shown = |entry: Arc<AuditEntry>| {
             let mut shown = entry.to_pb();
+            // An admin's deploy may also change objects that do not belong to the stack.
+            shown.changes.retain(|it| sees_all || it.object.is_empty() || has_prefix(&it.object, &entry.note.stack));
             if !is_admin && let Some(author) = &mut shown.author {
                 (author.address, author.token) = (String::new(), None);
             }
@@ -238,5 +241,14 @@ mod tests {
         reader.catch_up(&later);
         reader.catch_up(&later);
         assert_eq!(indexes(&reader.batch()), [151, 152]);
+    }
+
+    #[test]
+    fn an_entry_of_a_stack_shows_its_viewers_no_object_without_its_prefix() {
+        let state = state(&["root stack.deploy shop shop", "root stack.deploy agent shop"]);
+        for (grant, counts) in [("viewer:shop", [1, 0]), ("viewer", [1, 1])] {
+            let batch = started(&state, grant, pb::AuditRequest::default()).batch();
+            assert_eq!(batch.entries.iter().map(|entry| entry.changes.len()).collect::<Vec<_>>(), counts);
+        }
     }
 }

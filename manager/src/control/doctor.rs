@@ -5,6 +5,7 @@ use futures::stream::{BoxStream, FuturesUnordered};
 use rswarm_api::pb::diagnose_progress::Progress;
 use rswarm_api::{Wire, pb};
 use rswarm_domains::probe::{self, Probed};
+use rswarm_store::State;
 use rswarm_types::examination::{Examination, ExaminePeer, ExamineRequest};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::sort::SortExt;
@@ -83,6 +84,7 @@ impl ControlService {
             let groups = groups.filter(|group| group.volumes.iter().all(|name| permit.sees_volume(state, name)));
             troubles.extend(groups.flat_map(|group| volumes::troubles::of_group(state, group, now, wall)));
         }
+        hide_quotes(permit, state, &mut troubles);
         pb::TroubleList { troubles: troubles.iter().map(finding).collect(), volumes: summary, alerts }
     }
 
@@ -96,24 +98,26 @@ impl ControlService {
         };
         let snapshot = self.read().await?;
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let (service, stop) = (self.clone(), self.core.stopping());
+        let (service, viewer, stop) = (self.clone(), permit.clone(), self.core.stopping());
         self.core.tasks().spawn(async move {
             let _place = place;
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = sender.closed() => {}
-                () = service.examine_all(snapshot, &sender) => {}
+                () = service.examine_all(&viewer, snapshot, &sender) => {}
             }
         });
         Ok(self.while_permitted(&permit, ReceiverStream::new(receiver).boxed()))
     }
 
-    async fn examine_all(&self, snapshot: Snapshot, out: &Reports) {
+    async fn examine_all(&self, permit: &Permit, snapshot: Snapshot, out: &Reports) {
         let began = Instant::now();
         let (examined, probes) = self.measure(snapshot, Some(out)).await;
         // Read the state again, because it may have changed during the examination.
-        let observed = self.observe(&self.core.consensus.local(), examined, probes);
-        let diagnosis = to_pb(diagnose(&observed), began);
+        let latest = self.core.consensus.local();
+        let mut diagnosis = diagnose(&self.observe(&latest, examined, probes));
+        hide_quotes(permit, &latest.state, &mut diagnosis.findings);
+        let diagnosis = to_pb(diagnosis, began);
         // Sending fails if the client is gone. The result is then not needed.
         let _ = out.send(Ok(pb::DiagnoseProgress { progress: Some(Progress::Diagnosis(diagnosis)) })).await;
     }
@@ -190,6 +194,15 @@ impl ControlService {
     }
 }
 
+/// Removes the values that the caller may not see from the errors that findings about services repeat.
+fn hide_quotes(permit: &Permit, state: &State, findings: &mut [Finding]) {
+    for Finding { object, problem, .. } in findings {
+        if let Some(service) = object.strip_prefix("service ").and_then(|name| state.find_service(name).ok()) {
+            permit.hide_quotes(state, service, &mut std::iter::once(problem));
+        }
+    }
+}
+
 fn finding(finding: &Finding) -> pb::Finding {
     pb::Finding {
         code: finding.code.to_owned(),
@@ -256,5 +269,16 @@ mod tests {
         assert!(requests.iter().all(|r| r.peers.len() == PEERS_MAX));
         let to_first = requests.iter().filter(|r| r.peers.iter().any(|p| p.node == NodeId(1))).count();
         assert_eq!(to_first, PEERS_MAX);
+    }
+
+    #[test]
+    fn a_viewer_reads_no_option_in_a_finding() {
+        let lab = crate::control::visible::tests::with_log_option();
+        let about = troubles::missing_tasks(lab.service(rswarm_types::ServiceId(50)), 0, 1);
+        for (grant, problem) in [("viewer", "bad tag <hidden>"), ("admin", "bad tag planted")] {
+            let mut findings = [Finding { problem: "bad tag planted".into(), ..about.clone() }];
+            hide_quotes(&Permit::with(&[grant]), &lab.state, &mut findings);
+            assert_eq!(findings[0].problem, problem);
+        }
     }
 }

@@ -20,6 +20,7 @@ use rswarm_types::{NodeId, TimestampMs};
 use tonic::{Request, Status};
 
 use super::ControlService;
+use super::authorize::Permit;
 use super::services::selected;
 use crate::orchestrate::home::{self, Bond};
 use crate::orchestrate::{depend, drain, restart, volumes};
@@ -81,8 +82,20 @@ impl ControlService {
         let scaling = self.explain_scaling(&state, &wanted, &permit).await?;
         let tasks = selected(&state, &wanted, &permit)?;
         let now = self.core.consensus.now();
-        Ok(pb::ExplanationList { explanations: explanations(&state, &tasks, now), tasks: tasks.len() as u64, scaling })
+        let explanations = shown(&permit, &state, explanations(&state, &tasks, now));
+        Ok(pb::ExplanationList { explanations, tasks: tasks.len() as u64, scaling })
     }
+}
+
+/// Removes the values that the caller may not see from the errors that explanations repeat.
+fn shown(permit: &Permit, state: &State, mut all: Vec<pb::Explanation>) -> Vec<pb::Explanation> {
+    for service in state.services().filter(|service| permit.sees_service(service)) {
+        let name = service.spec.name.as_str();
+        let is_own = |task: &str| task.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+        let mut summaries = all.iter_mut().filter(|one| is_own(&one.task)).map(|one| &mut one.summary);
+        permit.hide_quotes(state, service, &mut summaries);
+    }
+    all
 }
 
 /// Returns explanations for the tasks, sorted by service and slot, with the newest task of a slot first.
@@ -404,6 +417,16 @@ mod tests {
             format!("{} {}{}", e.task, e.summary, lines.collect::<String>())
         };
         explanations(&lab.state, &tasks, TimestampMs(lab.now)).into_iter().map(text).collect()
+    }
+
+    #[test]
+    fn a_viewer_reads_no_option_in_the_error_of_a_task() {
+        let lab = crate::control::visible::tests::with_log_option();
+        let one =
+            pb::Explanation { task: "shop_web.1".into(), summary: "bad tag planted".into(), ..Default::default() };
+        for (grant, summary) in [("viewer:shop", "bad tag <hidden>"), ("deployer:shop", "bad tag planted")] {
+            assert_eq!(shown(&Permit::with(&[grant]), &lab.state, vec![one.clone()])[0].summary, summary);
+        }
     }
 
     #[test]

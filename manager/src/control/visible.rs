@@ -1,6 +1,7 @@
 //! Decides which objects and values a caller sees. Objects of other stacks are "not found". Pure.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use rswarm_types::network::Network;
 use rswarm_types::parse::nearest;
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::Service;
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::NetworkDriver;
 use rswarm_types::task::Task;
 use tonic::Status;
@@ -95,6 +97,25 @@ impl Permit {
         }
     }
 
+    /// Removes the values that the caller may not see from texts that repeat the errors of a service's tasks.
+    pub(super) fn hide_quotes(&self, state: &State, service: &Service, texts: &mut dyn Iterator<Item = &mut String>) {
+        if self.sees_values(rules::stack_of_service(service)) {
+            return;
+        }
+        let earlier = service.revisions.iter().map(|revision| &revision.spec);
+        let specs = state.tasks_of_service(service.id).map(|task| &task.spec).chain(earlier).chain([&service.spec]);
+        let quotes: BTreeSet<&str> = specs.flat_map(|spec| hide::quotes(spec)).collect_tree();
+        if quotes.is_empty() {
+            return;
+        }
+        for text in texts {
+            // In this order, a value comes before those with which it starts.
+            for quote in quotes.iter().rev() {
+                *text = text.replace(*quote, hide::HIDDEN);
+            }
+        }
+    }
+
     /// Finds a service by id, name or prefix of its id.
     pub fn service<'a>(&self, state: &'a State, name: &str) -> Result<&'a Arc<Service>, Status> {
         if self.sees(None) {
@@ -137,8 +158,8 @@ impl Permit {
         exact.map_or_else(|| state.find_task(&pick("task", name, own.collect())?).map_err(refuse), Ok)
     }
 
-    /// Removes the services and networks of other stacks from a message about a conflict, together with their ids and
-    /// the lines of advice that name them.
+    /// Removes the services, networks and containers of others from a message about a conflict, together with their
+    /// ids and the lines of advice that name them.
     pub(super) fn without_others(&self, text: &str) -> String {
         if self.sees(None) {
             return text.to_owned();
@@ -150,7 +171,19 @@ impl Permit {
                 continue;
             }
             let mut line = line.to_owned();
-            for kind in ["service", "network"] {
+            // The conflict about a secret or config lists its users without quotes, and may end with "and 2 more".
+            if let Some((start, rest)) = line.split_once(" by the following service")
+                && let Some((_, names)) = rest.split_once(": ")
+            {
+                let is_other = |name: &&str| !name.contains(' ') && !stacks().any(|stack| has_prefix(name, stack));
+                let others: Vec<String> = names.split(", ").filter(is_other).map(str::to_owned).collect();
+                if !others.is_empty() {
+                    hidden.extend(others);
+                    lines.push(format!("{start} by a service outside your stacks"));
+                    continue;
+                }
+            }
+            for kind in ["service", "network", "container"] {
                 let (start, mut shown, mut rest) = (format!("{kind} \""), String::new(), line.as_str());
                 while let Some((before, quoted)) = rest.split_once(&start)
                     && let Some((name, after)) = quoted.split_once('"')
@@ -191,8 +224,10 @@ fn pick(kind: &str, text: &str, own: Vec<(&dyn Display, &str)>) -> Result<String
 
 #[cfg(test)]
 pub(super) mod tests {
-    use rswarm_types::ServiceId;
-    use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
+    use rswarm_types::command::{Body, NewPayload};
+    use rswarm_types::payload::{Content, PayloadSpec};
+    use rswarm_types::spec::{FileRef, LogDriver, STACK_LABEL, ServiceSpec};
+    use rswarm_types::{PayloadId, ServiceId};
     use tonic::Code;
 
     use super::*;
@@ -212,6 +247,16 @@ pub(super) mod tests {
         lab.create(50, web_of("shop"));
         lab.create(51, web_of("shot"));
         lab.create(52, replicated("shop_bare", 1));
+        lab.settle();
+        lab
+    }
+
+    /// Returns a cluster with the service `shop_web`, whose log driver has a password.
+    pub(in crate::control) fn with_log_option() -> Lab {
+        let (mut lab, mut spec) = (Lab::new(1), web_of("shop"));
+        spec.task.log_driver =
+            Some(LogDriver { name: "gelf".into(), options: [("tag".into(), "planted".into())].into() });
+        lab.create(50, spec);
         lab.settle();
         lab
     }
@@ -260,5 +305,24 @@ pub(super) mod tests {
         let shown = Permit::with(&["deployer:shop"]).without_others(text);
         assert_eq!(shown, "port 80/tcp of service \"shop_web\" is published by a service outside your stacks, sorry");
         assert_eq!(Permit::with(&["viewer"]).without_others(text), text);
+    }
+
+    #[test]
+    fn the_refusal_to_remove_a_secret_or_network_names_no_user_outside_the_stack() {
+        let refusal = |stack: &str| {
+            let (mut lab, mut user) = (Lab::new(1), web_of(stack));
+            let spec = PayloadSpec { kind: PayloadKind::Secret, name: "shop_key".into(), labels: Default::default() };
+            let new = NewPayload { id: PayloadId(30), spec, content: Content::default() };
+            lab.run(Body::CreatePayload(Box::new(new))).unwrap();
+            user.task.container.files.push(FileRef::new(PayloadKind::Secret, "shop_key"));
+            lab.create(50, user);
+            lab.run(Body::RemovePayload { id: PayloadId(30) }).unwrap_err().to_string()
+        };
+        let permit = Permit::with(&["deployer:shop"]);
+        let shown = permit.without_others(&refusal("blog"));
+        assert_eq!(shown, "secret \"shop_key\" is in use by a service outside your stacks");
+        assert_eq!(permit.without_others(&refusal("shop")), refusal("shop"));
+        let text = "network \"shop_a\" is in use by container \"backup\" of node n2\n       disconnect shop_a backup";
+        assert!(!permit.without_others(text).contains("backup"));
     }
 }

@@ -28,6 +28,15 @@ const ANSWER_MS: u64 = 3_000;
 
 /// Removes what the caller may not see from the description of a volume.
 fn shown(permit: &Permit, state: &State, mut view: pb::VolumeView) -> pb::VolumeView {
+    for service in view.users.iter().filter_map(|name| state.find_service(name).ok()) {
+        // These texts name a task of one of the users, and repeat its error.
+        let texts = [&mut view.starting, &mut view.start_error];
+        if permit.sees_service(service) {
+            permit.hide_quotes(state, service, &mut texts.into_iter());
+        } else {
+            texts.into_iter().for_each(String::clear);
+        }
+    }
     if !permit.sees(None) {
         view.users
             .retain(|name| state.find_service(name).is_ok_and(|it| it.spec.name == *name && permit.sees_service(it)));
@@ -176,5 +185,20 @@ impl ControlService {
             })),
         };
         self.change(ask(permit), decide).await.map(|_| answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_volumes_task_has_neither_options_nor_other_stacks() {
+        let lab = crate::control::visible::tests::with_log_option();
+        let (users, start_error) = (vec!["shop_web".into()], "bad tag planted".into());
+        let view = pb::VolumeView { users, start_error, ..pb::VolumeView::default() };
+        for (grant, error) in [("admin", "bad tag planted"), ("viewer:shop", "bad tag <hidden>"), ("viewer:blog", "")] {
+            assert_eq!(shown(&Permit::with(&[grant]), &lab.state, view.clone()).start_error, error);
+        }
     }
 }

@@ -71,13 +71,18 @@ fn hidden_task(task: &Task, hides_labels: bool) -> Task {
     shown
 }
 
-/// Hides the options of volumes and log drivers in a message. Errors of mounts and plugins may repeat them.
-fn hide_quotes(message: &mut String, spec: &ServiceSpec) {
+/// Returns the parts of the options of volumes and log drivers that errors of mounts and plugins may repeat.
+pub fn quotes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let of_volumes = spec.task.container.mounts.iter().flat_map(|mount| mount.volume.options.values());
     let of_logs = spec.task.log_driver.iter().flat_map(|driver| driver.options.values());
     // A message may contain only some parts of the option `o`.
-    for part in of_volumes.chain(of_logs).flat_map(|value| value.split(',')) {
-        if part.len() >= QUOTED_LENGTH_MIN && !HIDDEN.contains(part) && message.contains(part) {
+    let parts = of_volumes.chain(of_logs).flat_map(|value| value.split(','));
+    parts.filter(|part| part.len() >= QUOTED_LENGTH_MIN && !HIDDEN.contains(*part))
+}
+
+fn hide_quotes(message: &mut String, spec: &ServiceSpec) {
+    for part in quotes(spec) {
+        if message.contains(part) {
             *message = message.replace(part, HIDDEN);
         }
     }
