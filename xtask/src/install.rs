@@ -19,6 +19,9 @@ const fn package(name: &'static str, program: &'static str) -> Package {
 /// `busybox` does not work.
 const BUSYBOX: Package = package("busybox-static", "/var/lib/dpkg/info/busybox-static.list");
 
+/// Installs the programs that Debian 12 lacks from the Python Package Index.
+pub const PIP: Package = package("python3-pip", "pip3");
+
 /// Packages for the demo and the lab.
 pub const DEMO: &[Package] = &[
     package("clang-14", "clang-14"),
@@ -64,7 +67,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("pebble", "pebble"),
     package("prometheus", "prometheus"),
     package("python3-docker", "/var/lib/dpkg/info/python3-docker.list"),
-    package("python3-pip", "pip3"),
+    PIP,
     package("rpm", "rpmbuild"),
     package("runc", "runc"),
     package("strace", "strace"),
@@ -73,6 +76,10 @@ pub const HOST_TESTS: &[Package] = &[
     package("ufw", "ufw"),
     package("xfsprogs", "mkfs.xfs"),
 ];
+
+/// Packages for the tests of the dashboard.
+pub const BROWSER: &[Package] =
+    &[package("chromium", "chromium"), package("fonts-dejavu-core", "/var/lib/dpkg/info/fonts-dejavu-core.list")];
 
 /// Packages for any virtual machine. The emulator and the kernel are only unpacked, not installed.
 pub const MACHINE: &[Package] = &[

@@ -16,6 +16,7 @@ mod install;
 mod json;
 mod lab;
 mod manifest;
+mod npm;
 mod package;
 mod rights;
 mod sh;
@@ -49,8 +50,10 @@ cargo xtask COMMAND
                       measure the release build [default: all groups of measurements];
                       --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,
                       rsync and restic; the other options set the sizes in the group volumes
-  ci                  run fmt, tidy, deps, clippy, doc, check-arm64 and accept-stacks, report
-                      the program's size, then run all tests
+  ci                  run fmt, tidy, deps, check-web, clippy, doc, check-arm64 and
+                      accept-stacks, report the program's size, then run all tests
+  check-web           check the types, lints and formatting of the dashboard's JavaScript;
+                      unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
   tidy                check the project's rules that no compiler checks
   deps                check licences, sources and duplicates of all dependencies
@@ -109,6 +112,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["bench", rest @ ..] => bench::run(rest),
         ["ci"] => ci::run(),
         ["check-arm64"] => cross::check_arm64(),
+        ["check-web"] => npm::check(),
         ["tidy"] => tidy::run(),
         ["deps"] => deps::run(),
         ["advisories"] => advisories::run(),
@@ -135,6 +139,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "test",
                 "ci",
                 "check-arm64",
+                "check-web",
                 "tidy",
                 "deps",
                 "advisories",

@@ -40,7 +40,8 @@ fn is_of_our_own_build(variable: &str) -> bool {
     ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| variable.starts_with(prefix))
 }
 
-fn path() -> String {
+/// Returns `PATH` with the folders for system programs.
+pub fn path() -> String {
     format!("{}:/usr/local/sbin:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default())
 }
 

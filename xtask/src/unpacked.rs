@@ -1,4 +1,4 @@
-//! Unpacks Debian packages into a separate folder. Installing these packages would change how the machine starts.
+//! Unpacks Debian and Python packages into a separate folder. Installing these packages would change how the machine starts.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -142,6 +142,27 @@ fn fill(name: &str, packages: &[&str], download: impl FnOnce(&Path) -> Result<()
     }
     std::fs::remove_dir_all(&debs)?;
     std::fs::write(&list, wanted)?;
+    Ok(root)
+}
+
+/// Returns the folder `name` with Python packages and their dependencies. Each package is a line of a requirements file.
+///
+/// # Errors
+/// Returns an error if pip fails.
+pub fn python_folder(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let root = sh::target_dir().join("unpacked").join(name);
+    // The list gets its name last. Without it, the folder is incomplete.
+    let (list, wanted) = (root.join("packages.list"), packages.join("\n"));
+    if std::fs::read_to_string(&list).is_ok_and(|found| found == wanted) {
+        return Ok(root);
+    }
+    remove(std::fs::remove_dir_all(&root))?;
+    std::fs::create_dir_all(&root).map_err(|e| format!("cannot create {}: {e}", root.display()))?;
+    let requirements = list.with_extension("new");
+    std::fs::write(&requirements, wanted)?;
+    let mut pip = sh::command("python3", &["-m", "pip", "install", "--quiet", "--no-compile", "--target"]);
+    sh::run(pip.arg(&root).arg("--requirement").arg(&requirements))?;
+    std::fs::rename(requirements, list)?;
     Ok(root)
 }
 

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use needs::{LABS, Selection};
 
+use crate::npm::Node;
 use crate::rights::{self, Rights};
 use crate::{Result, docker, images, install, sh};
 
@@ -38,7 +39,10 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
     } else {
         &[install::DEMO, install::TESTS, install::HOST_TESTS]
     })?;
+    let mut node = None;
     if !is_quick && rights == Rights::Hosts {
+        install::ensure(&[install::BROWSER])?;
+        node = Some(Node::prepare()?);
         images::build()?;
         docker::unpack_clients()?;
         crate::backup::unpack_s3()?;
@@ -54,6 +58,9 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
     let mut total = Counts::default();
     let mut is_good = true;
     for mut command in runs {
+        if let Some(node) = &node {
+            node.add_to(&mut command);
+        }
         let (counts, succeeded) = counted(&mut command)?;
         total.passed += counts.passed;
         total.failed += counts.failed;
