@@ -37,9 +37,10 @@ const HELP: &str = "\
 cargo xtask COMMAND
 
   demo [--keep]       start 3 managers and 2 workers on this machine, deploy two
-                      applications and kill the leader; --keep leaves the cluster
-                      running even if a step fails. Without the rights to create hosts,
-                      do this in a virtual machine
+                      applications, kill the leader and serve the dashboard; --keep leaves
+                      the cluster running even if a step fails. Without the rights to
+                      create hosts, do this in a virtual machine
+  demo --link         print a new link to the demo's dashboard
   demo --down         remove everything that the demo created
   test [--quick]      run all tests that this user may run, and name the others; --quick
                       skips those with whole clusters
@@ -105,6 +106,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
     match args.as_slice() {
         ["demo"] => demo::up(false),
         ["demo", "--keep"] => demo::up(true),
+        ["demo", "--link"] => demo::link(),
         ["demo", "--down"] => demo::down(),
         ["test"] => test::run(false),
         ["test", "--quick"] => test::run(true),
@@ -126,7 +128,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["package", rest @ ..] => package::run(rest),
         ["vm", rest @ ..] => vm::run(rest),
         ["vm-agent", port] => vm::agent(port),
-        ["vm-demo"] => demo::in_machine(),
+        ["vm-demo", port] => demo::in_machine(port),
         ["lab", rest @ ..] => lab::run(rest),
         [] | ["help" | "--help" | "-h"] => {
             print!("{HELP}");

@@ -16,8 +16,8 @@ pub const HOSTS: [&str; 5] = ["m1", "m2", "m3", "w1", "w2"];
 /// Name of the lab, and the folder with its state.
 const NAME: &str = "demo";
 const STATE: &str = "/run/rswarm-lab/demo";
-/// Folder of the registry's data on this machine. In the registry's host, it is `/var/lib/rswarm`.
-const REGISTRY_DISK: &str = "/var/lib/rswarm-lab/demo/registry/data";
+/// Folder with a folder for each host. Its subfolder `data` is the host's `/var/lib/rswarm`.
+pub const DISKS: &str = "/var/lib/rswarm-lab/demo";
 
 /// Line in the output of `node ls`.
 #[derive(Debug, PartialEq)]
@@ -71,7 +71,7 @@ impl Cluster {
         let insecure = ["--daemon-arg", "--insecure-registry", "--daemon-arg", images::REGISTRY];
         self.lab(&[&["up", "--hosts", &hosts, "--neighbour", "registry"][..], &insecure].concat())?;
         let config = images::registry_config(Path::new("/var/lib/rswarm/blobs"));
-        std::fs::write(Path::new(REGISTRY_DISK).join("registry.yml"), config)?;
+        std::fs::write(Path::new(DISKS).join("registry/data/registry.yml"), config)?;
         self.lab(&["spawn", "registry", "registry", "docker-registry", "serve", "/var/lib/rswarm/registry.yml"])?;
         let url = format!("http://{}/v2/", images::REGISTRY);
         let answers = || self.ask("client", &["curl", "--silent", "--fail", "--max-time", "2", &url]).map(|_| true);

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use super::{examples, step};
+use super::{dashboard, examples, step};
 use crate::vm::{self, Emulator, Machine, Size};
 use crate::{Result, images, install, lab, sh};
 
@@ -30,16 +30,19 @@ pub fn up(reason: &str, is_kept: bool) -> Result<ExitCode> {
     images::build()?;
     step("starting the virtual machine");
     let began = Instant::now();
-    vm::alone(&emulator, SIZE, |machine| {
+    let port = dashboard::free_port()?;
+    vm::alone(&emulator, SIZE, Some(port), |machine| {
         let xtask = lab::binary("xtask").display().to_string();
-        let has_succeeded = machine.show_here(&[&xtask, "vm-demo"])? == 0;
+        let has_succeeded = machine.show_here(&[&xtask, "vm-demo", &port.to_string()])? == 0;
+        let mut link = None;
         if has_succeeded {
+            dashboard::check(link.insert(machine.ask(&[&xtask, "demo", "--link"])?).trim())?;
             println!("\nThe demo took {} s.", began.elapsed().as_secs());
         } else {
             println!("\nThe step above failed; the logs are in {}.", save_logs(machine)?);
         }
         if has_succeeded || is_kept {
-            explore(machine)?;
+            explore(machine, link.as_deref())?;
         }
         Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     })
@@ -53,13 +56,17 @@ fn save_logs(machine: &Machine) -> Result<String> {
     Ok(path.display().to_string())
 }
 
-/// Runs the commands that the user types, until the end of the input. Does nothing if nobody can type.
-fn explore(machine: &Machine) -> Result<()> {
+/// Shows the dashboard's link, and runs the commands that the user types, until the end of the input. Does nothing if
+/// nobody can type.
+fn explore(machine: &Machine, link: Option<&str>) -> Result<()> {
     if !std::io::stdin().is_terminal() || !std::io::stdout().is_terminal() {
         return Ok(());
     }
     println!("The cluster stays up until you type `exit`. What you could type before that:\n");
     examples("lab", "");
+    if let Some(link) = link {
+        dashboard::show(link.trim(), "xtask");
+    }
     let folder = lab::binary("lab").with_file_name("").display().to_string();
     let path = format!("PATH={}:{folder}", std::env::var("PATH").unwrap_or_default());
     let program = format!("RSWARM_BIN={}", lab::binary("rswarm").display());

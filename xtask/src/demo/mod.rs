@@ -1,6 +1,8 @@
-//! `cargo xtask demo`: starts five hosts and two applications, moves a database, and kills the leader.
+//! `cargo xtask demo`: starts five hosts and two applications, moves a database, kills the leader, and serves
+//! the dashboard.
 
 mod cluster;
+mod dashboard;
 mod machine;
 mod visits;
 
@@ -34,10 +36,10 @@ pub fn up(is_kept: bool) -> Result<ExitCode> {
         cluster.down()?;
     }
     let guard = if is_kept { None } else { Some(cluster.guard()?) };
-    let shown = show(&cluster, Duration::ZERO);
+    let shown = show(&cluster, Duration::ZERO, &[]);
     guard.map_or(Ok(()), Guard::release)?;
     match shown {
-        Ok(()) => {
+        Ok(link) => {
             println!(
                 "\nThe demo took {} s; the cluster stays up. What you could type next:\n",
                 began.elapsed().as_secs()
@@ -45,6 +47,7 @@ pub fn up(is_kept: bool) -> Result<ExitCode> {
             examples("cargo xtask lab", " --name demo");
             println!("  cargo xtask lab exec --name demo m2 bash        a shell on a host; exit leaves it");
             println!("\n  cargo xtask demo --down                         remove everything");
+            dashboard::show(&link, "cargo xtask");
             Ok(ExitCode::SUCCESS)
         }
         Err(error) if !Cluster::exists() => Err(error),
@@ -62,6 +65,15 @@ pub fn up(is_kept: bool) -> Result<ExitCode> {
     }
 }
 
+/// Prints a new link to the dashboard.
+pub fn link() -> Result<ExitCode> {
+    if !Cluster::exists() {
+        return Err("no demo is running; to start one: cargo xtask demo".into());
+    }
+    println!("{}", dashboard::new_link()?);
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Removes everything that the demo created. A virtual machine ends together with the demo.
 pub fn down() -> Result<ExitCode> {
     if Cluster::exists() {
@@ -74,16 +86,17 @@ pub fn down() -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs all steps in the virtual machine, with the programs and images that were built before.
-pub fn in_machine() -> Result<ExitCode> {
+/// Runs all steps in the virtual machine, with the programs and images that were built before. The emulator
+/// forwards `port` of the real machine to the dashboard.
+pub fn in_machine(port: &str) -> Result<ExitCode> {
     /// Pause between two requests. Without it, this step would take minutes on an emulated machine.
     const PAUSE: Duration = Duration::from_millis(500);
-    show(&Cluster::new(lab::binary("lab").as_os_str()), PAUSE)?;
+    show(&Cluster::new(lab::binary("lab").as_os_str()), PAUSE, &["--listen", &format!("0.0.0.0:{port}")])?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs all steps. `pause` is the time between the requests while the leader is down.
-fn show(cluster: &Cluster, pause: Duration) -> Result<()> {
+/// Runs all steps, and returns a link to the dashboard. `pause` is the time between the requests while the leader is down.
+fn show(cluster: &Cluster, pause: Duration, ui_args: &[&str]) -> Result<String> {
     step("five hosts as network namespaces, and a registry");
     cluster.up()?;
     step("a cluster: init, then join with the tokens");
@@ -116,7 +129,9 @@ fn show(cluster: &Cluster, pause: Duration) -> Result<()> {
     cluster.show("m1", &["rswarm", "node", "update", "--control", "full", "w1"])?;
     cluster.show("w1", &["rswarm", "node", "ls"])?;
     step("the leader is killed");
-    lose_leader(cluster, pause)
+    lose_leader(cluster, pause)?;
+    step("the dashboard, for the browser of this machine");
+    dashboard::start(cluster, ui_args)
 }
 
 /// Creates one cluster from the five hosts.
@@ -254,14 +269,20 @@ fn step(title: &str) {
     println!("\n== {title}");
 }
 
+/// Like [`until`], and prints how long it took.
+fn wait(what: &str, deadline: Duration, condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    let took = until(what, deadline, condition)?;
+    println!("{what}, after {:.1} s", took.as_secs_f64());
+    Ok(())
+}
+
 /// Waits for a condition. An error counts as "not yet", and is shown only if the time runs out.
-fn wait(what: &str, deadline: Duration, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+fn until(what: &str, deadline: Duration, mut condition: impl FnMut() -> Result<bool>) -> Result<Duration> {
     let began = Instant::now();
     loop {
         let result = condition();
         if matches!(result, Ok(true)) {
-            println!("{what}, after {:.1} s", began.elapsed().as_secs_f64());
-            return Ok(());
+            return Ok(began.elapsed());
         }
         if began.elapsed() > deadline {
             let last = result.err().map(|error| format!(": {error}")).unwrap_or_default();

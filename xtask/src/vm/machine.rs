@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::emulator::Emulator;
-use super::lan::Lan;
+use super::lan::{Lan, SUBNET_V4};
 use super::wire::Message;
 use crate::{Result, sh};
 
@@ -42,6 +42,8 @@ pub struct Output {
 
 pub struct Machine {
     pub name: String,
+    /// Port on the host's loopback address that leads to the same port of a machine without a network.
+    pub forwarded_port: Option<u16>,
     number: u8,
     size: Size,
     power: Option<Power>,
@@ -69,7 +71,7 @@ fn lock(commands: &Mutex<Commands>) -> MutexGuard<'_, Commands> {
 impl Machine {
     /// Creates a machine with an empty disk, without turning it on. `number` is the last part of its addresses.
     pub fn new(lan: &mut Lan, name: &str, number: u8, size: Size) -> Result<Machine> {
-        let machine = Machine { name: name.to_owned(), number, size, power: None };
+        let machine = Machine { name: name.to_owned(), forwarded_port: None, number, size, power: None };
         if lan.has_network {
             lan.add_port(&machine.port())?;
         }
@@ -93,6 +95,17 @@ impl Machine {
         lan.folder.join(format!("{}.console", self.name))
     }
 
+    /// Returns the emulator's option for the network behind the machine's interface, if it has one.
+    fn network(&self, lan: &Lan) -> Option<String> {
+        if lan.has_network {
+            return Some(format!("tap,id=lan,ifname={},script=no,downscript=no", self.port()));
+        }
+        let (port, number) = (self.forwarded_port?, self.number);
+        // With `restrict`, the machine cannot open connections to the host or beyond.
+        let network = format!("user,id=lan,restrict=on,ipv6=off,net={SUBNET_V4}0/24,host={SUBNET_V4}254");
+        Some(format!("{network},hostfwd=tcp:127.0.0.1:{port}-{SUBNET_V4}{number}:{port}"))
+    }
+
     /// Turns the machine on. Use [`Booting::wait`] to wait until it accepts commands.
     ///
     /// `hosts` contains the names and numbers for /etc/hosts, as `NAME:NUMBER,…`.
@@ -112,8 +125,8 @@ impl Machine {
         emulator.add_to(&mut command, counts_instructions);
         command.args(["-m", &memory_mib.to_string(), "-smp", &cpus.to_string()]);
         command.args(["-drive", &format!("file={},format=raw,if=virtio,cache=unsafe", self.disk(lan).display())]);
-        if lan.has_network {
-            command.args(["-netdev", &format!("tap,id=lan,ifname={},script=no,downscript=no", self.port())]);
+        if let Some(network) = self.network(lan) {
+            command.args(["-netdev", &network]);
             let mac = format!("02:98:00:00:00:{:02x}", self.number);
             command.args(["-device", &format!("virtio-net-pci,netdev=lan,mac={mac},romfile=")]);
         }

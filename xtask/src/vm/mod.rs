@@ -143,24 +143,32 @@ fn exec(arch: Arch, kernel: Option<&str>, args: &[&str]) -> Result<ExitCode> {
     let (size, command) = exec_args(args)?;
     install::ensure(&[install::MACHINE])?;
     let emulator = Emulator::prepare_for(arch, kernel)?;
-    alone(&emulator, size, |machine| Ok(ExitCode::from(machine.show_here(command)?)))
+    alone(&emulator, size, None, |machine| Ok(ExitCode::from(machine.show_here(command)?)))
 }
 
 /// Boots a machine without a network, and calls `body` with it. If `body` fails, prints the machine's logs.
-pub fn alone<T>(emulator: &Emulator, size: Size, body: impl FnOnce(&Machine) -> Result<T>) -> Result<T> {
+///
+/// `forwarded_port` has the meaning of [`Machine::forwarded_port`].
+pub fn alone<T>(
+    emulator: &Emulator,
+    size: Size,
+    forwarded_port: Option<u16>,
+    body: impl FnOnce(&Machine) -> Result<T>,
+) -> Result<T> {
     let mut lan = Lan::without_network()?;
     if !emulator.arch.is_own() {
         link(&Compiler::prepare(emulator.arch)?.build_static("xtask", false)?, &lan.agent_for(emulator.arch))?;
     }
-    let result = boot(&mut lan, emulator, size).and_then(|machine| body(&machine));
+    let result = boot(&mut lan, emulator, size, forwarded_port).and_then(|machine| body(&machine));
     if result.is_err() {
         lan.show_logs();
     }
     result
 }
 
-fn boot(lan: &mut Lan, emulator: &Emulator, size: Size) -> Result<Machine> {
+fn boot(lan: &mut Lan, emulator: &Emulator, size: Size, forwarded_port: Option<u16>) -> Result<Machine> {
     let mut machine = Machine::new(lan, "vm", 1, size)?;
+    machine.forwarded_port = forwarded_port;
     let took = machine.turn_on(lan, emulator, "vm:1")?.wait()?;
     let kernel = machine.ask(&["uname", "-r"])?;
     eprintln!("Linux {} up after {:.0} s", kernel.trim(), took.as_secs_f32());
