@@ -1,11 +1,13 @@
 //! The views of the pages. Each is a pure function of a [`Scene`].
 
 pub mod access;
+pub mod alerts;
 pub mod audit;
 pub mod deploy;
 pub mod domains;
 pub mod frame;
 pub mod logs;
+pub mod map;
 pub mod networks;
 pub mod node;
 pub mod nodes;
