@@ -16,6 +16,7 @@ mod install;
 mod json;
 mod lab;
 mod manifest;
+mod npm;
 mod package;
 mod rights;
 mod sh;
@@ -36,9 +37,10 @@ const HELP: &str = "\
 cargo xtask COMMAND
 
   demo [--keep]       start 3 managers and 2 workers on this machine, deploy two
-                      applications and kill the leader; --keep leaves the cluster
-                      running even if a step fails. Without the rights to create hosts,
-                      do this in a virtual machine
+                      applications, kill the leader and serve the dashboard; --keep leaves
+                      the cluster running even if a step fails. Without the rights to
+                      create hosts, do this in a virtual machine
+  demo --link         print a new link to the demo's dashboard
   demo --down         remove everything that the demo created
   test [--quick]      run all tests that this user may run, and name the others; --quick
                       skips those with whole clusters
@@ -49,8 +51,10 @@ cargo xtask COMMAND
                       measure the release build [default: all groups of measurements];
                       --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,
                       rsync and restic; the other options set the sizes in the group volumes
-  ci                  run fmt, tidy, deps, clippy, doc, check-arm64 and accept-stacks, report
-                      the program's size, then run all tests
+  ci                  run fmt, tidy, deps, check-web, clippy, doc, check-arm64 and
+                      accept-stacks, report the program's size, then run all tests
+  check-web           check the types, lints and formatting of the dashboard's JavaScript;
+                      unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
   tidy                check the project's rules that no compiler checks
   deps                check licences, sources and duplicates of all dependencies
@@ -102,6 +106,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
     match args.as_slice() {
         ["demo"] => demo::up(false),
         ["demo", "--keep"] => demo::up(true),
+        ["demo", "--link"] => demo::link(),
         ["demo", "--down"] => demo::down(),
         ["test"] => test::run(false),
         ["test", "--quick"] => test::run(true),
@@ -109,6 +114,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["bench", rest @ ..] => bench::run(rest),
         ["ci"] => ci::run(),
         ["check-arm64"] => cross::check_arm64(),
+        ["check-web"] => npm::check(),
         ["tidy"] => tidy::run(),
         ["deps"] => deps::run(),
         ["advisories"] => advisories::run(),
@@ -122,7 +128,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["package", rest @ ..] => package::run(rest),
         ["vm", rest @ ..] => vm::run(rest),
         ["vm-agent", port] => vm::agent(port),
-        ["vm-demo"] => demo::in_machine(),
+        ["vm-demo", port] => demo::in_machine(port),
         ["lab", rest @ ..] => lab::run(rest),
         [] | ["help" | "--help" | "-h"] => {
             print!("{HELP}");
@@ -135,6 +141,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "test",
                 "ci",
                 "check-arm64",
+                "check-web",
                 "tidy",
                 "deps",
                 "advisories",
