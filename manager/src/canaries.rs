@@ -78,7 +78,7 @@ pub(crate) fn judge(state: &State, service: &Service, counts: &Counts, now: Time
     }
     let mut next = UpdateStatus { trial: Some(trial), ..status.clone() };
     if is_due && are_running && counts.missing.is_empty() || !has_old_slot(state, service) {
-        next.promote();
+        next.promote(now);
     } else {
         let awaited = counts.missing.first().filter(|_| is_due);
         let awaited = awaited.map(|id| state.node(*id).map_or_else(|| id.short(), |node| node.display_name()));

@@ -12,6 +12,9 @@ use crate::spec::{Canary, CanaryTasks, PortConfig, ServiceSpec};
 use crate::task::Slot;
 use crate::units::TimestampMs;
 
+/// The reason for stopping a canary after a rollback or another update.
+pub const NOT_PROMOTED: &str = "this canary was not promoted";
+
 /// Progress of an update or rollback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum UpdateState {
@@ -45,7 +48,7 @@ pub const ROLLED_BACK: &str = "update rolled back";
 pub struct UpdateStatus {
     pub state: UpdateState,
     pub message: String,
-    /// Cluster time at which the update started or resumed. Only failures after this time count.
+    /// Cluster time at which the update started, resumed or was promoted. Only failures after this time count.
     pub started: TimestampMs,
     /// Cluster time at which the last slot was replaced. The next one follows after the update's `delay`.
     pub last_slot: TimestampMs,
@@ -61,9 +64,11 @@ pub struct UpdateStatus {
 }
 
 impl UpdateStatus {
-    /// Ends the trial of the canaries, so that the update replaces the old tasks.
-    pub fn promote(&mut self) {
+    /// Ends the trial of the canaries, so that the update replaces the old tasks. `now` is the cluster time.
+    pub fn promote(&mut self, now: TimestampMs) {
         let Some(trial) = &mut self.trial else { return };
+        // As after a pause, the time of the trial must not count as time without progress.
+        self.started = now;
         trial.is_promoted = true;
         self.message = format!("update in progress; the canaries were promoted: {}", trial.evidence());
     }

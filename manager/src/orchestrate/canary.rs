@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_types::service::Service;
+use rswarm_types::service::{NOT_PROMOTED, Service};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
@@ -14,8 +14,6 @@ use super::proposal::{Birth, Proposal};
 use super::slots::SlotView;
 use super::{heal, replicated, update};
 
-const REJECTED: &str = "this canary was not promoted";
-
 /// Stops the tasks of a slot if it belongs to rejected canaries. Returns whether it does.
 pub(super) fn withdraw(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) -> bool {
     let Some(rejected) = service.update.as_ref().map(|status| &status.rejected) else { return false };
@@ -23,7 +21,7 @@ pub(super) fn withdraw(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotV
     // The tasks that have caused a rollback stay in the history until the next update, with their logs.
     let is_cause = update::is_rollback(service) && rejected.last() == Some(&version);
     let desired = if is_cause { DesiredState::Shutdown } else { DesiredState::Remove };
-    slot.views.iter_mut().for_each(|view| p.stop(view, desired, REJECTED));
+    slot.views.iter_mut().for_each(|view| p.stop(view, desired, NOT_PROMOTED));
     true
 }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use rswarm_types::command::Answer;
-use rswarm_types::service::{Service, Trial, UpdateState, UpdateStatus};
+use rswarm_types::service::{NOT_PROMOTED, Service, Trial, UpdateState, UpdateStatus};
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::task::Task;
-use rswarm_types::task_state::TaskState;
+use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{Refusal, ServiceId};
 
 use super::Draft;
@@ -58,6 +58,18 @@ impl Draft {
         }
     }
 
+    /// Stops rejected canaries in the entry that rejects them. A split names only one version, so the edges would
+    /// otherwise treat them as old tasks until the reconcilers have run.
+    pub(super) fn stop_rejected(&mut self, service: &Service) {
+        let is_rejected = |task: &&Arc<Task>| {
+            service.has_rejected(task.spec_version) && task.is_live() && task.status.state >= TaskState::Assigned
+        };
+        let rejected: Vec<Arc<Task>> = self.state.tasks_of_service(service.id).filter(is_rejected).cloned().collect();
+        for task in rejected {
+            self.set_desired(task.id, task.meta.version, DesiredState::Shutdown, NOT_PROMOTED);
+        }
+    }
+
     pub(super) fn promote_service(&mut self, id: ServiceId, spec_version: u64) -> Result<Answer, Refusal> {
         self.resume(id)?;
         let mut service = self.service(id)?;
@@ -77,7 +89,7 @@ impl Draft {
         if let Some(objection) = objection {
             return Err(Refusal::Conflict(objection));
         }
-        service.update.iter_mut().for_each(UpdateStatus::promote);
+        service.update.iter_mut().for_each(|status| status.promote(self.at));
         // The new version drops what the leader has decided about these canaries meanwhile.
         self.touch(&mut service.meta);
         self.put_service(service);

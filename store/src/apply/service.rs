@@ -203,8 +203,9 @@ impl Draft {
             // Jobs have no rolling update: the new version starts a new run.
             service.update = (has_tasks && !spec.mode.is_job()).then(|| self.started_update(rollback, rejected));
             service.update.iter_mut().for_each(|status| self.begin_trial(id, &spec, status));
+            self.stop_rejected(&service);
         } else if service.canary().is_some() && spec.canary.is_none() {
-            service.update.iter_mut().for_each(UpdateStatus::promote);
+            service.update.iter_mut().for_each(|status| status.promote(self.at));
         }
         service.previous = Some(std::mem::replace(&mut service.spec, spec));
         self.touch(&mut service.meta);

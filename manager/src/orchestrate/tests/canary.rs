@@ -249,3 +249,30 @@ fn removing_the_settings_continues_the_update() {
     lab.run_for(MINUTE);
     assert_eq!((running(&lab, web), lab.status(web).state), ((0, 3), UpdateState::Completed));
 }
+
+#[test]
+fn canaries_stop_in_the_entry_that_replaces_them() {
+    let (mut lab, web) = trying("tasks=2,traffic=1%");
+    assert_eq!(running(&lab, web), (3, 2));
+    deploy(&mut lab, web, "newer");
+    assert_eq!(running(&lab, web), (3, 0));
+    lab.assert_converged();
+    assert_eq!(running(&lab, web), (3, 2));
+}
+
+#[test]
+fn a_long_trial_is_no_stall_after_the_promotion() {
+    let promotions: [fn(&mut Lab, ServiceId); 3] = [
+        |lab, web| assert!(judge(lab, web, &counts(0, 100))),
+        |lab, web| promote(lab, web).unwrap(),
+        |lab, web| lab.update(web, |spec| spec.canary = None),
+    ];
+    for promotion in promotions {
+        let (mut lab, web) = trying("for=1h");
+        lab.run_for(60 * MINUTE);
+        promotion(&mut lab, web);
+        assert_eq!(lab.service(web).canary(), None);
+        let stalls = |after| troubles::stall(&lab.state, lab.service(web), TimestampMs(lab.now).after(after)).is_some();
+        assert_eq!([Duration::ZERO, MINUTE].map(stalls), [false, true]);
+    }
+}
