@@ -1,53 +1,84 @@
 //! Reads the edges' numbers for the services that try canaries, and commits the verdicts.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use rswarm_raft::in_step;
-use rswarm_types::edge::has_labels;
-use rswarm_types::service::{Service, Tally};
+use rswarm_store::State;
+use rswarm_types::ServiceId;
+use rswarm_types::command::Change;
+use rswarm_types::limits::BATCH_CHANGES_MAX;
+use rswarm_types::service::{Split, Tally};
 
 use super::{commit, reigns};
 use crate::canaries::{Counts, is_judged, judge, with_unanswered};
 use crate::core::Core;
-use crate::load::{self, Outcomes};
+use crate::load::{self, Outcomes, SplitLoad};
 
 /// Time between two verdicts. A bad version gets its share of the requests for about this much longer than necessary.
 const PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) async fn try_out(core: &Core, term: u64) {
     while reigns(&core.consensus, term) {
-        let services: Vec<Arc<Service>> =
-            core.consensus.local().state.services().filter(|service| is_judged(service)).cloned().collect();
-        let mut steps = Vec::new();
-        for service in &services {
-            steps.push(step(core, service, term));
+        let changes = verdicts(core).await;
+        for batch in changes.chunks(BATCH_CHANGES_MAX) {
+            if reigns(&core.consensus, term) {
+                commit(&core.consensus, batch.to_vec()).await;
+            }
         }
-        join_all(steps).await;
         tokio::time::sleep(in_step(PERIOD)).await;
     }
 }
 
-async fn step(core: &Core, service: &Service, term: u64) {
+async fn verdicts(core: &Core) -> Vec<Change> {
     let consensus = &core.consensus;
-    let (now, mut counts) = (consensus.now(), Counts::default());
-    // No edge serves a service without a domain.
-    if has_labels(&service.spec) {
-        let load = load::of_split(core, consensus.peers().as_ref(), service.id, service.spec_version).await;
-        let answers = |outcomes: &Outcomes| Tally { requests: outcomes.requests, errors: outcomes.errors };
-        counts = Counts {
-            canaries: answers(&load.canaries),
-            unanswered: load.canaries.unanswered,
-            old: with_unanswered(answers(&load.old), load.old.unanswered),
-            missing: load.missing,
-        };
+    let (now, before) = (consensus.now(), consensus.local());
+    if !before.state.services().any(|service| is_judged(service)) {
+        return Vec::new();
     }
-    // The state drops the verdict if somebody has changed the service meanwhile.
-    let verdict = judge(&consensus.local().state, service, &counts, now);
-    if let Some(change) = verdict
-        && reigns(consensus, term)
-    {
-        commit(consensus, vec![change]).await;
+    let splits = counted(&before.state, &before.edge().table.splits);
+    let mut loads = load::of_splits(core, consensus.peers().as_ref(), &splits).await;
+    // The state drops a verdict if somebody has changed its service meanwhile.
+    let (state, mut changes) = (consensus.local().state, Vec::new());
+    for service in before.state.services().filter(|service| is_judged(service)) {
+        changes.extend(judge(&state, service, &counts(loads.remove(&service.id).unwrap_or_default()), now));
+    }
+    changes
+}
+
+/// Returns the trials whose requests the edges count. This includes login servers, which have no domain of their own.
+fn counted(state: &State, splits: &[(ServiceId, Split)]) -> Vec<(ServiceId, u64)> {
+    let tried = splits.iter().filter(|(id, _)| state.service(*id).is_some_and(|service| is_judged(service)));
+    tried.map(|(id, split)| (*id, split.spec_version)).collect()
+}
+
+fn counts(load: SplitLoad) -> Counts {
+    let answers = |outcomes: Outcomes| Tally { requests: outcomes.requests, errors: outcomes.errors };
+    Counts {
+        canaries: answers(load.canaries),
+        unanswered: load.canaries.unanswered,
+        old: with_unanswered(answers(load.old), load.old.unanswered),
+        missing: load.missing,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::spec::ServiceSpec;
+
+    use super::*;
+    use crate::orchestrate::harness::{Lab, replicated};
+
+    #[test]
+    fn the_edges_are_asked_about_every_trial_in_their_table() {
+        let (mut lab, mut splits) = (Lab::new(1), Vec::new());
+        for (id, name) in [(50, "login"), (51, "undone")] {
+            let id = lab.create(id, ServiceSpec { canary: Some(Default::default()), ..replicated(name, 1) });
+            lab.settle();
+            lab.update(id, |spec| spec.task.force_update += 1);
+            splits.push((id, lab.service(id).traffic_split().unwrap()));
+        }
+        lab.rollback(ServiceId(51));
+        assert_eq!(counted(&lab.state, &splits), [(ServiceId(50), lab.service(ServiceId(50)).spec_version)]);
+        assert!(counted(&lab.state, &[]).is_empty());
     }
 }

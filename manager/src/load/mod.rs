@@ -27,7 +27,7 @@ use crate::core::Core;
 use crate::dispatcher::Replies;
 use crate::peers::{PeerError, Peers};
 use cache::Cache;
-pub use split::{Outcomes, SplitLoad, of_split};
+pub use split::{Outcomes, SplitLoad, of_splits};
 
 /// Maximum time to wait for one node, and for all of them.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

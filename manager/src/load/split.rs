@@ -1,5 +1,7 @@
 //! Asks the edges how the canaries and the old tasks of a service have answered.
 
+use std::collections::BTreeMap;
+
 use rswarm_api::{Wire as _, pb};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::{Node, NodeState};
@@ -39,16 +41,26 @@ impl Outcomes {
     }
 }
 
-/// Returns the current totals for the canaries with this version. Checks no rights, and uses no cache.
-pub async fn of_split(core: &Core, peers: &dyn Peers, service: ServiceId, spec_version: u64) -> SplitLoad {
+/// Returns the current totals for these services and versions of canaries. Checks no rights, and uses no cache.
+///
+/// One question covers all services, because a node answers only a limited number of questions at once.
+pub async fn of_splits(core: &Core, peers: &dyn Peers, splits: &[(ServiceId, u64)]) -> BTreeMap<ServiceId, SplitLoad> {
+    let mut loads = BTreeMap::new();
+    if splits.is_empty() {
+        return loads;
+    }
     let state = core.consensus.local().state;
-    let question = LoadQuestion { services: vec![service], is_of_splits: true, ..LoadQuestion::default() };
+    let services = splits.iter().map(|(service, _)| *service).collect();
+    let question = LoadQuestion { services, is_of_splits: true, ..LoadQuestion::default() };
     let has_edge = |node: &&Node| {
         node.status.state == NodeState::Ready && state.cluster().is_some_and(|cluster| cluster.spec.edge.selects(node))
     };
     let nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).filter(has_edge).collect();
     let answers = collect(core, peers, &question, &nodes).await;
-    sum(service, spec_version, &nodes, &answers)
+    for &(service, spec_version) in splits {
+        loads.insert(service, sum(service, spec_version, &nodes, &answers));
+    }
+    loads
 }
 
 fn sum(service: ServiceId, spec_version: u64, nodes: &[&Node], answers: &Answers) -> SplitLoad {
