@@ -36,6 +36,8 @@ pub const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 pub const IDLE_CONNECTIONS_MAX: usize = 1_024;
 /// Time for which a task gets no requests after a connection to it failed, if other tasks are ready.
 pub const AVOID_PERIOD: Duration = Duration::from_secs(2);
+/// Time after which a request counts as failed for canaries and old tasks, if its client then stops waiting.
+pub const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 /// Time between two attempts while a request waits for a task.
 pub const HOLD_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of requests that wait for one port of a sleeping service.

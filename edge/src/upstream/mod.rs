@@ -22,7 +22,7 @@ use rswarm_types::service::Split;
 use tokio::time::{Instant, sleep};
 
 use held::{Sleeper, Wakes};
-use split::{Side, Splitter};
+use split::{Awaited, Side, Splitter};
 use sticky::Affinity;
 pub use target::{Connector, Lease, Target};
 use target::{Failure, Location};
@@ -331,9 +331,9 @@ impl Upstream {
             };
             let pooled = self.connector.timeouts.pooled;
             let idle_max = if spare.is_some() { pooled } else { pooled / 4 };
-            let of_side = splitter.as_deref().map(|splitter| splitter.counters(target.is_canary()));
+            let awaited = splitter.as_deref().map(|splitter| Awaited::new(splitter.counters(target.is_canary())));
             let sent = target.send(&self.connector, request, idle_max, owner).await;
-            match (of_side, &sent) {
+            match (awaited.and_then(Awaited::end), &sent) {
                 (Some(counters), Ok(answer)) => counters.count(answer.response.status()),
                 (Some(counters), Err(Failure::Unsent(..) | Failure::Unanswered(_))) => counters.count_unanswered(),
                 _ => {}

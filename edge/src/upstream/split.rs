@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use http::HeaderMap;
 use rswarm_types::service::Split;
+use tokio::time::Instant;
 
 use crate::counts::TaskCounters;
 use crate::headers;
+use crate::limits::ABANDONED_AFTER;
 
 /// Tasks that may get a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +75,32 @@ impl Splitter {
         let has_cookie =
             |(name, value): &(String, String)| headers::cookies(request).any(|given| given == (&**name, &**value));
         self.split.header.as_ref().is_some_and(has_header) || self.split.cookie.as_ref().is_some_and(has_cookie)
+    }
+}
+
+/// An attempt that waits for its answer. The edge has no time limit for that, so a version that hangs only shows in the
+/// clients that give up, which drops this value.
+pub struct Awaited<'a> {
+    counters: Option<&'a TaskCounters>,
+    began: Instant,
+}
+
+impl<'a> Awaited<'a> {
+    pub fn new(counters: &'a TaskCounters) -> Self {
+        Self { counters: Some(counters), began: Instant::now() }
+    }
+
+    /// Returns the counters for the result of the attempt.
+    pub fn end(mut self) -> Option<&'a TaskCounters> {
+        self.counters.take()
+    }
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        if let Some(counters) = self.counters.filter(|_| self.began.elapsed() >= ABANDONED_AFTER) {
+            counters.count_unanswered();
+        }
     }
 }
 
@@ -143,5 +171,16 @@ mod tests {
         assert!(asks("x-try", "new") && asks("cookie", "try=1") && asks("cookie", "a=b; try=1; c"));
         assert!(!asks("x-try", "New") && !asks("x-try", "newer") && !asks("try", "1"));
         assert!(!asks("cookie", "retry=1") && !asks("cookie", "try=10") && !asks("cookie", "a=try=1"));
+    }
+
+    #[test]
+    fn a_client_that_gives_up_counts_only_after_a_long_wait() {
+        let counters = TaskCounters::default();
+        let late = || Awaited { counters: Some(&counters), began: Instant::now() - ABANDONED_AFTER };
+        drop(Awaited::new(&counters));
+        assert!(late().end().is_some());
+        assert_eq!(counters.read().unanswered, 0);
+        drop(late());
+        assert_eq!(counters.read().unanswered, 1);
     }
 }
