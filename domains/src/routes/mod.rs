@@ -241,8 +241,9 @@ impl Context<'_> {
         let mut targets = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
         let published = targets.next().filter(|first| targets.all(|other| other == *first));
         let exposed = || {
-            let started = self.state.tasks_of_service(service.id).filter(|task| task.running_since.0 != 0);
-            // A canary with another port must not cut the old tasks off.
+            // A canary with another port must not cut the old tasks off. Rejected ones stay while the service sleeps.
+            let tasks = self.state.tasks_of_service(service.id).filter(|task| !service.has_rejected(task.spec_version));
+            let started = tasks.filter(|task| task.running_since.0 != 0);
             let canaries = service.traffic_split().filter(|split| split.percent != Some(100));
             let is_old = |version| canaries.as_ref().is_none_or(|split| split.spec_version != version);
             let newest = started.max_by_key(|task| (is_old(task.spec_version), task.spec_version, task.running_since));

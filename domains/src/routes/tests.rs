@@ -36,6 +36,33 @@ fn route(entry: &Entry) -> &Route {
 }
 
 #[test]
+fn canaries_do_not_change_the_default_port_even_after_they_were_replaced() {
+    let mut fixture = Fixture::new();
+    let labels = [("rswarm.domain".into(), "a.org".into())].into();
+    let spec = ServiceSpec { name: "web".into(), labels, canary: Some(Default::default()), ..Default::default() };
+    let (service, node) = (fixture.create(spec).unwrap(), NODES[0]);
+    let port = |fixture: &Fixture| route(&Routing::of(&fixture.state).entries[0]).backend.as_ref().unwrap().port;
+    for (number, image_port) in [(1_u64, 3_000), (2, 4_000)] {
+        let Service { spec_version, meta, mut spec, .. } = Service::clone(fixture.state.service(service).unwrap());
+        let (task, slot, desired) = (TaskId(number.into()), Slot::Number(number), DesiredState::Running);
+        let new = NewTask { id: task, service, spec_version, slot, desired, ..NewTask::default() };
+        fixture.must(Body::Reconcile(vec![Change::CreateTask(Box::new(new)), Change::AllocateTask { task }]));
+        let version = fixture.state.task(task).unwrap().meta.version;
+        fixture.must(Body::Reconcile(vec![Change::AssignTask { task, version, node }]));
+        let epoch = fixture.state.node(node).unwrap().session_epoch;
+        let status = TaskStatus { state: TaskState::Running, image_port, ..TaskStatus::default() };
+        fixture.must(Body::Report { node, epoch, statuses: vec![(task, status)] });
+        assert_eq!(port(&fixture), 3_000);
+
+        std::sync::Arc::make_mut(&mut spec).task.force_update += 1;
+        let version = meta.version;
+        fixture.must(Body::UpdateService { id: service, version, spec, auth: None, rollback: false, revision: 0 });
+        assert!(fixture.state.service(service).unwrap().canary().is_some());
+        assert_eq!(port(&fixture), 3_000);
+    }
+}
+
+#[test]
 fn a_service_keeps_its_table_while_it_sleeps_and_wakes_up() {
     let mut fixture = Fixture::new();
     let (labels, autoscale) = ([("rswarm.domain".into(), "a.org".into())].into(), parse_autoscale("min=0,idle=1m"));
