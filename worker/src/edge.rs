@@ -59,6 +59,15 @@ struct State {
     splits: Vec<(ServiceId, Split)>,
 }
 
+/// Returns the table with the splits that belong to the endpoints in `orders`. The table may be newer, and would then
+/// make rejected canaries look like old tasks. Orders from the ledger have no table.
+fn with_splits_of(orders: &Assignments, mut table: Arc<EdgeTable>) -> Arc<EdgeTable> {
+    if !table.is_empty() && !orders.edge.is_empty() && table.splits != orders.edge.splits {
+        Arc::make_mut(&mut table).splits.clone_from(&orders.edge.splits);
+    }
+    table
+}
+
 /// Returns the address of a node's edge, if it has one and is not down.
 fn address_of(orders: &Assignments, node: NodeId) -> Option<Attachment> {
     let (network, addresses) = *orders.endpoints.get(edge_of(node))?.addresses.first()?;
@@ -142,7 +151,7 @@ impl Edge {
         let mut state = self.state.lock().await;
         let Some(orders) = self.orders.borrow().clone() else { return };
         let orders = self.overlay.without_overdue(&orders);
-        let mut table = Arc::clone(&self.table.borrow());
+        let mut table = with_splits_of(&orders, self.table());
         let mut errors = Vec::new();
         if address_of(&orders, orders.node.id).is_none() && !std::mem::take(&mut table).is_empty() {
             errors.push(format!("the edge has no address on network {EDGE_NETWORK_NAME}"));
@@ -256,5 +265,31 @@ impl Edge {
     pub async fn stop(&self) -> io::Result<()> {
         self.set_table(&Arc::default());
         self.state.lock().await.supervisor.stop().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::edge::table::{EntryPoints, Matcher, Route};
+
+    use super::*;
+
+    #[test]
+    fn a_split_ends_only_with_the_orders_that_stop_its_canaries() {
+        let table = |splits| {
+            let route = Route {
+                name: "web".into(),
+                matcher: Matcher::Host("web.test".into()),
+                priority: 0,
+                entry_points: EntryPoints::Both,
+                middlewares: Vec::new(),
+                backend: None,
+            };
+            Arc::new(EdgeTable { routes: vec![route], splits, ..EdgeTable::default() })
+        };
+        let (during, after) = (table(vec![(ServiceId(1), Split::default())]), table(Vec::new()));
+        let earlier = Assignments { edge: Arc::clone(&during), ..Assignments::default() };
+        assert_eq!(with_splits_of(&earlier, after), during);
+        assert_eq!(with_splits_of(&Assignments::default(), Arc::clone(&during)), during);
     }
 }
