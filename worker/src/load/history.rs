@@ -126,8 +126,8 @@ impl History {
         let host = self.host.points(question.is_long);
         let mut points: Vec<Point> = host.iter().take(question.steps as usize).copied().collect();
         let mut complete_steps = host.len() as u64;
-        // The host's series also has the requests of services without a series.
-        if !(question.is_of_all && question.is_of_host) {
+        // Neither the host's series nor the latest values lack the services without a series.
+        if question.steps > 0 && !(question.is_of_all && question.is_of_host) {
             let mut sums = vec![Point::default(); points.len()];
             for (_, service) in self.services.iter().filter(|(id, _)| is_wanted(id)) {
                 sums.iter_mut().zip(service.series.points(question.is_long)).for_each(|(sum, point)| sum.add(point));
@@ -264,6 +264,8 @@ mod tests {
         history.add(WALL, 0, sample(1..=max + 1));
         let answer = history.answer(&of_services(&[max + 1]));
         assert_eq!((answer.complete_steps, answer.services.len()), (0, 1));
+        let latest = history.answer(&LoadQuestion { steps: 0, has_tasks: true, ..of_services(&[max + 1]) });
+        assert_eq!((latest.complete_steps, latest.tasks.len()), (2, 1), "autoscaling needs no history");
         assert_eq!(history.answer(&of_services(&[1])).complete_steps, 2);
         assert_eq!(points(&history, &of_host())[0].2, 201);
 
