@@ -404,7 +404,8 @@ mod tests {
     fn the_managers_explanation_replaces_the_error_of_a_waiting_task() {
         let (task, summary) = ("shop_web.4".into(), "waits for a node: none of 6 can run it".into());
         let explanations = vec![pb::Explanation { task, summary, ..Default::default() }];
-        let example = Example::default().answer(&calls::EXPLAIN, pb::ExplanationList { explanations, tasks: 1, ..Default::default() });
+        let example = Example::default()
+            .answer(&calls::EXPLAIN, pb::ExplanationList { explanations, tasks: 1, ..Default::default() });
         assert_eq!(titles(&example)[2], "shop_web.4 waits for a node: none of 6 can run it");
     }
 

@@ -135,7 +135,7 @@ impl Look<'_> {
                 return;
             }
             is_updating = matches!(status.state, UpdateState::Updating | UpdateState::RollbackStarted);
-            self.advance(troubles::continued_at(status));
+            self.advance(status.started);
             // The update has compared these failures with its `max_failure_ratio`.
             if config.failure_action != FailureAction::Continue {
                 tolerated.extend(status.failures.iter().map(|failure| failure.slot));

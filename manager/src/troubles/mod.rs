@@ -8,7 +8,7 @@ use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::parse::format_duration;
-use rswarm_types::service::{ROLLED_BACK, Service, UpdateState, UpdateStatus};
+use rswarm_types::service::{ROLLED_BACK, Service, UpdateState};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::RestartCondition;
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
@@ -57,12 +57,6 @@ pub(crate) fn missing_tasks(service: &Service, running: u64, desired: u64) -> Fi
     finding("tasks-missing", true, service, &format!("{running} of {desired} tasks run"), advice)
 }
 
-/// Returns the cluster time at which an update was started or resumed, or its canaries were promoted.
-pub(crate) fn continued_at(status: &UpdateStatus) -> TimestampMs {
-    let promoted = status.trial.filter(|trial| trial.is_promoted);
-    promoted.map_or(status.started, |trial| trial.counted_at.max(status.started))
-}
-
 /// Returns why a service's update or rollback makes no progress. `None`: it does, or there is none.
 pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<String> {
     let status = service.update.as_ref()?;
@@ -92,8 +86,7 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
         !state.tasks_of_slot(service.id, task.slot).any(is_before)
     };
     let progress = new().filter(is_first).map(|task| task.running_since).filter(|at| *at > status.started).max();
-    let due =
-        progress.map_or(status.started, |at| at.after(config.delay.max(config.monitor))).max(continued_at(status));
+    let due = progress.map_or(status.started, |at| at.after(config.delay.max(config.monitor))).max(status.started);
     if now < due.after(Duration::from_millis(UPDATE_STALL_MS)) {
         return None;
     }
