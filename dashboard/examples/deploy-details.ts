@@ -1,0 +1,15 @@
+// Written by `cargo test -p rswarm-dashboard`.
+import type { Details } from "../types/deploy.ts";
+
+export default [
+  {
+    "entries": null,
+    "marks": [],
+    "remarks": [],
+  },
+  {
+    "entries": [{"changes":[{"after":["b"],"before":["a"],"field":"Image"}],"effect":"Replaces 1 task","fate":"changed","kind":"service","name":"shop_web","note":"","warnings":["1 task would wait"]}],
+    "marks": [{"file":"compose.yml","line":3,"tone":"accent"}],
+    "remarks": [{"place":{"column":5,"file":"compose.yml","line":3},"text":"unused","tone":"warning"}],
+  },
+] satisfies Details[];

@@ -1,0 +1,8 @@
+// Written by `cargo test -p rswarm-dashboard`.
+import type { View } from "../types/deploy.ts";
+
+export default [
+  {
+    "stacks": ["blog","mail","monitor","search","shop"],
+  },
+] satisfies View[];
