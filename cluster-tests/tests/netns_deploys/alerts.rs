@@ -77,12 +77,16 @@ impl Receiver {
 }
 
 pub fn steps(cluster: &Cluster) {
+    crate::step(cluster, "alerts", problems_reach_a_webhook);
+}
+
+fn problems_reach_a_webhook(cluster: &Cluster) {
     let receiver = Receiver::start(cluster);
     the_settings_are_checked_and_can_be_tried(cluster, &receiver);
     a_message_is_retried(cluster, &receiver);
     a_new_leader_repeats_nothing(cluster, &receiver);
 
-    refused(cluster.manager(), "secret rm hook").says(1, &["--notify"]);
+    refused(cluster.manager(), "secret rm hook").says(4, &["--notify"]);
     let logs = cluster.names().map(|name| std::fs::read_to_string(cluster.host(name).log("daemon")));
     let mut texts: Vec<String> = logs.map(|log| log.expect("the daemon has a log")).collect();
     texts.push(cluster.run("audit --no-trunc"));

@@ -5,7 +5,7 @@ use rswarm_cluster_tests::lab::cluster::{Cluster, must, refused};
 use crate::{backend, curl, has, shows, step};
 
 pub fn steps(cluster: &Cluster) {
-    step(cluster, "requests add tasks, and later changes keep them", follows_requests);
+    step(cluster, "scaling", follows_requests);
 }
 
 fn follows_requests(cluster: &Cluster) {

@@ -91,7 +91,7 @@ const DOCKER_FOR_DEPLOYERS: [&str; 9] = [
     "GET /containers/shop_web.1/archive?path=/etc",
     "GET /containers/shop_web.1/top",
 ];
-const DOCKER_FOR_ADMINS: [&str; 26] = [
+const DOCKER_FOR_ADMINS: [&str; 25] = [
     "GET /swarm/unlockkey",
     "POST /swarm/leave?force=1",
     "DELETE /nodes/w1",
@@ -108,7 +108,6 @@ const DOCKER_FOR_ADMINS: [&str; 26] = [
     "GET /containers/shop_web.1/export",
     "GET /containers/shop_web.1/changes",
     "POST /commit?container=shop_web.1",
-    "GET /images/busybox:1.35/json",
     "GET /images/busybox:1.35/get",
     "POST /images/busybox:1.35/tag?repo=other",
     "DELETE /images/busybox:1.35",
@@ -220,6 +219,8 @@ impl Team {
         let (cluster, password) = (&team.cluster, PLANTED[0]);
         let (m1, w1) = (cluster.host("m1"), cluster.host("w1"));
         must(m1, "node update --control read w1");
+        // Only an admin can create the root, which everybody may read afterwards.
+        must(m1, "edge ca");
         must(m1, &format!("network create --driver overlay {SHOP} shop_net"));
         must(m1, &format!("network create --driver overlay {BLOG} blog_net"));
         sh(m1, &format!("printf {password} | rswarm config create {SHOP} shop_page -"));
@@ -374,6 +375,7 @@ impl Team {
         }
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
         assert!(!ask(&api, &viewer, "GET /swarm").1.contains("SWMTKN"));
+        assert_eq!(ask(&api, &deployer, "GET /images/busybox:1.35/json").0, 404);
         assert_eq!(ask(&api, &deployer, r#"POST /containers/blog_web.1/exec {"Cmd":["true"]}"#).0, 404);
         assert_eq!(ask(&socket(w1, "docker.sock"), &deployer, "GET /containers/box/json").0, 404);
 
