@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_api::{Wire, WireError, pb};
 pub use rswarm_client::view::{NodeView, ServiceView};
-use rswarm_types::access::{AccessRole, Rights};
+use rswarm_types::access::{AccessRole, Rights, confine};
 use rswarm_types::network::Network;
 use rswarm_types::payload::Payload;
 use rswarm_types::sort::SortExt as _;
@@ -125,9 +125,13 @@ impl Mirror {
         self.index.by_node.get(&node).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Returns whether the caller may change the objects of a stack, or those outside stacks.
-    pub fn can_change(&self, stack: Option<&str>) -> bool {
-        self.rights.has(AccessRole::Deployer, stack)
+    /// Returns whether the caller may change an object. Only admins change those without a stack's label and prefix.
+    pub fn can_change(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+        self.rights.is_admin() || confine::stack_of(name, labels).is_some_and(|stack| self.can_change_stack(stack))
+    }
+
+    pub fn can_change_stack(&self, stack: &str) -> bool {
+        self.rights.has(AccessRole::Deployer, Some(stack))
     }
 
     /// Returns whether the caller may deploy any stack.
@@ -259,5 +263,15 @@ mod tests {
         mirror.nodes.insert(twin.view.node.id, Arc::new(twin));
         assert!(mirror.node("w1").is_none());
         assert_eq!(mirror.node(&mirror.node_reference(id)).unwrap().view.node.id, id);
+    }
+
+    #[test]
+    fn only_admins_change_objects_outside_stacks() {
+        let (of_shop, none) = (BTreeMap::from([(STACK_LABEL.to_owned(), "shop".to_owned())]), BTreeMap::new());
+        for (grant, expected) in [("admin", [true; 3]), ("deployer", [true, false, false]), ("viewer", [false; 3])] {
+            let mirror = example::Example::default().with_grants(&[grant]).mirror;
+            let objects = [("shop_web", &of_shop), ("web", &of_shop), ("shop_web", &none)];
+            assert_eq!(objects.map(|(name, labels)| mirror.can_change(name, labels)), expected, "{grant}");
+        }
     }
 }

@@ -6,7 +6,7 @@ use rswarm_types::task_state::TaskState;
 use serde::Serialize;
 
 use crate::limits::HITS_MAX;
-use crate::mirror::{Mirror, stack_of};
+use crate::mirror::Mirror;
 use crate::view::{Icon, href, href_with};
 
 const PAGES: &[(Icon, &str, &str)] = &[
@@ -102,7 +102,7 @@ fn actions(mirror: &Mirror, hits: &mut Vec<Hit>) {
     for view in mirror.sorted_services() {
         let (service, name) = (&view.service, view.service.spec.name.as_str());
         hits.push(page("logs", &format!("Logs of {name}"), "", href_with("logs", &[("service", name)])));
-        if !mirror.can_change(stack_of(&service.spec.labels)) {
+        if !mirror.can_change(name, &service.spec.labels) {
             continue;
         }
         if !service.spec.mode.is_global() && !service.spec.mode.is_job() {

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::{Dialog, Done, Effect, Run, unknown};
 use crate::Context;
-use crate::mirror::{Mirror, stack_of};
+use crate::mirror::Mirror;
 use crate::pages::networks::users;
 use crate::view::{Badge, Tone, href_with, text};
 
@@ -94,7 +94,7 @@ fn create(mirror: &Mirror, dialog: &mut Dialog) -> Result<NetworkSpec, Status> {
     if !violations.is_empty() {
         return Err(Status::invalid_argument(violations.join("\n")));
     }
-    if !mirror.can_change(stack_of(&spec.labels)) {
+    if !mirror.can_change(&spec.name, &spec.labels) {
         return Err(Status::permission_denied(format!("you are not a deployer of the stack {stack:?}")));
     }
     if mirror.networks.values().any(|network| network.spec.name == spec.name) {
@@ -110,8 +110,8 @@ fn remove(mirror: &Mirror, dialog: &mut Dialog) -> Result<(NetworkId, String), S
     dialog.ask(format!("Remove the network {name}?"), "Remove");
     dialog.is_dangerous = true;
     dialog.command = shell::command(&["network", "rm", &name]);
-    if !mirror.can_change(stack_of(&network.spec.labels)) {
-        return Err(Status::permission_denied("removing a network needs the role deployer for its stack"));
+    if !mirror.can_change(&name, &network.spec.labels) {
+        return Err(Status::permission_denied("only admins and the deployers of its stack can remove a network"));
     }
     let services = users(mirror).remove(&network.id).unwrap_or_default();
     if !services.is_empty() {
@@ -138,6 +138,7 @@ mod tests {
 
     use super::*;
     use crate::example::{self, Example};
+    use crate::mirror::stack_of;
 
     fn created(grant: &str, values: Value) -> Result<(NetworkSpec, String), String> {
         let mirror = Example::default().with_grants(&[grant]).mirror;

@@ -56,9 +56,12 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
 
 fn check_role(mirror: &Mirror, view: &ServiceView) -> Result<(), Status> {
     let spec = &view.service.spec;
-    match mirror.can_change(stack_of(&spec.labels)) {
+    match mirror.can_change(&spec.name, &spec.labels) {
         true => Ok(()),
-        false => Err(Status::permission_denied(format!("you need the role deployer to change service {}", spec.name))),
+        false => Err(Status::permission_denied(format!(
+            "only admins and the deployers of its stack can change service {}",
+            spec.name
+        ))),
     }
 }
 

@@ -20,7 +20,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     }
     let grants = mirror.rights.grants.iter().filter(|grant| grant.role >= AccessRole::Deployer);
     let mut stacks = mirror.stacks();
-    stacks.retain(|stack| mirror.can_change(Some(stack)));
+    stacks.retain(|stack| mirror.can_change_stack(stack));
     stacks.extend(grants.filter_map(|grant| grant.stack.as_deref()));
     stacks.order();
     stacks.dedup();

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::map::task_name;
 use crate::calls::{self, Call};
-use crate::mirror::{Mirror, stack_of};
+use crate::mirror::Mirror;
 use crate::scene::Scene;
 use crate::view::{Badge, Blank, Fact, Icon, Rows, Text, Tone, count, href, href_with, text};
 
@@ -178,7 +178,7 @@ fn row(mirror: &Mirror, network: &Network, users: &[&Service], check: Option<&pb
         subnets: subnets(network),
         path: path(network, check),
         services,
-        can_remove: !is_predefined && mirror.can_change(stack_of(&spec.labels)),
+        can_remove: !is_predefined && mirror.can_change(&spec.name, &spec.labels),
     }
 }
 

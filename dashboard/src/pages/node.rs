@@ -11,7 +11,7 @@ use super::map::{self, Gauge, Mark, Shape};
 use super::problems::{self, Problem, sentence};
 use crate::calls;
 use crate::chart::{self, Charts, Measure};
-use crate::mirror::{Mirror, NodeRow, stack_of};
+use crate::mirror::{Mirror, NodeRow};
 use crate::scene::Scene;
 use crate::view::{Badge, Blank, Fact, Later, Rows, Text, href, href_with, text};
 
@@ -144,7 +144,7 @@ fn task(mirror: &Mirror, mark: &Mark<'_>) -> Row {
     let state = text(capital(&task.status.state.to_string()));
     let can_enter = task.status.state == TaskState::Running
         && mark.shape == Shape::Running
-        && service.is_some_and(|service| mirror.can_change(stack_of(&service.spec.labels)));
+        && service.is_some_and(|service| mirror.can_change(&service.spec.name, &service.spec.labels));
     let current = service.filter(|service| service.spec_version == task.spec_version);
     Row {
         name: map::task_name(task),

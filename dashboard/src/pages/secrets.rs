@@ -11,7 +11,7 @@ use rswarm_types::spec::{FileRef, OnUpdate};
 use serde::Serialize;
 
 use crate::calls::Call;
-use crate::mirror::{Mirror, stack_of};
+use crate::mirror::Mirror;
 use crate::scene::Scene;
 use crate::view::{Blank, Later, Rows, Text, href, text};
 
@@ -104,12 +104,9 @@ pub fn uses(mirror: &Mirror) -> BTreeMap<PayloadId, Uses<'_>> {
     all
 }
 
-/// Returns whether the caller may change a secret or config, and read a config. The managers count it to a stack only
-/// if it has both the stack's label and its prefix, and only admins change the others.
+/// Returns whether the caller may change a secret or config, and read a config.
 pub fn can_change(mirror: &Mirror, payload: &Payload) -> bool {
-    let has_prefix = |stack: &&str| payload.spec.name.strip_prefix(*stack).is_some_and(|rest| rest.starts_with('_'));
-    let stack = stack_of(&payload.spec.labels).filter(has_prefix);
-    mirror.rights.is_admin() || stack.is_some() && mirror.can_change(stack)
+    mirror.can_change(&payload.spec.name, &payload.spec.labels)
 }
 
 /// Says what a service does when there is a new version.

@@ -120,7 +120,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         badge: services::stack_badge(&all),
         facts: services::totals(&all),
         logs: href_with("logs", &[("stack", name)]),
-        deploy: mirror.can_change(Some(name)).then(|| href_with("deploy", &[("stack", name)])),
+        deploy: mirror.can_change_stack(name).then(|| href_with("deploy", &[("stack", name)])),
         services: services::table(scene, &all, load.get()),
         load: load.show(|load| chart::charts(load, &measures(has_domains, reserved))),
         objects,

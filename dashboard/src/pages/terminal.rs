@@ -9,7 +9,7 @@ use rswarm_types::task_state::TaskState;
 use serde::Serialize;
 
 use super::logs::{self, Link};
-use crate::mirror::{Mirror, ServiceView, TaskRow, stack_of};
+use crate::mirror::{Mirror, ServiceView, TaskRow};
 use crate::scene::Scene;
 use crate::view::{Blank, Rows, Tone, href_with};
 
@@ -117,7 +117,8 @@ fn command(container: &str) -> String {
 }
 
 fn can_enter(mirror: &Mirror, row: &TaskRow) -> bool {
-    mirror.can_change(mirror.services.get(&row.task.service).and_then(|view| stack_of(&view.service.spec.labels)))
+    let spec = mirror.services.get(&row.task.service).map(|view| &view.service.spec);
+    spec.map_or(mirror.rights.is_admin(), |spec| mirror.can_change(&spec.name, &spec.labels))
 }
 
 fn choices(scene: &Scene<'_>) -> Rows<Target> {

@@ -40,7 +40,7 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
 }
 
 fn check_role(mirror: &Mirror, stack: &str) -> Result<(), Status> {
-    match mirror.can_change(Some(stack)) {
+    match mirror.can_change_stack(stack) {
         true => Ok(()),
         false => Err(Status::permission_denied(format!("you need the role deployer for stack {stack}"))),
     }

@@ -64,7 +64,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     let view = mirror.service(&scene.name).ok_or_else(|| Blank::not_found("service", &scene.name))?;
     let (service, spec) = (&view.service, &view.service.spec);
     let (name, stack) = (spec.name.as_str(), stack_of(&spec.labels));
-    let can_change = mirror.can_change(stack);
+    let can_change = mirror.can_change(name, &spec.labels);
     let networks = network_names(mirror);
 
     let id = service.id.to_string();
