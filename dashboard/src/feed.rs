@@ -18,8 +18,8 @@ use tonic::{Code, Status};
 use crate::answers::{Answers, Wanted};
 use crate::calls::{Call, explain};
 use crate::limits::{
-    ACTIONS_PER_TOKEN_MAX, CALL_RETRY, CALL_TIMEOUT, DAEMON_TIMEOUT, FEED_LINGER, FEEDS_MAX, RECONNECT_PAUSE,
-    SOCKETS_PER_TOKEN_MAX, VIEW_AGE_MAX,
+    ACTIONS_PER_USER_MAX, CALL_RETRY, CALL_TIMEOUT, DAEMON_TIMEOUT, FEED_LINGER, FEEDS_MAX, FEEDS_PER_USER_MAX,
+    RECONNECT_PAUSE, SOCKETS_PER_USER_MAX, VIEW_AGE_MAX,
 };
 use crate::mirror::Mirror;
 use crate::pages;
@@ -67,6 +67,8 @@ pub(crate) struct Feeds {
 pub(crate) struct Feed {
     /// Cancelled when the token ends or the server closes.
     pub ended: CancellationToken,
+    /// The kind and the name of the token's holder. Its feeds share `sockets` and `actions`.
+    user: String,
     pub sockets: Arc<Semaphore>,
     pub actions: Arc<Semaphore>,
     daemon: Daemon,
@@ -125,53 +127,81 @@ impl Feeds {
     pub async fn context(self: &Arc<Self>, daemon: Daemon, token: Option<String>) -> Result<Context, Status> {
         let known = self.lock().get(&token).cloned();
         // A feed that has lost its stream would not notice that the token has ended.
-        let is_proven = known.is_some_and(|feed| feed.state.borrow().lost.is_none());
-        if token.is_some() && !is_proven {
-            let asked = daemon.control().get_caller(pb::Empty {});
-            timeout(DAEMON_TIMEOUT, asked).await.map_err(|_| too_slow())??;
+        if let Some(feed) = known.filter(|feed| feed.state.borrow().lost.is_none()) {
+            return Ok(Context { daemon, feed });
         }
+        let mut user = String::new();
+        if token.is_some() {
+            let asked = daemon.control().get_caller(pb::Empty {});
+            let caller = timeout(DAEMON_TIMEOUT, asked).await.map_err(|_| too_slow())??.into_inner();
+            user = format!("{} {}", caller.kind, caller.name);
+        }
+        self.open(daemon, token, user)
+    }
+
+    /// Finds or starts the feed of a valid token. Users can sign in again and again, so their feeds share the limits.
+    fn open(self: &Arc<Self>, daemon: Daemon, token: Option<String>, user: String) -> Result<Context, Status> {
         let mut feeds = self.lock();
         if let Some(feed) = feeds.get(&token) {
             return Ok(Context { daemon, feed: feed.clone() });
+        }
+        let (sockets, actions) = match feeds.values().find(|feed| feed.user == user) {
+            Some(other) => (other.sockets.clone(), other.actions.clone()),
+            None => (Arc::new(Semaphore::new(SOCKETS_PER_USER_MAX)), Arc::new(Semaphore::new(ACTIONS_PER_USER_MAX))),
+        };
+        if feeds.values().filter(|feed| feed.user == user).count() >= FEEDS_PER_USER_MAX {
+            let Some(unused) = feeds.values().find(|feed| feed.user == user && !feed.is_used()).cloned() else {
+                return Err(Status::resource_exhausted(format!(
+                    "you already use {FEEDS_PER_USER_MAX} sessions; close the tabs of one"
+                )));
+            };
+            feeds.retain(|_, feed| !Arc::ptr_eq(feed, &unused));
+            unused.ended.cancel();
         }
         if feeds.len() >= FEEDS_MAX {
             return Err(Status::resource_exhausted(format!("this manager already serves {FEEDS_MAX} sessions")));
         }
         let feed = Arc::new(Feed {
             ended: self.closing.child_token(),
-            sockets: Arc::new(Semaphore::new(SOCKETS_PER_TOKEN_MAX)),
-            actions: Arc::new(Semaphore::new(ACTIONS_PER_TOKEN_MAX)),
+            user,
+            sockets,
+            actions,
             daemon: daemon.clone(),
             state: watch::Sender::new(State::default()),
             answers: Answers::default(),
             screens: Mutex::default(),
             tasks: self.tasks.clone(),
         });
-        feeds.insert(token.clone(), feed.clone());
-        self.tasks.spawn(self.clone().keep(token, feed.clone()));
+        self.tasks.spawn(self.clone().keep(token.is_some(), feed.clone()));
+        feeds.insert(token, feed.clone());
         Ok(Context { daemon, feed })
     }
 
     /// Runs a feed until its token ends, nobody uses it, or the server closes.
-    async fn keep(self: Arc<Self>, token: Option<String>, feed: Arc<Feed>) {
+    async fn keep(self: Arc<Self>, is_session: bool, feed: Arc<Feed>) {
         let unused = async {
             sleep(FEED_LINGER).await;
-            // The table and this task have one reference each.
-            while Arc::strong_count(&feed) > 2 {
+            while feed.is_used() {
                 sleep(FEED_LINGER).await;
             }
         };
         tokio::select! {
-            () = feed.follow(token.is_some()) => {}
+            () = feed.follow(is_session) => {}
             () = unused => {}
             () = feed.ended.cancelled() => {}
         }
-        self.lock().remove(&token);
+        // The token may have a newer feed by now.
+        self.lock().retain(|_, other| !Arc::ptr_eq(other, &feed));
         feed.ended.cancel();
     }
 }
 
 impl Feed {
+    /// The table and the task that keeps the feed have one reference each.
+    fn is_used(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 2
+    }
+
     pub fn changes(&self) -> watch::Receiver<State> {
         self.state.subscribe()
     }
@@ -287,4 +317,27 @@ impl Feed {
 
 pub(crate) fn too_slow() -> Status {
     Status::deadline_exceeded("the daemon did not answer in time")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_sessions_of_one_user_share_the_limits() {
+        let folder = tempfile::tempdir().unwrap();
+        let daemon = Daemon::new(rswarm_client::socket_channel(&folder.path().join("none.sock")));
+        let feeds = Arc::new(Feeds::new(TaskTracker::new(), CancellationToken::new()));
+        let open = |token: usize, user: &str| feeds.open(daemon.clone(), Some(token.to_string()), user.to_owned());
+        let mut own: Vec<Context> = (0..FEEDS_PER_USER_MAX).map(|token| open(token, "user ops").unwrap()).collect();
+        assert_eq!(open(100, "user ops").err().map(|status| status.code()), Some(Code::ResourceExhausted));
+
+        let other = open(200, "user dev").unwrap();
+        let _tab = own[0].feed.sockets.clone().try_acquire_owned().unwrap();
+        let free = [&own[1], &other].map(|context| context.feed.sockets.available_permits());
+        assert_eq!(free, [SOCKETS_PER_USER_MAX - 1, SOCKETS_PER_USER_MAX]);
+
+        let ended = own.pop().unwrap().feed.ended.clone();
+        assert!(open(100, "user ops").is_ok() && ended.is_cancelled());
+    }
 }

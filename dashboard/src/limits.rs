@@ -4,12 +4,14 @@ use std::time::Duration;
 
 /// Connections that [`crate::Dashboard::serve`] keeps open, without WebSockets. A browser opens six.
 pub const CONNECTIONS_MAX: usize = 256;
-/// WebSockets of all users, and of one token. Each tab and each terminal has one.
+/// WebSockets of all users, and of one user. Each tab and each terminal has one.
 pub const SOCKETS_MAX: usize = 512;
-pub const SOCKETS_PER_TOKEN_MAX: usize = 64;
-const _: () = assert!(SOCKETS_PER_TOKEN_MAX < SOCKETS_MAX);
-/// Tokens in use at the same time. Each one has a copy of the cluster.
+pub const SOCKETS_PER_USER_MAX: usize = 64;
+const _: () = assert!(SOCKETS_PER_USER_MAX < SOCKETS_MAX);
+/// Tokens in use at the same time, of all users and of one user. Each one has a copy of the cluster.
 pub const FEEDS_MAX: usize = 128;
+pub const FEEDS_PER_USER_MAX: usize = 8;
+const _: () = assert!(FEEDS_PER_USER_MAX < FEEDS_MAX);
 /// How often the server looks whether a token's copy of the cluster is still in use. The copy outlives a reload.
 pub const FEED_LINGER: Duration = Duration::from_secs(60);
 /// Streams on the socket of one tab.
@@ -22,9 +24,9 @@ pub const ACTION_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Length of a page's URL.
 pub const URL_BYTES_MAX: usize = 4_096;
-/// Previews and actions at the same time, of all users and of one token. Further ones wait.
+/// Previews and actions at the same time, of all users and of one user. Further ones wait.
 pub const ACTIONS_MAX: usize = 16;
-pub const ACTIONS_PER_TOKEN_MAX: usize = 4;
+pub const ACTIONS_PER_USER_MAX: usize = 4;
 
 /// An address, and a tab's socket, may send 200 requests at once and then 50 a second. Files do not count.
 pub const REQUEST_GAP: Duration = Duration::from_millis(20);

@@ -265,7 +265,7 @@ impl Dashboard {
     }
 
     async fn act(&self, context: Context, body: Incoming, runs: bool) -> Result<Response<Bytes>, Refused> {
-        // One token waits for its own places first, so that it cannot occupy those of all users.
+        // Users wait for their own places first, so that one cannot occupy those of all users.
         let mut places = Vec::new();
         for semaphore in [context.feed.actions.clone(), self.actions.clone()] {
             let Ok(Ok(place)) = timeout(TRANSFER_TIMEOUT, semaphore.acquire_owned()).await else {
