@@ -14,7 +14,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Channel, Uri};
 
 use crate::errors::{Error, Result};
 use crate::files;
@@ -116,10 +116,8 @@ impl Site {
     pub fn channel(&self) -> Result<Channel> {
         let origin: Uri = self.to_string().parse().map_err(|error| Error::Usage(format!("invalid URL: {error}")))?;
         // `dial` does the handshake, so tonic must not see `https` in the endpoint. The edge routes by the origin.
-        let endpoint = Endpoint::from_static("http://rswarm")
-            .origin(origin)
-            .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(PING);
+        let endpoint =
+            rswarm_client::endpoint().origin(origin).http2_keep_alive_interval(PING).keep_alive_timeout(PING);
         let site = self.clone();
         let open = move || -> Opening {
             let site = site.clone();

@@ -10,6 +10,14 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Maximum size of a response in bytes: enough for ten thousand tasks, but not for a million.
 pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// Bytes that the daemon may send ahead in all calls together. Each call that is read slowly, such as a flooded
+/// terminal, holds up to 2 MiB of them, so three would use up the default and block all other calls.
+const CONNECTION_WINDOW_BYTES: u32 = 512 << 20;
+
+/// Returns the settings of a connection to a daemon. The function that opens the connection ignores the address.
+pub fn endpoint() -> Endpoint {
+    Endpoint::from_static("http://rswarm").initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+}
 
 /// Creates a connection to a daemon. It is opened on first use, and again after it was lost.
 pub fn channel<S, F>(open: impl Fn() -> F + Send + Sync + 'static) -> Channel
@@ -21,12 +29,48 @@ where
         let opened = open();
         Box::pin(async move { Ok(Box::new(opened.await?) as Box<dyn Duplex>) })
     };
-    // `open` ignores this address.
-    grpc::channel(&Endpoint::from_static("http://rswarm"), Box::new(open))
+    grpc::channel(&endpoint(), Box::new(open))
 }
 
 /// Creates a connection to the socket of a daemon on this machine.
 pub fn socket_channel(socket: &Path) -> Channel {
     let socket = socket.to_owned();
     channel(move || UnixStream::connect(socket.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_api::pb;
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::UnixListener;
+
+    use super::*;
+    use crate::Daemon;
+
+    #[tokio::test]
+    async fn a_hundred_unread_calls_do_not_use_up_the_window_of_the_connection() {
+        const WINDOW_UPDATE: u8 = 8;
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("daemon.sock");
+        let listener = UnixListener::bind(&path).unwrap();
+        let mut control = Daemon::new(socket_channel(&path)).control();
+        let offered = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            // RFC 9113: a preface of 24 bytes, and then frames with a head of 9 bytes.
+            let (mut preface, mut head) = ([0; 24], [0; 9]);
+            stream.read_exact(&mut preface).await.unwrap();
+            loop {
+                stream.read_exact(&mut head).await.unwrap();
+                if head[3] == WINDOW_UPDATE {
+                    break stream.read_u32().await.unwrap();
+                }
+                let mut body = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+                stream.read_exact(&mut body).await.unwrap();
+            }
+        };
+        tokio::select! {
+            _ = control.get_caller(pb::Empty {}) => panic!("the call has ended without an answer"),
+            bytes = offered => assert!(bytes > 100 * (2 << 20), "{bytes}"),
+        }
+    }
 }
