@@ -7,7 +7,7 @@ use rswarm_types::device::is_class;
 use rswarm_types::node::Node;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Availability, ServiceSpec};
-use rswarm_types::{Bytes, NanoCpus, NodeId, ServiceId};
+use rswarm_types::{Bytes, NanoCpus, NodeId, ServiceId, shell};
 
 use crate::cluster::{Cluster, Slot};
 use crate::explain::platform;
@@ -180,13 +180,16 @@ impl Wants {
 
     fn constraint_said(&self, place: usize, node: &Node) -> (String, String, String) {
         let text = self.spec.task.placement.constraints.get(place).map_or("", String::as_str);
-        let plain: String = text.split_whitespace().collect();
-        let label = plain.strip_prefix("node.labels.").and_then(|rest| rest.split_once("=="));
+        let label = text.trim().strip_prefix("node.labels.").and_then(|rest| rest.split_once("=="));
+        let label = label.map(|(key, value)| (key.trim_end(), value.trim_start()));
         let has = label.and_then(|(key, _)| node.spec.labels.get(key).map(|value| format!("{key}={value}")));
-        let remove = format!("remove the constraint: rswarm service update --constraint-rm '{text}' SERVICE");
+        // A deployer writes the constraint, and an admin may paste the command.
+        let quoted = shell::quoted(text);
+        let remove = format!("remove the constraint: rswarm service update --constraint-rm {quoted} SERVICE");
         let advice = match label {
             Some((key, value)) => {
-                format!("label a node: rswarm node update --label-add {key}={value} NODE; or {remove}")
+                let flag = shell::flag("label-add", &format!("{key}={value}"));
+                format!("label a node: rswarm node update {flag} NODE; or {remove}")
             }
             None => remove,
         };

@@ -205,3 +205,12 @@ fn a_device_class_that_no_node_has_is_reported_as_a_missing_cdi_spec() {
         assert!(text.contains(error), "{text}");
     }
 }
+
+#[test]
+fn advice_quotes_the_constraint_for_the_shell() {
+    let group = group(1, constrained(&["node.labels.it's == $(id) x"]), [1]);
+    let refusals = cluster([node(1)]).refusals(group.service, &group.spec, None);
+    let advice = &refusals[0].advice;
+    assert!(advice.contains(r"--label-add 'it'\''s=$(id) x' NODE"), "{advice}");
+    assert!(advice.ends_with(r"--constraint-rm 'node.labels.it'\''s == $(id) x' SERVICE"), "{advice}");
+}

@@ -44,6 +44,7 @@ pub mod log;
 pub mod parse;
 pub mod refusal;
 pub mod session;
+pub mod shell;
 pub mod signal;
 pub mod standalone;
 pub mod template;

@@ -181,6 +181,11 @@ fn unopened(state: &State, service: &Service) -> Option<pb::Explanation> {
     })
 }
 
+/// Puts a service's name into advice. A constraint before the placeholder can contain the same word.
+fn for_service(advice: &str, name: &str) -> String {
+    advice.rsplit_once(" SERVICE").map_or_else(|| advice.to_owned(), |(start, end)| format!("{start} {name}{end}"))
+}
+
 struct About<'a> {
     state: &'a State,
     now: TimestampMs,
@@ -203,7 +208,7 @@ impl About<'_> {
             task: task.short_name(),
             summary,
             details,
-            advice: advice.iter().map(|text| text.replace("SERVICE", name)).collect(),
+            advice: advice.iter().map(|text| for_service(text, name)).collect(),
             shortages: self.shortages(task),
         })
     }
@@ -562,5 +567,11 @@ mod tests {
             "{:?}",
             told(&lab)
         );
+    }
+
+    #[test]
+    fn the_name_of_the_service_does_not_change_a_constraint() {
+        let advice = for_service("--constraint-rm 'node.labels.a == SERVICE' SERVICE", "web");
+        assert_eq!(advice, "--constraint-rm 'node.labels.a == SERVICE' web");
     }
 }

@@ -13,7 +13,7 @@ use rswarm_types::sort::SortExt;
 use rswarm_types::spec::RestartCondition;
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{NodeId, TimestampMs};
+use rswarm_types::{NodeId, TimestampMs, shell};
 
 use crate::canaries;
 use crate::diagnose::{Check, Finding, shorten};
@@ -208,7 +208,8 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
         // With a constraint that excludes this node, the new one would leave no node at all.
         let constraints = service.spec.task.placement.constraints.iter();
         let in_the_way = constraints.filter(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(home)));
-        let removals: Vec<String> = in_the_way.map(|text| format!("--constraint-rm '{text}' ")).collect();
+        let removals: Vec<String> =
+            in_the_way.map(|text| format!("--constraint-rm {} ", shell::quoted(text))).collect();
         let removals = removals.concat();
         format!(
             "to return to the data on {host}: rswarm service update {removals}--constraint-add node.id=={id} {name}; "

@@ -156,6 +156,7 @@ fn commands_in_advice_are_quoted_for_the_shell() {
     assert_eq!(both, ["rswarm node update --label-add 'a=$(id)' NODE", "rswarm node ls"]);
     assert_eq!(commands("find the cause: rswarm doctor, and journalctl -u rswarm on the node"), [""]);
     assert_eq!(commands("remove it: rswarm service update --constraint-rm 'a==it's' web"), [""]);
+    assert_eq!(commands("remove it: rswarm service update --constraint-rm 'a; rswarm node rm w1; ==b' web"), [""]);
 }
 
 #[test]

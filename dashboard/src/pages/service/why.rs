@@ -199,15 +199,21 @@ fn fit(shortage: &pb::Shortage) -> Fit {
 /// Splits advice such as `label a node: rswarm node update …; or …` into sentences and commands.
 pub fn helps(advice: &str) -> Vec<Help> {
     let sentence = |words: &str| if words.is_empty() { String::new() } else { format!("{}.", capital(words)) };
-    let help = |part: &str| {
+    let (mut all, mut unread) = (Vec::new(), advice);
+    while !unread.is_empty() {
+        let (part, after) = unread.split_once("; ").unwrap_or((unread, ""));
         let split = part.strip_prefix("rswarm ").map(|rest| ("", rest)).or_else(|| part.split_once(": rswarm "));
-        // The advice can contain a user's constraint, so each word is quoted again. After a comma, prose follows.
-        let command = split.filter(|(_, rest)| !rest.contains(", ")).and_then(|(words, rest)| {
-            let arguments = split_words(rest).ok()?;
-            Some((words, shell::command(&arguments.iter().map(String::as_str).collect::<Vec<_>>())))
-        });
-        let (words, command) = command.unwrap_or((part, String::new()));
-        Help { text: sentence(words), command }
-    };
-    advice.split("; ").filter(|part| !part.is_empty()).map(help).collect()
+        let (words, command, after) = match split.map(|(words, rest)| (words, rest, split_words(rest))) {
+            // A quote is open, so the text after the semicolon is a user's constraint, and must not become a command.
+            Some((_, _, Err(_))) => (unread, String::new(), ""),
+            // Older managers do not quote constraints, so each word is quoted again. After a comma, prose follows.
+            Some((words, rest, Ok(arguments))) if !rest.contains(", ") => {
+                (words, shell::command(&arguments.iter().map(String::as_str).collect::<Vec<_>>()), after)
+            }
+            _ => (part, String::new(), after),
+        };
+        all.push(Help { text: sentence(words), command });
+        unread = after;
+    }
+    all
 }

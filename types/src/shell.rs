@@ -28,9 +28,8 @@ pub fn command(arguments: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::parse::split_words;
-
     use super::*;
+    use crate::parse::split_words;
 
     #[test]
     fn every_argument_stays_one_word_and_plain_ones_get_no_quotes() {
