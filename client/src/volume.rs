@@ -36,6 +36,15 @@ impl ClusterVolume {
         self.view.node_names.get(&id.to_string()).cloned().unwrap_or_else(|| id.short())
     }
 
+    /// Returns whether the volume has a record, but neither data nor settings, as after a failed restore into a new
+    /// volume. Such a record only keeps tasks from starting.
+    pub fn is_only_a_record(&self) -> bool {
+        let is_empty = |group: &VolumeGroup| {
+            group.owner.is_none() && matches!(group.phase, Phase::Ready | Phase::Unconfirmed { .. })
+        };
+        self.own_settings == VolumeSettings::default() && self.group.as_ref().is_some_and(is_empty)
+    }
+
     /// Returns the volume's state in a few words.
     pub fn state(&self) -> String {
         let Some(group) = &self.group else { return "unmanaged".into() };

@@ -40,6 +40,8 @@ pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 pub const DAEMON_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for a page's call, and for an action with its preview. `doctor` and slow registries need the most.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(100);
+/// Time for which an action waits whether a restore into a new volume fails. Most causes show when it begins.
+pub const RESTORE_WAIT: Duration = Duration::from_secs(15);
 /// Pause before the server watches the cluster again.
 pub const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// Time for tasks to end when the server closes.

@@ -208,18 +208,12 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
     let before = record(client, restored).await?;
     begin(client, &name, Action::Restore(wanted)).await?;
     let result = follow(client, restored, Goal::Restore, &before, &args.wait).await;
-    if before.volumes.is_empty() && matches!(result, Err(Error::Failed(_))) {
-        // Without data, the record that this command has created would only keep tasks from starting.
-        let is_empty = |group: &VolumeGroup| {
-            group.owner.is_none() && matches!(group.phase, Phase::Ready | Phase::Unconfirmed { .. })
-        };
-        if let Some(volume) = managed(client, restored).await
-            && volume.own_settings == VolumeSettings::default()
-            && volume.group.as_ref().is_some_and(is_empty)
-            && let Err(error) = remove(client, restored, std::slice::from_ref(restored)).await
-        {
-            note(&format!("warning: volume {restored} stays without data: {error}\n"));
-        }
+    if before.volumes.is_empty()
+        && matches!(result, Err(Error::Failed(_)))
+        && managed(client, restored).await.is_some_and(|volume| volume.is_only_a_record())
+        && let Err(error) = remove(client, restored, std::slice::from_ref(restored)).await
+    {
+        note(&format!("warning: volume {restored} stays without data: {error}\n"));
     }
     result
 }

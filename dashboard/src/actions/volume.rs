@@ -3,14 +3,17 @@
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{pb, status};
 use rswarm_client::volume::ClusterVolume;
-use rswarm_client::{STALE_TRIES, human, reference, shell};
+use rswarm_client::{Daemon, STALE_TRIES, human, reference, shell};
 use rswarm_types::TimestampMs;
 use rswarm_types::node::NodeState;
 use rswarm_types::parse::parse_bytes;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::{Dialog, Done, Effect, Run, unknown};
 use crate::Context;
+use crate::calls::explain;
+use crate::limits::{CALL_GAP, RESTORE_WAIT};
 use crate::mirror::Mirror;
 use crate::view::{href, text};
 
@@ -28,8 +31,7 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
     if !mirror.rights.is_admin() {
         return Err(Status::permission_denied("only admins move, back up, restore and remove volumes"));
     }
-    let view = daemon.read(reference(&dialog.object), |mut c, r| c.get_cluster_volume(r)).await?;
-    let volume = ClusterVolume::read(view).map_err(status::from_wire)?;
+    let volume = volume_named(&daemon, &dialog.object).await?;
     let Planned { name, action, done, hint } = describe(&mirror, &volume, verb, dialog)?;
     let request = pb::ChangeVolumeRequest { name, is_dry_run: false, action: Some(action) };
     let trial = pb::ChangeVolumeRequest { is_dry_run: true, ..request.clone() };
@@ -39,19 +41,65 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
         return Err(dialog.needs(&hint));
     }
     Ok(Box::pin(async move {
-        let mut tries = 1;
-        loop {
-            match daemon.change(request.clone(), |mut c, r| c.change_volume(r)).await {
-                // The volume's record has changed at the same moment.
-                Err(status) if status.code() == Code::Aborted && tries < STALE_TRIES => tries += 1,
-                Err(status) => return Err(status),
-                Ok(answer) if answer.is_unchanged => return Ok(Done::new("Nothing had to change")),
-                Ok(answer) => {
-                    return Ok(done.with_warnings(answer.notes.into_iter().filter(|it| !notes.contains(it)).collect()));
-                }
-            }
+        let mut created = None;
+        if let Some(Action::Restore(wanted)) = &request.action {
+            let name = if wanted.new_name.is_empty() { &request.name } else { &wanted.new_name };
+            created = volume_named(&daemon, name).await?.group.is_none().then(|| name.clone());
         }
+        let answer = change(&daemon, request).await?;
+        if answer.is_unchanged {
+            return Ok(Done::new("Nothing had to change"));
+        }
+        if let Some(name) = created {
+            undo_if_failed(&daemon, name).await?;
+        }
+        Ok(done.with_warnings(answer.notes.into_iter().filter(|it| !notes.contains(it)).collect()))
     }))
+}
+
+async fn volume_named(daemon: &Daemon, name: &str) -> Result<ClusterVolume, Status> {
+    let view = daemon.read(reference(name), |mut c, r| c.get_cluster_volume(r)).await?;
+    ClusterVolume::read(view).map_err(status::from_wire)
+}
+
+/// Requests a change, and asks again if the volume's record has changed at the same moment.
+async fn change(daemon: &Daemon, request: pb::ChangeVolumeRequest) -> Result<pb::VolumeAnswer, Status> {
+    let mut tries = 1;
+    loop {
+        match daemon.change(request.clone(), |mut c, r| c.change_volume(r)).await {
+            Err(status) if status.code() == Code::Aborted && tries < STALE_TRIES => tries += 1,
+            answer => return answer,
+        }
+    }
+}
+
+/// Waits a short time for a restore into a new volume, and removes that volume if the restore fails. After a later
+/// failure the volume stays, because only its page can still tell the user why.
+async fn undo_if_failed(daemon: &Daemon, name: String) -> Result<(), Status> {
+    let ended = async {
+        loop {
+            // The restore continues after an error of this call, and the volume's page shows both.
+            if let Ok(volume) = volume_named(daemon, &name).await
+                && volume.group.as_ref().is_none_or(|group| group.target().is_none())
+            {
+                return volume;
+            }
+            sleep(CALL_GAP).await;
+        }
+    };
+    let Some(mut why) = timeout(RESTORE_WAIT, ended).await.ok().as_ref().and_then(failure) else { return Ok(()) };
+    let action = Some(Action::Remove(request::Remove { named: vec![name.clone()] }));
+    if let Err(status) = change(daemon, pb::ChangeVolumeRequest { name, is_dry_run: false, action }).await {
+        why = format!("{why}\nthe volume stays without data: {}", explain(&status));
+    }
+    Err(Status::failed_precondition(why))
+}
+
+/// Returns why a restore has left a new volume without data.
+fn failure(volume: &ClusterVolume) -> Option<String> {
+    let outcome = volume.group.as_ref().and_then(|group| group.outcome.as_ref());
+    let why = outcome.map_or("another command ended it", |outcome| outcome.message.as_str());
+    volume.is_only_a_record().then(|| format!("the restore of volume {} failed: {why}", volume.view.name))
 }
 
 /// Also makes the notes and the group's volumes the basis, so that the action does no more than the user has read.
@@ -199,6 +247,7 @@ fn restore(volume: &ClusterVolume, dialog: &mut Dialog) -> Result<request::Resto
 
 #[cfg(test)]
 mod tests {
+    use rswarm_types::volume::{Phase, VolumeGroup};
     use serde_json::{Value, json};
 
     use super::*;
@@ -258,5 +307,17 @@ mod tests {
         show_notes(&moving(), &["it moves".into(), "warning: no room".into()], &mut second);
         assert_ne!(first.basis, second.basis);
         assert_eq!((second.notes, second.warnings), (vec!["It moves".to_owned()], vec!["No room".to_owned()]));
+    }
+
+    #[test]
+    fn a_restore_is_undone_only_if_the_volume_has_no_data_and_no_work() {
+        let owner = moving().group.unwrap().owner;
+        let busy = moving().group.unwrap().phase;
+        for (owner, phase, is_undone) in [(None, Phase::Ready, true), (owner, Phase::Ready, false), (None, busy, false)]
+        {
+            let group = Some(VolumeGroup { owner, phase, ..VolumeGroup::default() });
+            assert_eq!(failure(&ClusterVolume { group, ..ClusterVolume::default() }).is_some(), is_undone);
+        }
+        assert_eq!(failure(&ClusterVolume::default()), None);
     }
 }

@@ -161,6 +161,9 @@ fn notices(volume: &ClusterVolume) -> Vec<Notice> {
             Some(outcome) => add(Tone::Warning, "The last operation has failed: ", &outcome.message),
             None => {}
         }
+        if volume.is_only_a_record() && group.phase == Phase::Ready && group.replicas.is_empty() {
+            add(Tone::Fault, "No node has this volume's data. ", "Restore it or remove it, so that tasks can start.");
+        }
         if view.is_node_down && group.replicas.iter().any(|replica| group.usable_copy(replica.node).is_some()) {
             let command = shell::command(&["volume", "failover", "--dry-run", &view.name]);
             add(Tone::Warning, "Another node has a copy. To see what a failover would lose: ", &command);
