@@ -1,6 +1,7 @@
 // The view of src/pages/domains.rs.
 
 import type { Badge, Fact, Rows, Text } from "./frame.ts";
+import type { Source } from "./logs.ts";
 
 export type Row = {
   id: string;
@@ -13,4 +14,4 @@ export type Row = {
   host: string;
   can_retry: boolean;
 };
-export type View = { facts: Fact[]; problems: string[]; domains: Rows<Row> };
+export type View = { facts: Fact[]; problems: string[]; domains: Rows<Row>; log: Source | null; log_title: string };

@@ -8,6 +8,7 @@ use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt as _;
 use serde::Serialize;
 
+use super::logs::{Source, access_log};
 use super::problems::sentence;
 use crate::mirror::Mirror;
 use crate::scene::Scene;
@@ -22,6 +23,9 @@ pub struct View {
     /// What keeps nodes from serving.
     problems: Vec<String>,
     domains: Rows<Row>,
+    /// The requests to the domain whose name is the search, or to all domains. Absent if there is no domain.
+    log: Option<Source>,
+    log_title: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -54,12 +58,16 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         };
         facts.push(Fact { icon: "clock", text: text(format!("The latest routes have not reached {nodes}")) });
     }
-    let mut shown: Vec<(usize, &pb::DomainView)> = sorted(mirror).into_iter().enumerate().collect();
-    shown.retain(|(_, domain)| scene.matches(&[domain.name.as_str(), &domain.service, &state(domain).text]));
+    let chosen = list.domains.iter().find(|domain| domain.name == scene.query("q"));
+    let chosen = chosen.and_then(|domain| host(&domain.name)).unwrap_or_default();
+    let mut shown = sorted(mirror);
+    shown.retain(|domain| scene.matches(&[domain.name.as_str(), &domain.service, &state(domain).text]));
     Ok(View {
         facts,
         problems: list.problems.iter().map(|problem| sentence(problem)).collect(),
-        domains: scene.rows("page", &shown, |&(position, domain)| row(mirror, position, domain)),
+        domains: scene.rows("page", &shown, |domain| row(mirror, domain)),
+        log: (!list.domains.is_empty()).then(|| access_log(scene, &chosen)),
+        log_title: if chosen.is_empty() { "Access log".into() } else { format!("Access log of {chosen}") },
     })
 }
 
@@ -102,8 +110,8 @@ pub fn host(name: &str) -> Option<String> {
     check_name(host?).ok()
 }
 
-/// Describes a domain. Names can repeat, so `position` makes the row's id unique.
-pub fn row(mirror: &Mirror, position: usize, domain: &pb::DomainView) -> Row {
+/// Describes a domain. Several services can ask for the same name.
+pub fn row(mirror: &Mirror, domain: &pb::DomainView) -> Row {
     let host = host(&domain.name).filter(|_| domain.state() != State::Refused).unwrap_or_default();
     let told = [&domain.detail].into_iter().chain(&domain.notes).filter(|note| !note.is_empty());
     let mut notes: Vec<Text> = told.map(|note| text(sentence(note))).collect();
@@ -111,7 +119,7 @@ pub fn row(mirror: &Mirror, position: usize, domain: &pb::DomainView) -> Row {
         notes.push(text("Next attempt ").ago(TimestampMs(domain.next_attempt_at)));
     }
     Row {
-        id: format!("{position} {}", domain.name),
+        id: format!("{} {}", domain.service, domain.name),
         name: domain.name.clone(),
         href: href_with("domains", &[("q", domain.name.as_str())]),
         // The dashboard's own domain has no service.
@@ -188,5 +196,19 @@ mod tests {
     #[test]
     fn the_search_finds_the_domains_of_a_service() {
         assert_eq!(Example::default().at("/domains?q=shop_api", view).unwrap().domains.total, 1);
+    }
+
+    #[test]
+    fn the_access_log_is_that_of_the_chosen_domain_and_rows_keep_their_ids() {
+        let at = |url: &str| serde_json::json!(Example::default().at(url, view).unwrap());
+        assert_eq!(at("/domains?q=blog")["log"]["subject"]["domain"], "");
+        assert_eq!(at("/domains?q=blog.example.org")["log"]["subject"]["domain"], "blog.example.org");
+
+        let mut example = Example::default();
+        let last = |example: &Example| example.at("/domains", view).unwrap().domains.rows.pop().unwrap().id;
+        let before = last(&example);
+        let first = pb::DomainView { name: "0.example.org".into(), ..Default::default() };
+        Arc::make_mut(&mut example.mirror.domains).domains.push(first);
+        assert_eq!(last(&example), before);
     }
 }

@@ -8,6 +8,7 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
 
+use super::domains::host;
 use super::terminal::{self, Target};
 use crate::limits::LOG_SERVICES_MAX;
 use crate::mirror::{Mirror, ServiceView, TaskRow, stack_of};
@@ -217,7 +218,6 @@ fn choices(scene: &Scene<'_>) -> Rows<Choice> {
     for view in mirror.sorted_services() {
         add("service", &view.service.spec.name, count(view.running, "running task"));
     }
-    let host = |name: &str| check_name(name.trim_start_matches("http://").split('/').next()?).ok();
     let mut hosts: Vec<String> = mirror.domains.domains.iter().filter_map(|domain| host(&domain.name)).collect();
     hosts.order();
     hosts.dedup();

@@ -92,7 +92,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         load: load(scene),
         map: map::view(scene, &map::marks(scene)),
         changes: changes(scene),
-        domains: listed.iter().take(LISTED_MAX).enumerate().map(|(at, one)| domains::row(mirror, at, one)).collect(),
+        domains: listed.iter().take(LISTED_MAX).map(|one| domains::row(mirror, one)).collect(),
         domains_total: listed.len(),
         served_by: domains::served_by(mirror),
     })

@@ -1,5 +1,6 @@
 import { actionButton } from "../actions.js";
 import { h } from "../dom.js";
+import { logCard, stopLogs } from "../log.js";
 import { badge, blank, card, command, filter, heading, linkButton, notice, rich, table, tile } from "../ui.js";
 
 /** @import { Row, View } from "../../types/domains.ts" */
@@ -7,7 +8,9 @@ import { badge, blank, card, command, filter, heading, linkButton, notice, rich,
 /** @type {import("../routes.js").Page<View>} */
 export const page = {
   title: () => "Domains",
+  leave: stopLogs,
   draw: (view) => {
+    if (!view.log) stopLogs();
     const problems = view.problems.map((text) => notice("fault", text));
     const list = table(
       view.domains,
@@ -27,6 +30,8 @@ export const page = {
       heading("Domains", { facts: view.facts }),
       problems.length > 0 && h("div", { class: "edge card" }, problems),
       card("Routes and certificates", h("div", { class: "row push" }, filter("Search domains")), list),
+      view.log &&
+        h("section", { key: "log" }, h("div", { class: "heading" }, h("h2", null, view.log_title)), logCard(view.log)),
     ];
   },
 };
