@@ -252,8 +252,7 @@ fn waiting(scene: &Scene<'_>, view: &ServiceView, explains: bool) -> Option<Prob
     let what = if first.status.state == TaskState::New { "an IP address" } else { "a node" };
     let (mut summary, mut cause) = (format!("waits for {what}"), sentence(&first.status.error));
     if explains {
-        let question = pb::ListTasksRequest { service: view.service.id.to_string(), ..Default::default() };
-        let answer = scene.ask_for_version(&calls::EXPLAIN, question, first.meta.version);
+        let answer = super::service::explanations(scene, &view.service);
         let task = first.short_name();
         let is_its = |one: &&pb::Explanation| one.task == task && one.summary.starts_with("waits");
         if let Some(explanation) = answer.get().and_then(|list| list.explanations.iter().find(is_its)) {

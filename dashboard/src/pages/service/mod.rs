@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use super::services::{condition, usage};
 use crate::actions::Change;
-use crate::calls;
+use crate::calls::{self, Answer};
 use crate::chart::{self, Charts, Measure};
 use crate::mirror::{Mirror, ServiceView, stack_of};
 use crate::scene::Scene;
@@ -74,10 +74,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     let reserved = Bytes(spec.task.resources.reserve_memory.0.saturating_mul(view.running));
     let has_domains = mirror.domains.domains.iter().any(|domain| domain.service == name);
     let whole = scene.ask_for_version(&calls::SERVICE, id, service.meta.version);
-    let tasks = mirror.tasks_of(service.id).iter();
-    let version = tasks.map(|row| row.task.meta.version).fold(service.meta.version, u64::wrapping_add);
-    let question = pb::ListTasksRequest { service: service.id.to_string(), ..Default::default() };
-    let explained = scene.ask_for_version(&calls::EXPLAIN, question, version);
+    let explained = explanations(scene, service);
     Ok(View {
         name: name.to_owned(),
         stack: stack.map(|stack| Link { text: stack.to_owned(), href: href("stacks", stack) }),
@@ -98,6 +95,15 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         path: path::view(scene, view),
         settings: changes(diff::of_service(None, spec, &networks)),
     })
+}
+
+/// Asks why a service's tasks wait or fail. Pages share the answer, so with versions of their own, two open tabs would
+/// repeat the call all the time.
+pub fn explanations(scene: &Scene<'_>, service: &Service) -> Answer<pb::ExplanationList> {
+    let tasks = scene.mirror.tasks_of(service.id).iter();
+    let version = tasks.map(|row| row.task.meta.version).fold(service.meta.version, u64::wrapping_add);
+    let question = pb::ListTasksRequest { service: service.id.to_string(), ..Default::default() };
+    scene.ask_for_version(&calls::EXPLAIN, question, version)
 }
 
 /// Returns the charts of a service or stack. Only the edge counts requests.
