@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rswarm_types::history::{Deploy, DeployState};
+use rswarm_types::history::{Deploy, DeployState, Origin};
 use rswarm_types::{PayloadId, Refusal};
 
 use crate::state::State;
@@ -54,6 +54,13 @@ impl State {
     pub fn pending_rollback(&self, stack: &str) -> Option<&Arc<Deploy>> {
         let watched = self.deploys_of(stack).pop().filter(|latest| latest.state == DeployState::Watched)?;
         self.deploy(stack, watched.restores)
+    }
+
+    /// Returns a failed deploy and the rollback that has undone it, if they are the stack's latest entries.
+    pub fn undone_deploy(&self, stack: &str) -> Option<(&Arc<Deploy>, &Arc<Deploy>)> {
+        let mut all = self.deploys_of(stack);
+        let (latest, failed) = (all.pop()?, all.pop()?);
+        (failed.state == DeployState::RolledBack && latest.origin == Origin::Rollback).then_some((failed, latest))
     }
 
     /// Returns whether the history of a stack names this version of a secret or config.

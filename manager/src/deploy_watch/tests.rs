@@ -124,6 +124,25 @@ fn a_job_that_is_not_restarted_fails_the_deploy_at_once() {
 }
 
 #[test]
+fn a_rollback_is_reported_once_until_the_next_deploy_even_if_it_only_removes_a_job() {
+    let told = |lab: &Lab| -> Vec<String> {
+        troubles::all(&lab.state, TimestampMs(lab.now)).into_iter().map(|found| found.problem).collect()
+    };
+    for tag in ["1", "2"] {
+        let (mut lab, mut job) = (running(), job("crashes"));
+        job.task.restart.condition = RestartCondition::None;
+        outcome(&mut lab, vec![job, service("web", tag)]);
+        let found = told(&lab);
+        let expected = "stack shop: deploy 2 was rolled back: service shop_migrate: ";
+        assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
+        for _ in 0..2 {
+            deploy(&mut lab, vec![service("web", "1")], true);
+            assert_eq!((told(&lab), lab.state.deploys_of("shop").len()), (Vec::new(), 4));
+        }
+    }
+}
+
+#[test]
 fn tasks_that_keep_failing_or_find_no_node_get_time_to_recover() {
     let mut unplaced = service("new", "2");
     unplaced.task.placement.constraints = vec!["node.hostname==nowhere".into()];

@@ -1,6 +1,7 @@
 //! Problems of services that their numbers of tasks do not show. `status`, `doctor` and `--explain` all report them from
 //! here. Pure.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{ROLLED_BACK, Service, UpdateState};
-use rswarm_types::sort::SortExt;
-use rswarm_types::spec::RestartCondition;
+use rswarm_types::sort::{CollectExt, SortExt};
+use rswarm_types::spec::{RestartCondition, STACK_LABEL};
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs};
@@ -26,7 +27,7 @@ pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
     of_services(state, now, &|_| true)
 }
 
-/// Returns the problems of the selected services.
+/// Returns the problems of the selected services, and of their stacks.
 pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Service) -> bool) -> Vec<Finding> {
     let mut services: Vec<&Arc<Service>> =
         state.services().filter(|service| !service.removing && selects(service)).collect();
@@ -36,7 +37,33 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
         let ended = ended.or_else(|| not_replaced(state, service));
         [left_data(state, service), update(state, service, now), ended]
     };
-    services.into_iter().flat_map(of_service).flatten().collect()
+    let stacks: BTreeSet<&String> =
+        services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();
+    let mut found: Vec<Finding> = stacks.into_iter().filter_map(|stack| undone_deploy(state, stack)).collect();
+    found.extend(services.into_iter().flat_map(of_service).flatten());
+    found
+}
+
+/// Reports a rollback after `--rollback-on-failure`. Its services cannot do so: the failed one may be gone, and a
+/// restored job has no update.
+fn undone_deploy(state: &State, stack: &str) -> Option<Finding> {
+    let (failed, _) = state.undone_deploy(stack)?;
+    let object = format!("stack {stack}");
+    Some(Finding {
+        code: "update-rolled-back",
+        check: Check::Services,
+        problem: format!("{object}: deploy {} was rolled back: {}", failed.number, failed.reason),
+        object,
+        is_fault: false,
+        nodes: Vec::new(),
+        advice: format!("find out why: rswarm stack history --details {stack}; then deploy the stack again"),
+    })
+}
+
+/// Returns whether [`undone_deploy`] already reports the last rollback of a service.
+fn is_told_by_stack(state: &State, service: &Service) -> bool {
+    let undone = service.spec.labels.get(STACK_LABEL).and_then(|stack| state.undone_deploy(stack));
+    undone.is_some_and(|(_, rollback)| service.spec_version <= rollback.index)
 }
 
 /// Reports a job with a task that finds no node. `doctor` finds such tasks itself, but the numbers of tasks that
@@ -141,7 +168,9 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
         _ if !status.failures.is_empty() && state.tasks_of_service(service.id).any(is_old) => {
             ("update-incomplete", format!("{}; the previous version still runs", status.message))
         }
-        UpdateState::RollbackCompleted if status.message.starts_with(ROLLED_BACK) => {
+        UpdateState::RollbackCompleted
+            if status.message.starts_with(ROLLED_BACK) && !is_told_by_stack(state, service) =>
+        {
             let advice = format!("find out why: rswarm service logs {name}; then update the service again");
             return Some(finding("update-rolled-back", false, service, &status.message, advice));
         }

@@ -73,6 +73,8 @@ fn an_update_that_was_rolled_back_is_reported_until_the_next_one() {
         found.len() == 1 && found[0].starts_with("update-rolled-back service web: update rolled back"),
         "{found:?}"
     );
+    lab.update(web, |_| {});
+    assert_eq!(told(&lab), [""; 0], "an update without a change accepts the restored version");
     lab.update(web, |spec| spec.task.force_update = 2);
     lab.run_for(60 * SECOND);
     assert_eq!(told(&lab), [""; 0]);

@@ -88,7 +88,8 @@ impl Draft {
         let latest = self.latest_entry(&stack);
         let is_known = |entry: &Deploy| latest.as_ref().is_some_and(|latest| latest.is_like(entry));
         let adds_before = !before.services.is_empty() && !is_known(&before) && !before.is_like(&after);
-        if !adds_before && is_known(&after) {
+        // The warning about a failed deploy ends with the next entry, so even the restored files get one.
+        if !adds_before && is_known(&after) && self.state.undone_deploy(&stack).is_none() {
             return Ok(());
         }
         // A deploy without a verdict is no safe place to return to.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rswarm_types::level::ALERTS_LEVEL;
 use rswarm_types::limits::REVISIONS_KEPT;
 use rswarm_types::service::{ROLLED_BACK, Revision, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::ServiceSpec;
@@ -79,6 +80,21 @@ impl Draft {
             task.spec_version = self.index;
             self.put_task(task);
         }
+    }
+
+    /// Forgets why the cluster has rolled the service back, which ends the warning about it. Users who keep the restored
+    /// version have no other way to do so.
+    pub(super) fn accept_rollback(&mut self, id: ServiceId) -> Result<(), Refusal> {
+        let mut service = self.service(id)?;
+        if self.state.level() >= ALERTS_LEVEL
+            && let Some(status) = &mut service.update
+            && status.state == UpdateState::RollbackCompleted
+            && status.message.starts_with(ROLLED_BACK)
+        {
+            status.message = "rollback completed".into();
+            self.put_service(service);
+        }
+        Ok(())
     }
 
     /// Rolls a failed update back to the last spec that was fully running.

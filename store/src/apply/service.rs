@@ -10,7 +10,7 @@ use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::network::DEFAULT_BRIDGE;
-use rswarm_types::service::{Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
+use rswarm_types::service::{ROLLED_BACK, Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceMode, ServiceSpec, TaskSpec};
 use rswarm_types::{Refusal, ServiceId, TimestampMs};
 
@@ -162,6 +162,9 @@ impl Draft {
         auth: Option<&RegistryAuth>,
         rollback: Option<&str>,
     ) -> Result<bool, Refusal> {
+        if !rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK)) {
+            self.accept_rollback(id)?;
+        }
         let mut service = self.service(id)?;
         let spec = with_uname(self.resolved(spec)?, service.spec.shows_uname);
         let spec = with_number(spec, Some(&service.spec));
