@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rswarm_image::ImageHealthcheck;
+use rswarm_types::access::hide::CHECK_EXITED;
 use rswarm_types::spec::Healthcheck;
 use rswarm_types::{TaskId, TimestampMs};
 
@@ -49,8 +50,8 @@ impl ProbeResult {
         let last = self.output.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default();
         match (self.code, last) {
             (None, _) => self.output.trim().to_owned(),
-            (Some(code), "") => format!("the health check exited with {code}"),
-            (Some(code), output) => format!("the health check exited with {code}: {output}"),
+            (Some(code), "") => format!("{CHECK_EXITED} {code}"),
+            (Some(code), output) => format!("{CHECK_EXITED} {code}: {output}"),
         }
     }
 }

@@ -15,6 +15,8 @@ pub const HIDDEN: &str = "<hidden>";
 /// Minimum length of an option's value that is removed from error messages. Shorter ones, such as `nfs`, are also
 /// ordinary words.
 const QUOTED_LENGTH_MIN: usize = 6;
+/// Start of the error of a failed health check. The exit code follows, and then a colon and the last line of output.
+pub const CHECK_EXITED: &str = "the health check exited with";
 
 /// Returns a spec for a viewer. The names of variables and options stay.
 pub fn spec(spec: &ServiceSpec) -> ServiceSpec {
@@ -33,12 +35,27 @@ pub fn task(task: &Task) -> Task {
 
 /// Like [`service`], for proxies on the read-only socket, which need the credentials in their labels.
 pub fn service_except_labels(service: &Service) -> Service {
-    hidden_service(service, false)
+    let mut shown = hidden_service(service, false);
+    if let Some(update) = &mut shown.update {
+        hide_check_output(&mut update.message);
+    }
+    shown
 }
 
 /// Like [`task`], for proxies on the read-only socket.
 pub fn task_except_labels(task: &Task) -> Task {
-    hidden_task(task, false)
+    let mut shown = hidden_task(task, false);
+    hide_check_output(&mut shown.status.error);
+    shown
+}
+
+/// Removes the output of a health check from an error. The read-only socket gives no access to a container's output.
+fn hide_check_output(message: &mut String) {
+    if let Some((before, rest)) = message.split_once(CHECK_EXITED)
+        && let Some((code, _)) = rest.split_once(": ")
+    {
+        *message = format!("{before}{CHECK_EXITED}{code}: {HIDDEN}");
+    }
 }
 
 fn hidden_service(service: &Service, hides_labels: bool) -> Service {
@@ -263,6 +280,18 @@ mod tests {
         let domains = domain::parse(&shown.labels[domain::LABEL]).unwrap();
         assert_eq!(domains[0].own.forward_auth, "https://b.org/c?<hidden>");
         assert_eq!(spec(&ServiceSpec::default()), ServiceSpec::default());
+    }
+
+    #[test]
+    fn proxies_do_not_get_the_output_of_health_checks() {
+        let error = "unhealthy container: the health check exited with 1: login: hunter2";
+        let mut failed = Task::default();
+        failed.status.error = error.into();
+        let shown = task_except_labels(&failed).status.error;
+        assert_eq!(shown, "unhealthy container: the health check exited with 1: <hidden>");
+        assert_eq!(task(&failed).status.error, error);
+        let update = Some(UpdateStatus { message: error.into(), ..UpdateStatus::default() });
+        assert_eq!(service_except_labels(&Service { update, ..Service::default() }).update.unwrap().message, shown);
     }
 
     #[test]
