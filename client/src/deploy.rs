@@ -42,6 +42,15 @@ pub struct Options<'a> {
     pub sends_logins: bool,
 }
 
+/// Returns the error for an external network that the caller does not see. Deployers do not see those of other stacks.
+fn missing_network(name: &str, stack: &str, is_admin: bool) -> Status {
+    let advice = match is_admin {
+        true => format!("create it with: rswarm network create --driver overlay {name}"),
+        false => format!("if it exists, an admin can allow it: rswarm stack allow --network {name} {stack}"),
+    };
+    Status::not_found(format!("network \"{name}\" is declared as external, but could not be found\n       {advice}"))
+}
+
 impl Daemon {
     /// Returns the reasons why the cluster cannot take a stack: external networks are missing, or nodes are too old.
     /// Older managers would silently drop the fields that they do not know.
@@ -55,10 +64,12 @@ impl Daemon {
             };
             match self.read(reference(name), |mut c, r| async move { c.get_network(r).await }).await {
                 Ok(_) => {}
-                Err(error) if error.code() == Code::NotFound => problems.push(Status::not_found(format!(
-                    "network \"{name}\" is declared as external, but could not be found\n       \
-                     create it with: rswarm network create --driver overlay {name}"
-                ))),
+                Err(error) if error.code() == Code::NotFound => {
+                    // Managers before 0.4.0 have neither roles nor this call.
+                    let caller = self.read(pb::Empty {}, |mut c, r| async move { c.get_caller(r).await }).await;
+                    let is_admin = caller.ok().is_none_or(|caller| caller.grants.iter().any(|grant| grant == "admin"));
+                    problems.push(missing_network(name, &stack.name, is_admin));
+                }
                 Err(error) => return vec![error],
             }
         }
@@ -246,6 +257,12 @@ mod tests {
         spec.task.container.image = image.into();
         spec.labels.insert(IMAGE_LABEL.into(), named.into());
         spec
+    }
+
+    #[test]
+    fn a_deployer_is_told_about_the_allowance_for_a_missing_network() {
+        assert!(missing_network("front", "shop", false).message().ends_with("stack allow --network front shop"));
+        assert!(missing_network("front", "shop", true).message().ends_with("network create --driver overlay front"));
     }
 
     #[test]

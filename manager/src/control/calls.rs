@@ -134,7 +134,7 @@ pub(super) const CALLS: &[Need] = &[
     read("GetEdgeRoot", "certificate.root", Who::Viewer),
     read("GetCaller", "user.whoami", Who::Known),
     read("ListAccess", "role.list", Who::LogReader),
-    write("ChangeAccess", "role.change", Who::Admin),
+    write("ChangeAccess", "access.change", Who::Admin),
     read("GetSignInOptions", "user.sign-in-options", Who::Anybody),
     write("SignIn", "user.sign-in", Who::Anybody),
     write("SignOut", "user.sign-out", Who::Known),
