@@ -74,7 +74,8 @@ fn token_of(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
 }
 
 fn unauthorized(problem: &str) -> ApiError {
-    let advice = "for Docker's client, set DOCKER_CUSTOM_HEADERS='Authorization=Bearer TOKEN'";
+    let advice = "for Docker's client, set DOCKER_CUSTOM_HEADERS='Authorization=Bearer TOKEN', \
+                  or before version 27.1, HttpHeaders in its config.json";
     ApiError::new(StatusCode::UNAUTHORIZED, format!("{problem}; {advice}"))
 }
 
