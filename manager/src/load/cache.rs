@@ -81,7 +81,10 @@ mod tests {
 
     /// Asks question number `steps`. The nodes would answer with `value` after `seconds`.
     async fn get(cache: &Cache, steps: u32, value: u64, seconds: u64) -> Option<u64> {
-        let fresh = sleep(Duration::from_secs(seconds)).map(move |()| pb::Load { start: value, ..pb::Load::default() });
+        let fresh = async move {
+            sleep(Duration::from_secs(seconds)).await;
+            pb::Load { start: value, ..pb::Load::default() }
+        };
         let key = (LoadQuestion { steps, ..LoadQuestion::default() }, None);
         cache.get(key, fresh.boxed()).await.ok().map(|load| load.start)
     }
