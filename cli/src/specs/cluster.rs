@@ -8,7 +8,7 @@ use rswarm_types::parse::parse_duration;
 use rswarm_types::spec::{Availability, ClusterSpec};
 use rswarm_types::{limits, validate};
 
-use super::{Problems, Surroundings, access, choice, edge};
+use super::{Problems, Surroundings, access, choice, edge, finding_codes};
 use crate::args::cluster::{Init, Update};
 use crate::args::notify::NotifySettings;
 use crate::errors::Result;
@@ -129,7 +129,12 @@ fn change_notify(args: &NotifySettings, spec: &mut NotifySpec, problems: &mut Pr
     spec.format = problems.read("--notify-format", args.notify_format.as_ref(), choice).unwrap_or(spec.format);
     spec.after = problems.read("--notify-after", args.notify_after.as_ref(), parse_duration).or(spec.after);
     if !args.notify_ignore.is_empty() {
-        spec.ignored = args.notify_ignore.iter().filter(|code| !code.is_empty()).cloned().collect();
+        let codes: Vec<String> = args.notify_ignore.iter().filter(|code| !code.is_empty()).cloned().collect();
+        // A stored code may come from a newer version.
+        for code in codes.iter().filter(|code| !spec.ignored.contains(code)) {
+            problems.take("--notify-ignore", finding_codes::check(code));
+        }
+        spec.ignored = codes;
     }
 }
 

@@ -13,6 +13,7 @@ mod cluster;
 mod create;
 mod edge;
 mod exec;
+mod finding_codes;
 mod flags;
 mod host;
 mod limits;

@@ -675,6 +675,8 @@ fn the_clusters_settings_are_changed_one_by_one() {
         ("--dispatcher-heartbeat 2h", "invalid dispatcher-heartbeat \"2h0m0s\": must be 500ms to 1h0m0s"),
         ("--dispatcher-heartbeat soon", "--dispatcher-heartbeat \"soon\""),
         ("--snapshot-interval 5", "--snapshot-interval is not supported"),
+        ("--notify-ignore disk-slow,node-dwn", "did you mean \"node-down\"?"),
+        ("--notify-ignore everything", "--notify-ignore \"everything\": no finding has this code"),
     ] {
         let error = change(flags, &mut spec).unwrap_err().to_string();
         assert!(error.contains(part), "{flags}: {error}");
