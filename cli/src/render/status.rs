@@ -39,7 +39,8 @@ pub fn text(
     part("Nodes", format!("{ready} of {} ready", nodes.len()), nodes.iter().flat_map(of_node).collect());
 
     let go_on = services.iter().filter(|view| !view.service.spec.runs_to_an_end());
-    let (running, desired) = go_on.fold((0, 0), |(r, d), view| (r + view.running, d + view.desired));
+    // Additional tasks, such as canaries, must not hide those that another service lacks.
+    let (running, desired) = go_on.fold((0, 0), |(r, d), view| (r + view.running.min(view.desired), d + view.desired));
     let summary = format!("{}, {running} of {desired} tasks run", services.len());
     let others = found.iter().filter(|finding| !is_told_by_service(finding));
     let others = others.map(|finding| finding.problem.strip_prefix("service ").unwrap_or(&finding.problem).to_owned());

@@ -587,7 +587,8 @@ fn cluster_status_fits_on_a_screen_and_lists_problems() {
     let mut migration = service("migration", 0, 1);
     std::sync::Arc::make_mut(&mut migration.service.spec).task.restart.condition = RestartCondition::OnFailure;
     migration.completed = 1;
-    let services = [service("web", 3, 3), service("db", 0, 1), migration];
+    // The fourth task of web is a canary.
+    let services = [service("web", 4, 3), service("db", 0, 1), migration];
     let reasons = [("db".to_owned(), "no suitable node".to_owned())].into();
     let finding = |(code, problem): (&str, &str)| pb::Finding {
         code: code.into(),
