@@ -373,7 +373,8 @@ impl Team {
             }
         }
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-        assert!(!ask(&api, &viewer, "GET /swarm").1.contains("SWMTKN"));
+        let swarm = ask(&api, &viewer, "GET /swarm").1;
+        assert!(!swarm.contains("SWMTKN") && swarm.contains("ONLY-ADMINS-CAN-SEE-JOIN-TOKENS"), "{swarm}");
         assert_eq!(ask(&api, &deployer, r#"POST /containers/blog_web.1/exec {"Cmd":["true"]}"#).0, 404);
         assert_eq!(ask(&socket(w1, "docker.sock"), &deployer, "GET /containers/box/json").0, 404);
 

@@ -29,6 +29,9 @@ const IN_A_SWARM: &str =
 const NOT_IN_A_SWARM: &str = "This node is not part of a swarm";
 const MANAGER_LEAVES: &str = "You are attempting to leave the swarm on a node that is participating as a manager.";
 const NO_TOKEN: &str = "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster";
+/// Replaces the join tokens for other roles. Libraries read the cluster's settings from the same answer, so the request
+/// must not fail, and `docker swarm join-token` prints whatever it gets.
+const HIDDEN_TOKEN: &str = "ONLY-ADMINS-CAN-SEE-JOIN-TOKENS";
 /// Maximum time to wait until an unlocked manager is active, and the pause between two checks.
 const ACTIVE_WITHIN: Duration = Duration::from_secs(5);
 const ACTIVE_POLL: Duration = Duration::from_millis(20);
@@ -47,7 +50,7 @@ pub async fn inspect(engine: &Engine) -> Result<Response, ApiError> {
     // Other roles see the settings, but must not add nodes.
     let tokens = match engine.token.as_ref().is_none_or(Rights::is_admin) {
         true => engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.get_tokens(r).await }).await?,
-        false => pb::JoinTokens::default(),
+        false => pb::JoinTokens { worker: HIDDEN_TOKEN.into(), manager: HIDDEN_TOKEN.into() },
     };
     let tokens = Object::new().with("Worker", tokens.worker).with("Manager", tokens.manager);
     Ok(ok(docker_json::cluster(&cluster).with("JoinTokens", tokens)))
