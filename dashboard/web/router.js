@@ -1,6 +1,23 @@
 // The URL says which page the tab shows, and with which filters.
 
 let changed = () => {};
+let unsaved = () => "";
+/** The URL of the page in the tab. The browser's Back button changes `location` before the page can object. */
+let shown = url();
+
+/**
+ * Asks the user before the tab leaves a page with input that would be lost.
+ * @param {() => string} question Returns an empty text if nothing would be lost.
+ */
+export function askBeforeLeaving(question) {
+  unsaved = question;
+}
+
+/** @param {string} href */
+function mayOpen(href) {
+  const path = (/** @type {string} */ one) => one.split(/[?#]/)[0];
+  return path(href) === path(shown) || !unsaved() || confirm(unsaved());
+}
 
 /** Returns the path and the query. */
 export function url() {
@@ -43,6 +60,7 @@ export function setQuery(changes) {
 
 /** @param {string} href */
 export function go(href) {
+  if (!mayOpen(href)) return;
   if (href !== url()) history.pushState(null, "", href);
   changed();
 }
@@ -52,8 +70,12 @@ export function go(href) {
  * @param {() => void} onChange
  */
 export function startRouter(onChange) {
-  changed = onChange;
-  addEventListener("popstate", onChange);
+  changed = () => {
+    shown = url();
+    onChange();
+  };
+  addEventListener("popstate", () => (mayOpen(url()) ? changed() : history.pushState(null, "", shown)));
+  addEventListener("beforeunload", (event) => unsaved() && event.preventDefault());
   addEventListener("click", (event) => {
     const link = event.target instanceof Element ? event.target.closest("a") : null;
     const href = link?.getAttribute("href") ?? "";

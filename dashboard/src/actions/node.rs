@@ -268,16 +268,21 @@ fn remove(mirror: &Mirror, node: &Node, dialog: &mut Dialog) -> Result<pb::Remov
     if node.spec.role == Role::Manager {
         return Err(Status::failed_precondition(format!("node {name} is a manager; demote it first")));
     }
+    let mut with_data: Vec<&str> = Vec::new();
     for row in mirror.tasks_on(Some(node.id)).iter().filter(|row| row.task.is_live()) {
         let service = mirror.services.get(&row.task.service);
         let has_data = service.is_some_and(|view| view.service.spec.data().next().is_some());
         let badge = if has_data {
+            with_data.push(row.name.as_str());
             Badge::new(Tone::Fault, "Leaves its data").with_icon("volume")
         } else {
             Badge::new(Tone::Neutral, "Stops")
         };
         dialog.effects.push(Effect { badge: Some(badge), ..Effect::new("service", row.name.as_str()) });
     }
+    // A node that has returned, or has got more data, needs a new confirmation.
+    with_data.order();
+    dialog.basis = format!("{} {} {}", node.id, node.is_lost(), with_data.join(" "));
     if !node.is_lost() {
         dialog.warnings.push(format!("{name} is not down. Drain it and run rswarm leave there, or force the removal."));
     }
@@ -354,5 +359,19 @@ mod tests {
         assert!(remove(&mirror, &node(&mirror, "w1"), &mut forced).unwrap().force);
         assert_eq!(forced.command, "rswarm node rm --force w1");
         assert!(remove(&mirror, &node(&mirror, "m2"), &mut forced).is_err());
+    }
+
+    #[test]
+    fn a_removal_needs_a_new_confirmation_when_the_node_has_returned() {
+        let mirror = example::cluster();
+        let basis = |node: &Node, force: bool| {
+            let mut shown = dialog(json!({ "force": force }));
+            remove(&mirror, node, &mut shown).unwrap();
+            shown.basis
+        };
+        let (ready, mut down) = (node(&mirror, "w1"), node(&mirror, "w1"));
+        down.status.state = rswarm_types::node::NodeState::Down;
+        assert_ne!(basis(&down, true), basis(&ready, true));
+        assert_eq!(basis(&down, true), basis(&down, false));
     }
 }

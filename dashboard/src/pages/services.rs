@@ -13,6 +13,7 @@ use rswarm_types::{Bytes, ServiceId};
 use serde::Serialize;
 
 use super::map;
+use super::problems::has_failed;
 use crate::mirror::{Mirror, ServiceView, TaskRow, stack_of};
 use crate::scene::Scene;
 use crate::view::{Badge, Blank, Fact, Rows, Tone, count, grouped, href, href_with, text};
@@ -118,11 +119,11 @@ pub fn totals(services: &[&Listed<'_>]) -> Vec<Fact> {
     ]
 }
 
-/// Returns `5 of 6 tasks`. Jobs do not count, because their tasks are meant to end.
+/// Returns `5 of 6 tasks`. Jobs do not count, because their tasks are meant to end. Neither do canaries.
 fn running(services: &[&Listed<'_>]) -> String {
     let lasting = || services.iter().map(|listed| listed.0).filter(|view| !view.service.spec.mode.is_job());
     let desired = lasting().map(|view| view.desired).sum();
-    format!("{} of {}", grouped(lasting().map(|view| view.running).sum()), count(desired, "task"))
+    format!("{} of {}", grouped(lasting().map(|view| view.running.min(view.desired)).sum()), count(desired, "task"))
 }
 
 pub fn stack_badge(services: &[&Listed<'_>]) -> Badge {
@@ -193,16 +194,12 @@ pub fn troubles<'a>(mirror: &'a Mirror, service: &str) -> Vec<(&'a pb::Finding, 
 pub fn cell(task: &Task) -> Cell {
     let (shape, tone) = match task.status.state {
         TaskState::Running if task.is_live() => ("running", Tone::Ok),
-        _ if has_failed(task) => ("failed", Tone::Fault),
+        _ if has_failed(task, &task.spec) => ("failed", Tone::Fault),
         _ if !task.is_live() => ("waiting", Tone::Neutral),
         _ if task.is_unplaced() => ("waiting", Tone::Warning),
         _ => ("starting", Tone::Accent),
     };
     Cell { shape, tone }
-}
-
-pub fn has_failed(task: &Task) -> bool {
-    task.ended_by_itself() && task.status.state != TaskState::Complete
 }
 
 /// Returns whether a task has ended by itself within the last minutes.
@@ -224,7 +221,8 @@ pub fn condition(scene: &Scene<'_>, view: &ServiceView) -> Condition {
     let is_coming = |task: &Task| task.is_live() && task.status.state != TaskState::Running;
     let is_starting = trouble.is_none()
         && tasks().any(is_coming)
-        && !tasks().any(|task| has_failed(task) && has_just_ended(scene, task) || task.is_live() && task.is_unplaced());
+        && !tasks()
+            .any(|task| has_failed(task, spec) && has_just_ended(scene, task) || task.is_live() && task.is_unplaced());
     let shortage = match status::is_short(view) {
         false => None,
         true if is_starting => Some(Badge::new(Tone::Accent, "Starting")),
@@ -273,6 +271,28 @@ mod tests {
         assert!(row("mail_relay").problem.starts_with("unhealthy container"));
         assert_eq!((row("search_query").problem.as_str(), row("shop_db").memory.as_str()), ("", "1GiB"));
         example::write("services", "services", "View", &[shown]);
+    }
+
+    #[test]
+    fn canaries_do_not_count_in_the_totals() {
+        let mut mirror = example::cluster();
+        let all = |mirror: &Mirror| {
+            let own = Example::of(mirror.clone()).at("/services", view).unwrap().facts;
+            format!("{own:?} {:?}", crate::pages::nodes::facts(mirror))
+        };
+        let before = all(&mirror);
+        let db = mirror.services.values_mut().find(|view| view.service.spec.name == "shop_db").unwrap();
+        Arc::make_mut(db).running += 1;
+        assert_eq!(all(&mirror), before);
+    }
+
+    #[test]
+    fn a_task_that_a_restart_of_its_host_has_ended_is_not_shown_as_failed() {
+        let mut task = Task::default();
+        task.status.state = TaskState::Failed;
+        assert_eq!(cell(&task).shape, "failed");
+        task.status.error = rswarm_types::task::HOST_RESTARTED.into();
+        assert_eq!(cell(&task).shape, "waiting");
     }
 
     #[test]

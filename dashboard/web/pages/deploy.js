@@ -1,6 +1,6 @@
 import { announce, preview, run } from "../actions.js";
 import { h } from "../dom.js";
-import { query, setQuery } from "../router.js";
+import { askBeforeLeaving, query, setQuery } from "../router.js";
 import { messageOf } from "../socket.js";
 import { redraw } from "../state.js";
 import { badge, blank, command, icon, loading, notice, toast, typed } from "../ui.js";
@@ -15,7 +15,10 @@ const TYPING_MS = 400;
 
 let state = fresh();
 
-/** `edits` counts the user's inputs, and `answered` is the count that `dialog` and `error` belong to. */
+/**
+ * `edits` counts the user's inputs. `answered` is the count that `dialog` and `error` belong to, and `deployed` is the
+ * count of the last successful deploy.
+ */
 function fresh() {
   return {
     stack: "",
@@ -23,6 +26,7 @@ function fresh() {
     rollsBack: false,
     edits: 0,
     answered: 0,
+    deployed: -1,
     isDraft: false,
     isAsking: false,
     isRunning: false,
@@ -32,6 +36,10 @@ function fresh() {
 }
 
 onChange(changed);
+// The files may contain passwords, so the browser must not store them.
+askBeforeLeaving(() =>
+  isEmpty() || state.deployed === state.edits ? "" : "Leave this page and discard the compose file?",
+);
 
 /** @type {import("../routes.js").Page<View>} */
 export const page = {
@@ -91,7 +99,7 @@ function isReady() {
  * @param {MouseEvent} event
  */
 async function proceed(event) {
-  const [own, dialog] = [state, state.dialog];
+  const [own, dialog, edits] = [state, state.dialog, state.edits];
   // A double click must not deploy a plan that the user has not seen.
   if (own.isRunning || event.detail > 1) return;
   if (own.isDraft || dialog?.refusal !== null) {
@@ -104,6 +112,7 @@ async function proceed(event) {
   try {
     const outcome = /** @type {Outcome<Details>} */ (await run(request(), dialog.basis));
     [own.dialog, own.error] = [outcome.dialog, outcome.error ?? ""];
+    if (outcome.done) own.deployed = edits;
     if (outcome.done) announce(own === state ? outcome.done : { ...outcome.done, href: null });
     else if (outcome.dialog.basis !== dialog.basis) own.error = `Not deployed: ${own.error || outcome.dialog.refusal}`;
   } catch (error) {

@@ -14,7 +14,8 @@ use serde::Serialize;
 
 use super::tasks;
 use crate::mirror::{Mirror, ServiceView, TaskRow};
-use crate::pages::services::{Cell, cell, has_failed};
+use crate::pages::problems::has_failed;
+use crate::pages::services::{Cell, cell};
 use crate::scene::Scene;
 use crate::view::{Rows, Text, Tone, count, grouped, href_with, text};
 
@@ -164,7 +165,7 @@ fn step(mirror: &Mirror, service: &Service, slot: &[Arc<TaskRow>]) -> Step {
             // `running_since` is in cluster time, which only tells the distance from the creation.
             add("new", task.meta.created_at.after(task.running_since.since(task.created)));
         }
-        if has_failed(task) {
+        if has_failed(task, &service.spec) {
             add("failed", task.status.at);
         }
     }
@@ -183,7 +184,7 @@ fn step(mirror: &Mirror, service: &Service, slot: &[Arc<TaskRow>]) -> Step {
     };
     if runs(task) {
         cell.tone = if new.is_empty() { Tone::Neutral } else { Tone::Accent };
-    } else if new.iter().any(|task| has_failed(task)) {
+    } else if new.iter().any(|task| has_failed(task, &service.spec)) {
         cell = Cell { shape: "failed", tone: Tone::Fault };
     }
     if !new.is_empty() && !runs(task) && old.iter().any(|task| runs(task)) {
