@@ -141,15 +141,19 @@ struct Room {
 impl Room {
     /// Takes the room for `count` more tasks. If it is not enough, returns how many fit, and why the others do not.
     fn take(&mut self, state: &State, service: &Service, count: u64, now: TimestampMs) -> Result<(), (u64, String)> {
+        let live = || state.tasks_of_service(service.id).filter(|task| task.is_live());
+        // Until canaries are promoted, further tasks get the old version. A canary that waits is no obstacle for them.
+        let is_old = |task: &Task| service.canary().is_some() && task.spec_version != service.spec_version;
+        let old = live().find(|task| is_old(task) && task.has_run());
         // The scheduler does not know all obstacles, such as a network without free addresses.
-        if let Some(task) = state.tasks_of_service(service.id).find(|task| task.is_live() && task.node.is_none()) {
+        if let Some(task) = live().find(|task| task.node.is_none() && (old.is_none() || is_old(task))) {
             return Err((0, format!("{} still waits for a node", task.short_name())));
         }
         let first = self.tried;
         self.tried += u128::from(count);
         let group = Group {
             service: service.id,
-            spec: Arc::clone(&service.spec),
+            spec: Arc::clone(old.map_or(&service.spec, |task| &task.spec)),
             tasks: (first..self.tried).map(|number| TaskId(u128::MAX - number)).collect(),
             preassigned: Vec::new(),
             homes: BTreeMap::new(),
@@ -172,7 +176,7 @@ impl Room {
 mod tests {
     use rswarm_types::NanoCpus;
     use rswarm_types::command::Body;
-    use rswarm_types::parse::parse_autoscale;
+    use rswarm_types::parse::{parse_autoscale, parse_canary};
     use rswarm_types::spec::ServiceSpec;
 
     use super::*;
@@ -223,6 +227,19 @@ mod tests {
         lab.join(9);
         run(&mut lab, &mut memory, 1, &load);
         assert_eq!(lab.running(web).len(), 9);
+    }
+
+    #[test]
+    fn a_canary_without_a_node_does_not_stop_the_old_version_from_growing() {
+        let (mut lab, mut memory) = (Lab::new(2), Memory::default());
+        let canary = parse_canary("tasks=1").unwrap();
+        let web = lab.create(50, ServiceSpec { canary, ..scaling("web", "max=3,requests=1", 1) });
+        lab.settle();
+        lab.update(web, |spec| spec.task.resources.reserve_cpu = NanoCpus(100_000_000_000));
+        lab.settle();
+        assert!(lab.service(web).canary().is_some() && lab.tasks(web).iter().any(|task| task.is_unplaced()));
+        let summary = run(&mut lab, &mut memory, 12, &pb::TaskLoad { requests: 1_000, ..pb::TaskLoad::default() });
+        assert_eq!(lab.running(web).len(), 3, "{summary}");
     }
 
     #[test]
