@@ -106,6 +106,7 @@ impl Permit {
         for spec in change.payloads.iter().map(|payload| &payload.spec) {
             self.check_new(&spec.kind.to_string(), &spec.name, &spec.labels)?;
         }
+        // This is stricter than `apply`: an allowed volume may be shared, and its settings decide about its backups.
         match change.volumes.iter().find(|policy| !has_prefix(&policy.name, stack)) {
             Some(policy) => Err(refuse(Refusal::Denied(format!(
                 "volume {} does not start with {stack}_, so only admins can change its settings",
@@ -204,6 +205,7 @@ fn has_deployers(state: &State, stack: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use rswarm_types::spec::NetworkSpec;
+    use rswarm_types::volume::VolumePolicy;
     use tonic::Code;
 
     use super::*;
@@ -240,5 +242,15 @@ mod tests {
             NetworkSpec { name: "blog_back".into(), labels: web_of("blog").labels, ..NetworkSpec::default() },
         );
         assert_eq!(refusal(&lab), (code, text));
+    }
+
+    #[test]
+    fn only_admins_change_the_settings_of_a_volume_outside_the_stack() {
+        let check = |name: &str| {
+            let volumes = vec![VolumePolicy { name: name.into(), ..VolumePolicy::default() }];
+            let change = StackChange { name: "shop".into(), volumes, ..StackChange::default() };
+            Permit::with(&["deployer:shop"]).check_parts(&Lab::new(0).state, &change).map_err(|status| status.code())
+        };
+        assert_eq!((check("shop_db"), check("shared")), (Ok(()), Err(Code::PermissionDenied)));
     }
 }

@@ -197,6 +197,9 @@ impl ControlService {
 /// Removes the values that the caller may not see from the errors that findings about services repeat.
 fn hide_quotes(permit: &Permit, state: &State, findings: &mut [Finding]) {
     for Finding { object, problem, .. } in findings {
+        if let Some(short) = permit.without_rollback_refusal(problem) {
+            *problem = short;
+        }
         if let Some(service) = object.strip_prefix("service ").and_then(|name| state.find_service(name).ok()) {
             permit.hide_quotes(state, service, &mut std::iter::once(problem));
         }

@@ -94,8 +94,9 @@ fn shown(permit: &Permit, deploy: &Deploy) -> Deploy {
         spec.task.container.image.clone_from(&full.task.container.image);
         DeployedService { spec: Arc::new(spec), ..DeployedService::default() }
     };
+    let reason = permit.without_rollback_refusal(&deploy.reason);
     Deploy {
-        reason: permit.without_others(&deploy.reason),
+        reason: permit.without_others(reason.as_deref().unwrap_or(&deploy.reason)),
         services: deploy.specs().filter(|spec| sees(&spec.name)).map(brief).collect(),
         networks: Vec::new(),
         changes: deploy.changes.iter().filter(|change| sees(&change.object)).cloned().collect(),

@@ -80,12 +80,26 @@ impl Permit {
 
     /// Returns a service without the values that the caller may not see.
     pub fn shown<'a>(&self, service: &'a Service) -> Cow<'a, Service> {
-        match self.sees_values(rules::stack_of_service(service)) {
+        let mut shown = match self.sees_values(rules::stack_of_service(service)) {
             true => Cow::Borrowed(service),
             // Proxies such as Traefik read their settings from the labels.
             false if self.author.kind == AuthorKind::ReadOnly => Cow::Owned(hide::service_except_labels(service)),
             false => Cow::Owned(hide::service(service)),
+        };
+        let message = shown.update.as_ref().and_then(|status| self.without_rollback_refusal(&status.message));
+        if let Some(message) = message
+            && let Some(status) = &mut shown.to_mut().update
+        {
+            status.message = message;
         }
+        shown
+    }
+
+    /// Returns a text without the reason why an automatic rollback was refused, if the caller may not see it. The
+    /// reason can name any stack's service. A deploy's history shortens it, so the names cannot be found reliably.
+    pub(super) fn without_rollback_refusal(&self, text: &str) -> Option<String> {
+        let (start, _) = text.split_once("; it cannot be rolled back: ").filter(|_| !self.sees(None))?;
+        Some(format!("{start}; it cannot be rolled back automatically: try rswarm service rollback, which says why"))
     }
 
     /// Returns a task without the values that the caller may not see.
@@ -224,7 +238,7 @@ fn pick(kind: &str, text: &str, own: Vec<(&dyn Display, &str)>) -> Result<String
 
 #[cfg(test)]
 pub(super) mod tests {
-    use rswarm_types::command::{Body, NewPayload};
+    use rswarm_types::command::{Body, Change, NewPayload};
     use rswarm_types::payload::{Content, PayloadSpec};
     use rswarm_types::spec::{FileRef, LogDriver, STACK_LABEL, ServiceSpec};
     use rswarm_types::{PayloadId, ServiceId};
@@ -296,6 +310,29 @@ pub(super) mod tests {
             assert_eq!(format!("{:?}", permit.shown_task(&lab.state, &task)).contains("planted"), sees, "{grant}");
         }
         assert!(!Permit::with(&["deployer"]).sees_values(None));
+    }
+
+    #[test]
+    fn a_refused_rollback_names_no_service_of_another_stack() {
+        let (mut lab, web) = (Lab::new(1), ServiceId(50));
+        let port = rswarm_types::parse::parse_publish("8080:80").unwrap();
+        let (mut shop, mut blog) = (web_of("shop"), web_of("blog"));
+        (shop.endpoint.ports, blog.endpoint.ports) = (port.clone(), port);
+        lab.create(50, shop);
+        lab.settle();
+        lab.update(web, |spec| {
+            spec.endpoint.ports.clear();
+            spec.task.container.image = "new".into();
+        });
+        lab.create(51, blog);
+        let version = lab.service(web).meta.version;
+        lab.run(Body::Reconcile(vec![Change::RollBack { service: web, version, reason: "due to a failure".into() }]))
+            .unwrap();
+        for (grant, sees) in [("viewer", true), ("viewer:shop", false), ("deployer:shop", false)] {
+            let message = Permit::with(&[grant]).shown(lab.service(web)).update.clone().unwrap().message;
+            assert!(message.contains("cannot be rolled back"), "{message}");
+            assert_eq!(message.contains("blog_web"), sees, "{grant}: {message}");
+        }
     }
 
     #[test]
