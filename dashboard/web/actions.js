@@ -157,8 +157,12 @@ export function actionDialog() {
       "div",
       { class: "card-foot" },
       dialog && command(dialog.command),
-      h("button", { class: "button push", type: "button", key: "cancel", onclick: closeModal }, "Cancel"),
-      dialog?.button && h("button", runs, open.isRunning ? "Working…" : dialog.button),
+      h(
+        "div",
+        { class: "row push", key: "buttons" },
+        h("button", { class: "button", type: "button", key: "cancel", onclick: closeModal }, "Cancel"),
+        dialog?.button && h("button", runs, open.isRunning ? "Working…" : dialog.button),
+      ),
     ),
   );
   return h("dialog", props, form);

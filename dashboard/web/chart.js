@@ -9,6 +9,8 @@ import { choices, later } from "./ui.js";
 
 /** @type {number | null} The selected time. All charts of a page show it, so that users can compare them. */
 let selected = null;
+/** Steps that a chart shows even if they have no samples. */
+const STEPS_MIN = 12;
 
 /**
  * A row of small charts without axes.
@@ -24,7 +26,8 @@ export function sparklines(load) {
  * @param {{at: number, label: string}[]} marks Times to mark with a dashed line, such as `revision 14`.
  */
 export function charts(load, marks = []) {
-  const shown = marks.filter(({ at }) => load.value && at >= load.value.start);
+  const start = load.value ? trimmed(load.value).start : Number.POSITIVE_INFINITY;
+  const shown = marks.filter(({ at }) => at >= start);
   const labels = shown.map(({ label }) => label).join(", ");
   const legend = labels && `The dashed ${shown.length > 1 ? "lines mark" : "line marks"} ${labels}`;
   const title = h("div", { class: "row" }, h("h2", null, "Load"), h("span", { class: "faint small" }, legend));
@@ -43,11 +46,25 @@ export function charts(load, marks = []) {
  * @param {number[]} marks
  */
 function row(load, hasAxes, marks) {
-  const content = later(load, (all) => {
+  const content = later(load, (whole) => {
+    const all = trimmed(whole);
     const figures = all.charts.map((chart) => figure(all, chart, hasAxes, marks));
     return [h("div", { class: "charts" }, figures), all.note && h("p", { class: "card-foot small" }, all.note)];
   });
   return h("div", { class: `card ${hasAxes ? "with-axes" : "sparklines"}` }, content);
+}
+
+/**
+ * Drops the time before the first sample. Otherwise the lines of a new cluster would be dots at the right edge.
+ * @param {Charts} all
+ * @returns {Charts}
+ */
+function trimmed(all) {
+  const steps = all.charts[0]?.values ?? [];
+  const first = steps.findIndex((_, step) => all.charts.some(({ values }) => values[step] !== null));
+  const cut = Math.max(Math.min(first, steps.length - STEPS_MIN), 0);
+  const charts = all.charts.map((chart) => ({ ...chart, values: chart.values.slice(cut) }));
+  return { ...all, start: all.start + cut * all.step_ms, charts };
 }
 
 /**

@@ -332,7 +332,9 @@ fn of_finding(mirror: &Mirror, finding: &pb::Finding) -> Problem {
     let advice = sentence(&finding.advice);
     if let Some((name, words)) = service_of(finding) {
         let (title, cause) = words.split_once(": ").unwrap_or((words, ""));
-        let problem = Problem::new(finding.is_fault, format!("{name}: {title}"), text(sentence(cause)));
+        // A task's name already contains the name of its service.
+        let title = if title.starts_with(&format!("{name}.")) { title.to_owned() } else { format!("{name}: {title}") };
+        let problem = Problem::new(finding.is_fault, title, text(sentence(cause)));
         return see_why(Problem { advice, ..problem }, name);
     }
     let problem = Problem { advice, ..Problem::told(finding.is_fault, &finding.problem) };
@@ -348,8 +350,8 @@ fn of_finding(mirror: &Mirror, finding: &pb::Finding) -> Problem {
 
 /// Starts a message with a capital letter, unless its first word could be a name or a command.
 pub fn sentence(message: &str) -> String {
-    const STARTS: &str =
-        "a add cannot find if it manager no node nodes non-zero on remove see the this to upgrade volume waits";
+    const STARTS: &str = "a add cannot find if it manager no node nodes non-zero on remove see the this to unhealthy \
+                          upgrade volume waits";
     let first = message.split([' ', ':']).next().unwrap_or_default();
     let message = ellipsis(message, CAUSE_CHARS_MAX);
     if STARTS.split(' ').any(|word| word == first) { capital(&message) } else { message }
