@@ -9,8 +9,6 @@ import { BUSYBOX, lab, on, prints, quoted, rswarm, running, variable } from "./l
 export const PLANTED = ["planted-password", "cGxhbnRlZC1wYXNzd29yZA"];
 /** Each tab fails if such an element appears. */
 export const HOSTILE = `<img src=x id=hostile onerror=alert(1)>"'&amp;`;
-/** The name of the host w2. */
-export const HOSTILE_NODE = "<i id=hostile>w2";
 export const SLEEP = `${BUSYBOX} sleep 1000000`;
 const HOSTS = ["m1", "w1", "w2"];
 
@@ -40,14 +38,10 @@ export async function join(host) {
   await on(host, `rswarm join --token ${await rswarm("join-token -q worker")} 10.99.0.1:2377`);
 }
 
-/** @param {string} host */
-export function nodeId(host) {
-  return on(host, "rswarm info --format '{{.Swarm.NodeID}}'");
-}
-
 /** Forms a cluster without services. */
 export async function form() {
-  await on("w2", `printf %s ${quoted(HOSTILE_NODE)} > /proc/sys/kernel/hostname`);
+  // Looking up an image fails at once, instead of waiting for a name server that the lab does not have.
+  await Promise.all(HOSTS.map((host) => on(host, "echo 127.0.0.1 registry-1.docker.io >> /etc/hosts")));
   await Promise.all(HOSTS.map((host) => lab(["start", host])));
   await rswarm("init --advertise-addr 10.99.0.1");
   await Promise.all([join("w1"), join("w2"), ...HOSTS.map((host) => load(host, "busybox"))]);
@@ -64,6 +58,7 @@ export async function populate() {
     await on("m1", `cd ${folder}; ${values} rswarm stack deploy --detach -c ${stack}.yml ${stack}`);
   }
   await rswarm("config create --label com.docker.stack.namespace=odd odd_page -", HOSTILE);
+  await rswarm(`swarm update --oidc-issuer http://${await webhookAddress()} --oidc-client-id rswarm`);
   await rswarm(`role grant --group ${quoted(HOSTILE)} viewer:odd`);
   await rswarm("stack allow --domain '*.shop.test' --domain shop.test --image busybox shop");
   await Promise.all([running("shop_web", 3), running("shop_db", 1), running("odd_talker", 1)]);

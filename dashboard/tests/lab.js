@@ -1,4 +1,4 @@
-// Commands on the hosts of a lab. The variables are those that cluster-tests/tests/netns_dashboard.rs sets.
+// Commands on the hosts of a lab. The variables are those that cluster-tests/src/lab/browser.rs sets.
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";

@@ -52,6 +52,8 @@ export class Tab {
     this.page = page;
     this.dialog = page.locator("dialog[open]");
     page.on("console", (message) => {
+      // Chromium's hints for developers are hidden by default.
+      if (String(message.type()) === "verbose") return;
       if (!this.expected?.test(message.text())) this.faults.push(`console at ${page.url()}: ${message.text()}`);
     });
     page.on("pageerror", (error) => this.faults.push(`exception at ${page.url()}: ${error.stack}`));

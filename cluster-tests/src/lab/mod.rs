@@ -5,6 +5,7 @@
 //! name, so other processes can remove it later.
 
 pub mod backup;
+pub mod browser;
 mod cgroup;
 pub mod cluster;
 mod command;

@@ -6,11 +6,11 @@ services:
       - sh
       - -c
       - |
+        head -c 20000 /dev/zero | tr '\0' x; echo
         echo "$$HOSTILE"
         printf '\033[31mred\033[0m \033]0;title\007\033]8;;javascript:alert(1)\007link\033]8;;\007\033[2J\033[H end\n'
         printf 'bytes \377\376 \000 end\n'
         echo "ERROR the order 17 failed" >&2
-        head -c 20000 /dev/zero | tr '\0' x; echo
         exec sleep 1000000
     environment: { HOSTILE: "${HOSTILE}" }
     labels: { note: "${HOSTILE}" }

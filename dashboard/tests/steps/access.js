@@ -41,7 +41,7 @@ async function access(tab) {
   assert.doesNotMatch(await rswarm("user ls"), /ann/);
   await fromMenu("ci", "token-remove", "Remove…");
   await assert.rejects(whoami(), /token/);
-  await tab.go("/audit?caller=ops", /removed the token ci/);
+  await tab.go("/audit?caller=ops", "Removed the token ci");
 }
 
 /** @param {Tab} tab */

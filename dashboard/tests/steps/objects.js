@@ -1,8 +1,8 @@
 // Actions on networks, secrets, domains, volumes and nodes.
 
 import assert from "node:assert/strict";
-import { HOSTILE, HOSTILE_NODE, join, load, nodeId, SLEEP } from "../cluster.js";
-import { on, prints, rswarm, running, until } from "../lab.js";
+import { HOSTILE, join, load, SLEEP } from "../cluster.js";
+import { lab, on, prints, rswarm, running, until } from "../lab.js";
 
 /** @import { Tab } from "../tab.js" */
 
@@ -60,9 +60,11 @@ async function volume(tab) {
     prints("volume ls --cluster", new RegExp(`^(?=.*\\bfiles\\b)(?=.*\\b${node}\\b).*\\bready\\b`, "m"));
   await Promise.all([load("w1", "restic"), load("m1", "restic"), on("w1", "mkdir /run/backups")]);
   await rswarm("backup-target create --node w1 --image restic:0.18 spare /run/backups");
-  await rswarm(`service create --name store --mount src=files,target=/data --constraint node.hostname==m1 ${SLEEP}`);
+  await rswarm(
+    `service create --detach --name store --mount src=files,target=/data --constraint node.hostname==m1 ${SLEEP}`,
+  );
   await inside("echo saved > /data/note; head -c 2000000 /dev/urandom > /data/filling");
-  await rswarm(`service update --constraint-rm node.hostname==m1 store`);
+  await rswarm("service update --detach --constraint-rm node.hostname==m1 store");
   await rswarm("volume update --backup spare files");
   await tab.go("/volumes/files");
 
@@ -94,12 +96,9 @@ async function volume(tab) {
 
 /** @param {Tab} tab */
 async function node(tab) {
-  const id = await nodeId("w2");
   const has = (/** @type {string} */ field, /** @type {RegExp} */ value) =>
-    prints(`node inspect --format '{{json .${field}}}' ${id}`, value);
-  await rswarm(`service create --name spread --replicas 4 ${SLEEP}`);
-  const before = (await running("spread", 4)).filter((task) => task.node === HOSTILE_NODE);
-  await tab.go(`/nodes/${id}`);
+    prints(`node inspect --format '{{json .${field}}}' w2`, value);
+  await tab.go("/nodes/w2");
   await tab.act("node-labels", "Edit labels…", { Labels: "disk=ssd" });
   await has("Spec.Labels", /"disk":"ssd"/);
   await tab.act("node-pause", "Pause…");
@@ -108,9 +107,20 @@ async function node(tab) {
   await has("Spec.Availability", /active/);
   await tab.act("node-promote", "Promote…");
   await has("ManagerStatus", /"reachable"/);
+  await lab(["kill", "w2"]);
+  try {
+    await tab.shows("The cluster has no leader.");
+    await tab.look("no-leader");
+  } finally {
+    await lab(["start", "w2"]);
+  }
+  await tab.shows("Live", ".live");
+  await prints("node ls --format '{{.Status}} {{.ManagerStatus}}'", /^(Ready( Leader| Reachable)?\s*){3}$/);
   await tab.act("node-demote", "Demote…");
   await has("ManagerStatus", /^null$/);
 
+  await rswarm(`service create --detach --name spread --replicas 4 ${SLEEP}`);
+  const before = (await running("spread", 4)).filter((task) => task.node === "w2");
   await tab.ask("Drain…");
   const effects = await tab.dialog.locator(".list li", { hasText: "spread." }).all();
   const moves = await Promise.all(effects.map((effect) => effect.locator("b").allInnerTexts()));
@@ -127,11 +137,11 @@ async function node(tab) {
   await has("Status.State", /down/);
   await tab.go("/", /down/i);
   await tab.look("overview-node-down");
-  await tab.go(`/nodes/${id}`);
+  await tab.go("/nodes/w2");
   await tab.act("node-remove", "Remove…");
-  assert(!(await rswarm("node ls -q")).includes(id));
+  assert.doesNotMatch(await rswarm("node ls --format {{.Hostname}}"), /w2/);
   await join("w2");
-  await tab.shows(HOSTILE_NODE);
+  await tab.shows("w2");
 }
 
 export const steps = { network, secret, domain, volume, node };

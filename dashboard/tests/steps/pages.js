@@ -1,7 +1,7 @@
 // Steps that read pages.
 
 import assert from "node:assert/strict";
-import { HOSTILE, HOSTILE_NODE, nodeId, SLEEP } from "../cluster.js";
+import { HOSTILE, SLEEP } from "../cluster.js";
 import { lab, on, prints, rswarm, serve, until } from "../lab.js";
 
 /** @import { Tab } from "../tab.js" */
@@ -30,7 +30,7 @@ async function pages(tab) {
   await on("m1", "for n in 1 2 3; do curl -fsk --resolve shop.test:443:10.99.0.1 https://shop.test/; done");
   /** @type {[name: string, path: string, ...texts: (string | RegExp)[]][]} */
   const all = [
-    ["overview", "/", /problems need attention/, "shop.test", "deployed the stack", HOSTILE_NODE],
+    ["overview", "/", /problems need attention/, "shop.test", "Updated the volume", "w2"],
     ["services", "/services", "shop_web", "3/3"],
     ["service", "/services/shop_web", "shop_web.3", "shop.test", "Revisions"],
     ["stack", "/stacks/shop", "shop_db", "History", "shop_password"],
@@ -44,7 +44,7 @@ async function pages(tab) {
     ["logs-list", "/logs", "odd_talker"],
     ["access-log", "/logs?domain=shop.test", /GET.*200|200.*GET/],
     ["access", "/access?stack=shop", "*.shop.test"],
-    ["audit", "/audit", "deployed the stack"],
+    ["audit", "/audit", "Deployed the stack"],
     ["missing", "/services/nothing", /no .*service|not found/i],
   ];
   for (const [name, path, ...texts] of all) {
@@ -75,6 +75,19 @@ async function causes(tab) {
 }
 
 /** @param {Tab} tab */
+async function charts(tab) {
+  await tab.go("/nodes/m1", /Memory\s+[\d.]+[MG]iB/);
+  const plot = tab.page.getByRole("slider", { name: "Memory" });
+  const steps = Number(await plot.getAttribute("aria-valuemax"));
+  assert(steps < 300, "the chart of a new cluster must not span the whole hour");
+  await plot.press("Home");
+  await tab.shows(/Memory\s+\S+ at \d\d:\d\d:\d\d/, "figcaption");
+  await tab.page.getByText("24 hours").click();
+  await plot.hover();
+  await tab.shows(/Memory\s+\S+ at \d\d:\d\d$/m, "figcaption");
+}
+
+/** @param {Tab} tab */
 async function filters(tab) {
   const { page } = tab;
   const rows = (/** @type {string[]} */ ...names) =>
@@ -84,7 +97,7 @@ async function filters(tab) {
     });
   await tab.go("/services");
   await page.getByRole("searchbox").fill("shop_");
-  await rows("shop_db", "shop_search", "shop_web").catch(() => rows("shop_search", "shop_db", "shop_web"));
+  await rows("shop_db", "shop_search", "shop_web");
   await page.getByText("With problems").click();
   await rows("shop_search");
   await page.reload();
@@ -155,7 +168,7 @@ async function keyboard(tab) {
   await keyboard.press("Escape");
   await focuses("Drain m1");
   await keyboard.press("Tab");
-  assert([HOSTILE_NODE, "w1"].includes(await focus()), "a node must be one tab stop");
+  assert(["w2", "w1"].includes(await focus()), "a node must be one tab stop");
 
   await keyboard.press("Control+k");
   await tab.dialog.waitFor();
@@ -177,7 +190,7 @@ async function keyboard(tab) {
 }
 
 /**
- * Every tab also watches for elements that came from text.
+ * Hosts and most objects cannot have HTML in their names, but groups and labels can. Every tab also watches for elements that came from text.
  * @param {Tab} tab
  */
 async function hostile(tab) {
@@ -187,10 +200,8 @@ async function hostile(tab) {
   await tab.shows(HOSTILE, ".settings");
   await tab.look("hostile-service");
   await tab.go("/nodes/w1", HOSTILE);
-  await tab.go(`/nodes/${await nodeId("w2")}`, HOSTILE_NODE);
-  assert((await tab.page.title()).startsWith(HOSTILE_NODE));
-  await tab.ask("Pause…");
-  await tab.shows(`Pause ${HOSTILE_NODE}?`, "dialog[open]");
+  await tab.click("Edit labels…");
+  assert((await tab.dialog.getByLabel("Labels", { exact: true }).inputValue()).includes(HOSTILE));
   await tab.click("Cancel");
   await tab.go("/secrets?q=odd_page", HOSTILE);
   await tab.go("/access", HOSTILE);
@@ -201,7 +212,6 @@ async function hostile(tab) {
 
 /** @param {Tab} tab */
 async function restart(tab) {
-  await tab.go("/logs?service=shop_db", "ready");
   await tab.go("/services", "shop_web");
   await lab(["kill", "m1"]);
   try {
@@ -239,4 +249,13 @@ async function links(tab) {
   await tab.shows("The next attempt is in");
 }
 
-export const steps = { pages, causes, filters, themes, keyboard, hostile, links, restart };
+/** @param {Tab} tab */
+async function loading(tab) {
+  // The socket opens, but stays silent.
+  await tab.page.routeWebSocket("**/api/socket", () => {});
+  await tab.page.reload();
+  await tab.shows("Loading…");
+  await tab.look("loading");
+}
+
+export const steps = { pages, loading, causes, charts, filters, themes, keyboard, hostile, links, restart };

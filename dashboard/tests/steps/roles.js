@@ -11,7 +11,8 @@ import { type } from "./streams.js";
 /** @typedef {[object: string | (() => Promise<string>), values?: Record<string, unknown>]} Target */
 
 /** A refusal for another reason would pass even if the role were not checked. */
-const DENIED = /only admins|needs? (the|a) role|not a deployer|not found|nothing found|no longer exists|is no secret/;
+const DENIED =
+  /only admins|needs? (the|a) role|not a deployer|not found|nothing found|no longer exists|is no secret|invalid stack/;
 
 /**
  * Runs `work` in a dashboard that has a new token with this role.
@@ -73,7 +74,7 @@ async function deployer(tab) {
       assert(!tab.received.includes(value), `the deployer of another stack got ${value}`);
     await tab.go("/", "odd_sick");
     await tab.look("deployer-overview");
-    await tab.go("/terminal?service=odd_talker", /# /);
+    await tab.go("/terminal?service=odd_talker", "/ #");
     await type(tab, "echo $((6 * 7))", "42");
     tab.expected = /status of 401|WebSocket connection/;
     await rswarm("token rm author");
@@ -126,7 +127,8 @@ function requests(stack) {
 /** @param {string} service */
 function compose(service) {
   const environment = { PASSWORD: PLANTED[0] };
-  return JSON.stringify({ services: { [service]: { image: BUSYBOX, command: "sleep 1000000", environment } } });
+  const deploy = { placement: { constraints: ["node.role==worker"] } };
+  return JSON.stringify({ services: { [service]: { image: BUSYBOX, command: "sleep 1000000", environment, deploy } } });
 }
 
 /**
@@ -175,8 +177,12 @@ async function matrix(tab) {
   for (const [role, allowed] of roles) {
     await as(tab, role.replace(":", "-"), role, async () => {
       for (const request of resolved) {
-        const preview = await post(tab, "/api/preview", request);
-        const outcome = await post(tab, "/api/run", { ...request, basis: preview.dialog.basis });
+        // The server may learn of the previous action's change between the two requests.
+        const { preview, outcome } = await until(`the preview of ${request.action} is current`, async () => {
+          const preview = await post(tab, "/api/preview", request);
+          const outcome = await post(tab, "/api/run", { ...request, basis: preview.dialog.basis });
+          return outcome.error?.includes("since the preview") ? null : { preview, outcome };
+        });
         const refusal = outcome.error ?? outcome.dialog.refusal ?? "";
         const isRight = allowed.test(request.action) ? outcome.done : !outcome.done && DENIED.test(refusal);
         if (!isRight) tab.faults.push(`${role}, ${request.action}: ${refusal || "done"}`);

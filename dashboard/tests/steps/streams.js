@@ -51,7 +51,7 @@ async function logs(tab) {
 
   await tab.go("/logs?service=shop_web", /shop_web|web\.\d/);
   await tab.click("Terminal");
-  await tab.shows(/# /, ".screen");
+  await tab.shows("/ #", ".screen");
   await type(tab, "ls /run/secrets", "password");
   await tab.look("logs-terminal");
 }
@@ -62,7 +62,7 @@ async function terminal(tab) {
   await tab.go("/terminal");
   await tab.look("terminal-list");
   await tab.click("odd_talker.1");
-  await tab.shows(/# /, ".screen");
+  await tab.shows("/ #", ".screen");
   await type(tab, 'echo "$HOSTILE"', HOSTILE);
 
   await type(tab, "vi /tmp/note", /^~\s+~\s+~/m);

@@ -10,6 +10,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use measure::Measure;
 
+use crate::npm::Node;
 use crate::rights::Rights;
 use crate::{Result, docker, images, install, sh};
 
@@ -31,6 +32,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("dns", &["dnsmasq"]),
     ("edge", &["nginx", "haproxy", "traefik"]),
     ("wake", &[]),
+    ("dashboard", &[]),
     // rsync and restic need the same data as rswarm, so one program measures all three.
     ("volumes", &[]),
     ("scheduler", &[]),
@@ -87,7 +89,8 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         let ours = match *group {
             "scheduler" => scheduler(&mut report),
             "writes" => raft(&mut report).and_then(|()| measured(&mut report, group, "rswarm")),
-            "volumes" => measured_with(&mut report, &[&["volumes", "rswarm"][..], &options].concat()),
+            "volumes" => measured_with(&mut report, bench(&[&["volumes", "rswarm"][..], &options].concat())),
+            "dashboard" => dashboard(&mut report),
             _ => measured(&mut report, group, "rswarm"),
         };
         note_failure(&mut report, group, "rswarm", ours);
@@ -107,7 +110,7 @@ fn build() -> Result<()> {
         command.args(["--package", package]);
     }
     command.args(["--bin", "rswarm", "--bin", "bench", "--example", "writes", "--example", "place"]);
-    command.args(["--example", "copy"]);
+    command.args(["--bin", "lab", "--example", "copy"]);
     sh::run(&mut command)
 }
 
@@ -117,12 +120,23 @@ fn program(name: &str) -> PathBuf {
 
 /// Runs the benchmark program for one group and one system.
 fn measured(report: &mut Report, group: &str, who: &str) -> Result<()> {
-    measured_with(report, &[group, who])
+    measured_with(report, bench(&[group, who]))
 }
 
-fn measured_with(report: &mut Report, args: &[&str]) -> Result<()> {
+fn dashboard(report: &mut Report) -> Result<()> {
+    install::ensure(&[install::BROWSER])?;
+    let mut command = bench(&["dashboard", "rswarm"]);
+    Node::prepare()?.add_to(&mut command);
+    measured_with(report, command)
+}
+
+fn bench(args: &[&str]) -> Command {
     let mut command = sh::command(program("bench"), args);
     command.env("RSWARM_BIN", program("rswarm")).env("RSWARM_IMAGES", images::dir());
+    command
+}
+
+fn measured_with(report: &mut Report, mut command: Command) -> Result<()> {
     read_lines(&mut command, |line| {
         if let Some(measure) = Measure::parse(line) {
             report.measures.push(measure);

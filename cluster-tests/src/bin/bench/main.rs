@@ -47,7 +47,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, volumes or disk
+    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, dashboard, volumes or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -108,6 +108,9 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("dns", "dnsmasq") => dns::dnsmasq(),
         ("edge", _) => edge::run(who),
         ("wake", "rswarm") => wake::run(),
+        ("dashboard", "rswarm") => {
+            rswarm_cluster_tests::lab::browser::run("bench.js", &std::env::current_exe()?.with_file_name("lab"))
+        }
         ("volumes", "rswarm") => volumes::run(&arguments.volumes),
         ("disk", _) => disk::run(),
         _ => bail!("nothing is measured for row {row:?} of {who:?}"),
