@@ -7,8 +7,8 @@ use crate::{curl, has, shows, step};
 
 const NODES: [&str; 3] = ["m1", "m2", "m3"];
 const AUTOSCALE: &str = "--detach --autoscale min=0,idle=10s";
-/// The program listens only after a while, like most real ones. It catches the stop signal, and goes on.
-const SLOW_SERVER: &str = "sh -c 'trap : TERM; sleep 1; httpd -f -p 80 -h /www & while kill -0 $!; do sleep 0.2; done'";
+/// The program listens only after a while, like most real ones.
+const SLOW_SERVER: &str = "sh -c 'sleep 1; exec httpd -f -p 80 -h /www'";
 
 pub fn steps(cluster: &Cluster) {
     step(cluster, "sleep", requests_wake_a_service_and_none_fails);
@@ -28,11 +28,9 @@ fn all_requests_succeed(cluster: &Cluster, url: &str) {
 }
 
 fn requests_wake_a_service_and_none_fails(cluster: &Cluster) {
-    // All services fall asleep during the same wait. `dozing` stops slowly.
-    let quick = "--stop-grace-period 100ms";
-    for (name, options, flags) in
-        [("napping", "", quick), ("guarded", ",allow=192.0.2.0/24", quick), ("dozing", "", "--stop-grace-period 60s")]
-    {
+    // All services fall asleep during the same wait. httpd ignores SIGTERM, so `dozing` stops slowly.
+    let slow = "--stop-signal SIGTERM --stop-grace-period 60s";
+    for (name, options, flags) in [("napping", "", ""), ("guarded", ",allow=192.0.2.0/24", ""), ("dozing", "", slow)] {
         let domain = format!("--domain {name}.test:80,tls=off{options}");
         cluster.create(&format!("--name {name} {AUTOSCALE} {domain} {flags} {BUSYBOX} {SLOW_SERVER}"));
         cluster.await_running(name, 1);
