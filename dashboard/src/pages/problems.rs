@@ -387,6 +387,15 @@ mod tests {
     }
 
     #[test]
+    fn a_title_names_the_service_only_once() {
+        let title = |problem: &str| {
+            of_finding(&example::large(), &pb::Finding { problem: problem.into(), ..Default::default() }).title
+        };
+        assert_eq!(title("service web: web.1 failed on n2: unhealthy container"), "web.1 failed on n2");
+        assert_eq!(title("service web: the update is paused"), "web: the update is paused");
+    }
+
+    #[test]
     fn a_failing_health_check_a_full_disk_and_a_waiting_task_have_a_cause_and_a_link() {
         let problems = Example::default().at("/", |scene| all(scene, true));
         let seen: Vec<[&str; 2]> = problems.iter().map(|one| [one.title.as_str(), one.href.as_str()]).collect();

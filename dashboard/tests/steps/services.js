@@ -76,6 +76,9 @@ async function stack(tab) {
   await page.locator("#file-text").fill("services:\n  app:\n    imaeg: busybox\n");
   await tab.shows(/line 3.*imaeg/, ".plan");
   await tab.look("deploy-error");
+  const question = page.waitForEvent("dialog").then((dialog) => dialog.dismiss());
+  await Promise.all([question, tab.click("Networks")]);
+  await tab.shows("Deploy the stack");
   await page.locator("#file-text").fill(compose(1, "cache"));
   await tab.click("Variables…");
   await page.locator("#variables").fill("TITLE=First");
