@@ -31,7 +31,9 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Returns the sample of a running container.
 pub fn sample(state: &State, task: TaskId, service: ServiceId) -> Option<pb::TaskLoad> {
     let all: f32 = state.service(service)?.spec.labels.get(LOAD_LABEL)?.parse().ok()?;
-    let running = state.tasks_of_service(service).filter(|task| task.status.state == TaskState::Running).count();
+    // A node that has left never reports the end of its tasks.
+    let live = state.tasks_of_service(service).filter(|task| task.is_live());
+    let running = live.filter(|task| task.status.state == TaskState::Running).count();
     let cpus = Some(all / running.max(1) as f32);
     Some(pb::TaskLoad { task: task.to_pb(), service: service.to_pb(), cpus, ..pb::TaskLoad::default() })
 }
