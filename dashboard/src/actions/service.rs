@@ -184,7 +184,7 @@ mod tests {
     fn impossible_changes_are_refused_with_the_reason() {
         let mirror = Example::default().with_grants(&["viewer", "deployer:monitor"]).mirror;
         assert!(command(&mirror, "scale", "monitor_agent", json!({})).unwrap_err().contains("cannot be scaled"));
-        assert!(command(&mirror, "restart", "shop_web", json!({})).unwrap_err().contains("role deployer"));
+        assert!(command(&mirror, "restart", "shop_web", json!({})).unwrap_err().contains("deployers of its stack"));
         let refusal = describe_promotion(&mirror, mirror.service("monitor_agent").unwrap(), &mut Dialog::default());
         assert_eq!(refusal.unwrap_err().message(), "service monitor_agent has no canaries to promote");
     }
