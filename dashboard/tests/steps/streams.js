@@ -90,6 +90,9 @@ async function terminal(tab) {
   await type(tab, "exit 3", /./);
   await tab.shows("exited with code 3", ".terminal-end");
   await tab.click("Open a new shell");
+  // Until the next frame, keys still go to the button.
+  await tab.page.locator(".screen textarea:focus").waitFor();
+  await tab.shows("/ #", ".screen");
   await type(tab, "cat /tmp/note", "hello world");
   await prints("audit", /odd_talker/);
 }
