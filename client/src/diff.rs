@@ -47,7 +47,7 @@ pub fn of_service(before: Option<&ServiceSpec>, after: &ServiceSpec, networks: &
         let (before, after) = if gone.is_empty() && added.is_empty() { (old, new) } else { (gone, added) };
         all.push(Difference { field, before, after });
     }
-    // These settings follow from the image's name.
+    // The digest and the platforms follow from the image's name.
     if all.iter().any(|difference| difference.field == "Image") {
         all.retain(|difference| difference.field != "Image digest" && difference.field != "Platforms");
     }

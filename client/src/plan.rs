@@ -19,7 +19,7 @@ pub struct Entry {
     /// `service`, `network`, `secret`, `config` or `settings of volume`.
     pub kind: &'static str,
     pub name: String,
-    /// What becomes of a service's tasks: `Replaces 6 tasks, one at a time`. Empty for other objects, and if the
+    /// Effect on a service's tasks: `Replaces 6 tasks, one at a time`. Empty for other objects, and if the
     /// manager is too old to tell.
     pub effect: String,
     pub differences: Vec<Difference>,

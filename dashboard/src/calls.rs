@@ -37,7 +37,7 @@ impl<Q, A> Call<Q, A> {
     }
 }
 
-/// What is known about a call so far.
+/// The current state of a call.
 pub struct Answer<A> {
     /// The last answer, which stays while the call is repeated.
     pub value: Option<Arc<A>>,

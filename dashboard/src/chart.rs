@@ -27,7 +27,7 @@ pub struct Charts {
     start: u64,
     step_ms: u64,
     charts: Vec<Chart>,
-    /// Which samples are missing.
+    /// A note about missing samples.
     note: String,
 }
 

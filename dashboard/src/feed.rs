@@ -26,7 +26,7 @@ use crate::pages;
 use crate::scene::Scene;
 use crate::view::Blank;
 
-/// What actions, streams and terminals know about their user. Cheap to clone.
+/// The user's context for actions, streams and terminals. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
     /// Makes calls with the user's rights and in the user's name.
@@ -82,7 +82,7 @@ pub(crate) struct Feed {
 pub(crate) struct State {
     mirror: Option<Arc<Mirror>>,
     lost: Option<Lost>,
-    /// Why the caller may see nothing.
+    /// The reason why the caller is denied access.
     denied: Option<String>,
     /// The managers' time minus this machine's.
     clock_offset_ms: i64,

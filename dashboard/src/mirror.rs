@@ -45,9 +45,9 @@ pub struct NodeRow {
 
 #[derive(Clone, Debug, Default)]
 pub struct TaskRow {
-    /// Its `spec` has only the service's name and mode.
+    /// The task, whose `spec` has only the service's name and mode.
     pub task: Task,
-    /// As in `service ps`.
+    /// The task's name, as in `service ps`.
     pub name: String,
     /// 0 = unknown.
     pub revision: u64,

@@ -102,7 +102,7 @@ pub struct Fact {
     pub text: Text,
 }
 
-/// Why there is nothing to show.
+/// The reason why a page has nothing to show.
 #[derive(Clone, Debug, Serialize)]
 pub struct Blank {
     pub icon: Icon,

@@ -30,7 +30,7 @@ pub(crate) enum Door {
     Domain,
 }
 
-/// What a connection says about its client.
+/// The client's identity, as its connection reports it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Origin {
     /// Value for [`AUTHOR_KEY`].

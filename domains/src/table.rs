@@ -25,7 +25,7 @@ pub struct Edge {
     pub routing: Routing,
     /// The table for the edges of managers.
     pub table: Arc<EdgeTable>,
-    /// The same without the dashboard and its key.
+    /// The table without the dashboard and its key.
     of_workers: Arc<EdgeTable>,
 }
 

@@ -21,7 +21,7 @@ pub struct ServiceCounts {
     pub errors: u64,
     /// All answers, by the time until their headers.
     pub buckets: [u64; BUCKETS],
-    /// By the id of the task. Tasks without requests are left out.
+    /// The counts of each task, by its id. Tasks without requests are left out.
     pub tasks: BTreeMap<String, TaskCounts>,
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::cgroup::{Folders, TICKS_PER_S, field, number, text};
 
-/// What a container or the host uses. `None`: the kernel does not count it here.
+/// The resource usage of a container or the host. `None`: the kernel does not count that value here.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Consumption {
     /// Processor time since the start.

@@ -1,4 +1,4 @@
-//! What deployers may do, through `apply`. The rules for single settings have their tests in `types`.
+//! The rules for deployers, tested through `apply`. The rules for single settings have their tests in `types`.
 
 mod common;
 

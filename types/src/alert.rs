@@ -91,10 +91,10 @@ pub struct Alerts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alert {
     pub code: String,
-    /// What has the problem, for example `service web`; empty = the nodes.
+    /// The affected object, for example `service web`; empty = the nodes.
     pub object: String,
     pub nodes: Vec<String>,
-    /// Otherwise, the problem is a warning.
+    /// Whether the problem is a fault and not a warning.
     pub is_fault: bool,
     pub problem: String,
     pub advice: String,

@@ -45,7 +45,7 @@ pub struct Command {
     /// Hash of the client's request. It distinguishes a retry from a different request with the same id. `None` = the
     /// hash of `body` is used.
     pub asked: Option<[u8; 32]>,
-    /// On whose behalf the command runs. `None` for the managers' own commands and below
+    /// The caller on whose behalf the command runs. `None` for the managers' own commands and below
     /// [`crate::level::ACCESS_LEVEL`]. Only commands with an author appear in the audit log.
     pub author: Option<Arc<Author>>,
     pub body: Body,

@@ -87,7 +87,7 @@ pub async fn run(cli: Cli) -> Result<()> {
         return dial_stdio(&Host::of(Some(DEFAULT_CONTEXT), cli.to.host.as_deref(), &cli.to.proofs())?).await;
     }
     let command = match cli.command {
-        // These commands can name their own host.
+        // `sign-in` and `sign-out` can name their own host.
         Command::SignIn(args) => return sign_in::sign_in(&cli.to, args).await,
         Command::SignOut(args) => return sign_in::sign_out(&cli.to, &args).await,
         command => command,

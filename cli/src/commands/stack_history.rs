@@ -110,7 +110,7 @@ impl Watch {
             note("note: this deploy changes no service, so there is nothing to roll back\n");
             return edge::converge(client, awaited, specs, nodes, flags).await;
         };
-        // This shows the progress. Only the leader's verdict counts.
+        // `converge_tasks` shows the progress, but only the leader's verdict counts.
         let problem = match converge_tasks(client, awaited, nodes, flags).await {
             Ok(false) => return Ok(()),
             Ok(true) => None,

@@ -21,7 +21,7 @@ struct Received {
     messages: Vec<Value>,
 }
 
-/// Its threads end when it is dropped.
+/// A webhook that records its messages. Dropping it ends its threads.
 struct Receiver(Arc<Mutex<Received>>);
 
 impl Receiver {

@@ -1,4 +1,4 @@
-//! What an action's dialog shows, and the values that the user has entered there. `web/actions.js` draws it.
+//! An action's dialog, with the values that the user has entered. `web/actions.js` draws it.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -25,7 +25,7 @@ pub struct Dialog {
     pub changes: Vec<Change>,
     pub notes: Vec<String>,
     pub warnings: Vec<String>,
-    /// For a page that draws the preview itself.
+    /// Data for a page that draws the preview itself.
     pub details: Value,
     /// Identifies the state that the preview describes. The action does not run if the user has confirmed another one.
     pub basis: String,
@@ -37,7 +37,7 @@ pub struct Dialog {
     values: Map<String, Value>,
 }
 
-/// What happens to one object. `from` and `to` name nodes.
+/// The action's effect on one object. `from` and `to` name nodes.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Effect {
     pub icon: Icon,

@@ -22,7 +22,7 @@ struct Planned {
     name: String,
     action: Action,
     done: Done,
-    /// What the user must still do after reading the notes.
+    /// The step that the user must still take after reading the notes.
     hint: Option<String>,
 }
 

@@ -54,7 +54,7 @@ struct Lists {
     holders: Rows<Holder>,
     sessions: Rows<Session>,
     stacks: Vec<String>,
-    /// Of the stack that the parameter `stack` selects.
+    /// The allowances of the stack that the parameter `stack` selects.
     allowances: Option<Allowances>,
 }
 

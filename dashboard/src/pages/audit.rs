@@ -101,7 +101,7 @@ struct Question {
     request: pb::AuditRequest,
     /// `terminals` and `refused` select entries.
     kind: String,
-    /// In lower case.
+    /// The search words, in lower case.
     words: Vec<String>,
 }
 

@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 5;
 #[derive(Debug, Serialize)]
 pub struct View {
     facts: Vec<Fact>,
-    /// What keeps nodes from serving.
+    /// Problems that keep nodes from serving domains.
     problems: Vec<String>,
     domains: Rows<Row>,
     /// The requests to the domain whose name is the search, or to all domains. Absent if there is no domain.
@@ -36,7 +36,7 @@ pub struct Row {
     service: Text,
     state: Badge,
     certificate: Text,
-    /// What the domain waits for, its last error, and labels without effect.
+    /// The domain's reason for waiting, its last error, and labels without effect.
     notes: Vec<Text>,
     /// Empty if the route has no host name.
     host: String,

@@ -1,4 +1,4 @@
-//! What the menu and the top bar of every page show.
+//! The contents of the menu and the top bar of every page.
 
 use rswarm_types::access::{AccessRole, Rights};
 use serde::Serialize;

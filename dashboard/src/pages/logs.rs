@@ -45,7 +45,7 @@ struct Choice {
     note: String,
 }
 
-/// What `logCard` in `web/log.js` shows.
+/// The log that `logCard` in `web/log.js` shows.
 #[derive(Debug, Serialize)]
 pub struct Source {
     /// The tab keeps its lines while this name stays, also if a stack gets another service.
@@ -72,7 +72,7 @@ struct Group {
     series: &'static str,
 }
 
-/// Where a line comes from.
+/// The origin of a log line.
 #[derive(Debug, Serialize)]
 pub struct Origin {
     pub name: String,

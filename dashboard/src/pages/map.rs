@@ -41,7 +41,7 @@ pub struct Map {
 
 #[derive(Debug, Serialize)]
 struct Stack {
-    /// Its name. Empty for the services outside stacks.
+    /// The stack's name. Empty for the services outside stacks.
     id: String,
     series: &'static str,
     tasks: Vec<Chip>,
@@ -50,7 +50,7 @@ struct Stack {
 #[derive(Debug, Serialize)]
 struct Chip {
     id: String,
-    /// Without the stack's name.
+    /// The service's name without the stack's prefix.
     label: String,
     name: String,
     href: String,
@@ -76,7 +76,7 @@ struct Comb {
     cells: String,
 }
 
-/// What the map and the table of nodes show about each node.
+/// A node's summary, for the map and the table of nodes.
 #[derive(Debug, Serialize)]
 pub struct Head {
     name: String,

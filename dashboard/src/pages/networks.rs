@@ -73,7 +73,7 @@ struct Member {
     addresses: String,
 }
 
-/// What `doctor` has found. The summary is empty if it has not run yet.
+/// The findings of `doctor` about the fast path. The summary is empty if `doctor` has not run yet.
 #[derive(Debug, Serialize)]
 struct FastPath {
     summary: String,

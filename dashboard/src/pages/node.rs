@@ -38,7 +38,7 @@ struct Resource {
 
 #[derive(Debug, Serialize)]
 struct Label {
-    /// Its name in constraints, such as `node.labels.zone`.
+    /// The label's name in constraints, such as `node.labels.zone`.
     id: String,
     value: String,
 }
@@ -50,7 +50,7 @@ struct Row {
     href: String,
     shape: Shape,
     state: Text,
-    /// Why it fails or waits.
+    /// Why the task fails or waits.
     note: Text,
     /// Empty for a task of an earlier version, whose image the mirror lacks.
     image: String,

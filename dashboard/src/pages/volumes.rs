@@ -30,7 +30,7 @@ pub(super) struct Listed {
 
 /// Both lists, combined.
 pub(super) struct Known {
-    /// In the order of the names. A name that is not managed has an entry for each node.
+    /// The volumes, ordered by name. A volume that is not managed has an entry for each node.
     pub volumes: Later<Vec<ClusterVolume>>,
     pub warnings: Vec<String>,
     /// Whether the nodes have not answered yet.

@@ -13,7 +13,7 @@ use crate::styled::{self, Span};
 use crate::view::Tone;
 
 pub const NS_PER_MS: u64 = 1_000_000;
-/// What an entry costs in addition to its text.
+/// Bytes that an entry costs in addition to its text.
 pub const ENTRY_COST: usize = 64;
 /// Number of words at the start of a line that can be its level.
 const LEVEL_WORDS: usize = 16;

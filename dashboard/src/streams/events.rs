@@ -19,7 +19,7 @@ const ERROR_CHARS_MAX: usize = 400;
 
 #[derive(Debug, Serialize)]
 pub struct Event {
-    /// The same after a reconnect, so that the tab shows the event once.
+    /// The id stays the same after a reconnect, so that the tab shows the event once.
     pub id: String,
     pub at: u64,
     shape: &'static str,

@@ -42,7 +42,7 @@ struct Request {
     after: Vec<String>,
 }
 
-/// What the readers and the stream share.
+/// State that the readers and the stream share.
 struct Shared {
     context: Context,
     subject: Subject,
@@ -55,7 +55,7 @@ struct Shared {
 struct Following {
     shared: Arc<Shared>,
     readers: JoinSet<Result<(), Status>>,
-    /// Until the calls are open.
+    /// The position at which reading starts. `None` once the calls are open.
     resume: Option<Resume>,
 }
 

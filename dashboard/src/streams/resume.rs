@@ -29,7 +29,7 @@ pub struct Resume {
     reading: BTreeMap<Output, Reading>,
 }
 
-/// What the current call has returned of one output.
+/// The current call's progress in one output.
 #[derive(Clone, Copy, Default)]
 struct Reading {
     position: Position,

@@ -26,7 +26,7 @@ const NO_SHELL: &str = "the image has no shell: neither bash nor sh can be start
 const BROKEN: &str = "the connection to the container broke";
 /// Output between two looks at the clock. Two bytes can erase the whole screen.
 const PIECE_BYTES: usize = 64;
-/// What a waiting message costs in addition to its input.
+/// Bytes that a waiting message costs in addition to its input.
 const MESSAGE_COST: usize = 256;
 
 /// The browser's first message.

@@ -84,7 +84,7 @@ impl Screen {
         for piece in text.split_inclusive(['n', 'c']) {
             for function in self.parser.feed(piece) {
                 let function = match function {
-                    // Otherwise, eight bytes could print 65,535 characters.
+                    // Without this limit, eight bytes could print 65,535 characters.
                     Function::Rep(count) => Function::Rep(count.min(columns as u16)),
                     Function::Ris | Function::Ed(EdScope::SavedLines) => {
                         self.scrolled = Scrolled { clears: true, ..Scrolled::default() };

@@ -67,7 +67,7 @@ impl Upstreams {
     /// The services stay for the next call.
     pub async fn wakes(&self) -> Vec<ServiceId> {
         let mut changes = self.wakes.subscribe();
-        // This cannot fail, because `self` has a sender.
+        // The wait cannot fail, because `self` has a sender.
         let _ = changes.wait_for(|services| !services.is_empty()).await;
         self.wakes.send_replace(BTreeSet::new()).into_iter().collect()
     }

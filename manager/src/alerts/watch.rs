@@ -47,7 +47,7 @@ pub struct Watch {
 struct Seen {
     alert: Alert,
     first: TimestampMs,
-    /// The first of the latest looks that did not find the problem.
+    /// The time since which no look has found the problem.
     gone: Option<TimestampMs>,
 }
 

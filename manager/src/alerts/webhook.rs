@@ -74,7 +74,7 @@ impl Webhook {
                 NotifyFormat::Auto => NotifyFormat::Json,
                 given => given,
             };
-        // Otherwise, Discord also reports success for a message that it could not save.
+        // Without `wait`, Discord also reports success for a message that it could not save.
         if format == NotifyFormat::Discord && !url.query_pairs().any(|(key, _)| key == "wait") {
             url.query_pairs_mut().append_pair("wait", "true");
         }

@@ -43,7 +43,7 @@ pub(super) struct Choice {
     pub details: Vec<String>,
 }
 
-/// What this leader has seen of one service.
+/// This leader's observations of one service.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     since: TimestampMs,

@@ -30,7 +30,7 @@ const SAMPLING_MS: u64 = 1_000;
 /// Time for which the processor use of a running task does not count, because programs use more while they start.
 const WARM_UP: Duration = Duration::from_secs(30);
 
-/// What this leader has seen of each service.
+/// This leader's observations of all services.
 #[derive(Default)]
 pub(crate) struct Memory {
     services: BTreeMap<ServiceId, History>,

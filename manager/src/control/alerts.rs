@@ -27,7 +27,7 @@ const LOOK_PERIOD: Duration = Duration::from_secs(5);
 /// Minimum delay of the alert about a missing leader. Each manager sends its own, so an election must not cause one.
 const NO_LEADER_DELAY: Duration = Duration::from_secs(30);
 
-/// What a manager remembers about the alerts of one record.
+/// A manager's in-memory state for the alerts of one record.
 #[derive(Default)]
 struct Notifier {
     watch: Watch,

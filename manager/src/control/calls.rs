@@ -46,7 +46,7 @@ impl Who {
     }
 }
 
-/// What one call needs.
+/// The rights that one call needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Need {
     pub call: &'static str,
@@ -147,7 +147,7 @@ pub(super) fn of_call(name: &str) -> Option<Need> {
     CALLS.iter().find(|need| need.call.bytes().map(|byte| byte.to_ascii_lowercase()).eq(letters())).copied()
 }
 
-/// What an order for a container or a builder needs.
+/// The rights that an order for a container or a builder needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OrderNeed {
     pub action: &'static str,

@@ -14,7 +14,7 @@ const REQUEST_KEY: &str = "rswarm-request";
 /// Maximum length of a name that a node gives for its user, in characters.
 const NAME_CHARS_MAX: usize = 128;
 
-/// What a call says about its caller.
+/// The identity that a call claims for its caller.
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
     pub peer: Peer,

@@ -106,7 +106,7 @@ impl Permit {
         for spec in change.payloads.iter().map(|payload| &payload.spec) {
             self.check_new(&spec.kind.to_string(), &spec.name, &spec.labels)?;
         }
-        // This is stricter than `apply`: an allowed volume may be shared, and its settings decide about its backups.
+        // This check is stricter than `apply`: an allowed volume may be shared, and its settings control its backups.
         match change.volumes.iter().find(|policy| !has_prefix(&policy.name, stack)) {
             Some(policy) => Err(refuse(Refusal::Denied(format!(
                 "volume {} does not start with {stack}_, so only admins can change its settings",

@@ -35,7 +35,7 @@ impl ControlService {
         let votes = snapshot.membership.voters.keys().any(|m| m.0 == member);
         let mut shown = node.to_pb();
         if let Some(description) = shown.description.as_mut().filter(|_| !permit.sees(None)) {
-            // These name the images, ports and routes of all stacks.
+            // These fields name the images, ports and routes of all stacks.
             description.images.clear();
             description.port_problems.clear();
             description.edge.iter_mut().for_each(|edge| edge.errors.clear());

@@ -114,7 +114,7 @@ impl ControlService {
         let state = self.read().await?.state;
         let (name, call) = (request.into_inner().name, self.call(&permit));
         if !permit.sees_volume(&state, &name) {
-            // This is also the answer for a name that nothing uses.
+            // A name that nothing uses gets the same answer.
             return Ok(views::one(&State::empty(), &name, call));
         }
         Ok(shown(&permit, &state, views::one(&state, &name, call)))

@@ -104,7 +104,7 @@ pub struct Finding {
     /// Identifies the kind of problem for programs. Codes never change their meaning.
     pub code: &'static str,
     pub check: Check,
-    /// What has the problem, for example `service web`; empty = the nodes. Alerts recognise a problem by this text and
+    /// The affected object, for example `service web`; empty = the nodes. Alerts recognise a problem by this text and
     /// the code, so it must not change while the problem lasts.
     pub object: String,
     /// Whether something does not work. Otherwise, the finding is a warning.

@@ -30,7 +30,7 @@ pub(super) struct Trial {
     pub now: TimestampMs,
     /// Services whose tasks complete by themselves. All other tasks run until they are stopped.
     pub completing: BTreeSet<ServiceId>,
-    /// Whether the limit of its work has ended the trial.
+    /// Whether the trial ended because it reached its work limit.
     pub is_cut_short: bool,
     dirty: Changed,
     /// Number of new tasks and groups so far.

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// Allowed difference between the clocks of the provider and the manager, in seconds.
 const CLOCK_SKEW_S: f64 = 60.0;
 
-/// What a token must say.
+/// The claims that an ID token must have.
 pub struct Expected<'a> {
     pub issuer: &'a str,
     pub client_id: &'a str,

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) use password::{hash_password, is_password};
 use throttle::Throttle;
 
-/// What one manager remembers between sign-ins. None of it is replicated.
+/// The state that one manager keeps between sign-ins. It is not replicated.
 #[derive(Default)]
 pub struct SignIns {
     pub discovery: oidc::Discovery,

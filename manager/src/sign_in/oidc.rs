@@ -41,7 +41,7 @@ pub struct Provider {
     endpoints: Endpoints,
 }
 
-/// What rswarm needs of the provider's description (OpenID Connect Discovery 1.0, section 3).
+/// The parts of the provider's description that rswarm needs (OpenID Connect Discovery 1.0, section 3).
 #[derive(Debug)]
 struct Endpoints {
     issuer: String,

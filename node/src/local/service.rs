@@ -83,7 +83,7 @@ macro_rules! forward {
 }
 
 forward! {
-    // For admins. These calls continue if the client disconnects, so that nothing stays incomplete. The journal gets
+    // Calls for admins. They continue if the client disconnects, so that nothing stays incomplete. The journal gets
     // each call, with the fields in brackets.
     to_the_end {
         init(pb::InitRequest) -> pb::InitReply = init [];
@@ -127,7 +127,7 @@ forward! {
         save_images(pb::SaveImagesRequest) -> ArchiveStream = save [];
         build(Streaming<pb::BuildInput>) -> BuildStream = start_build [];
     }
-    // For admins. The journal gets only refusals.
+    // Calls for admins. The journal gets only refusals.
     reads {
         wait_container(pb::WaitContainerRequest) -> pb::ContainerEnd = wait_for_one;
         container_changes(pb::Ref) -> pb::PathChanges = changes_of_one;

@@ -35,7 +35,7 @@ impl Draft {
     pub(super) fn rejected_versions(&self, service: &Service) -> Vec<u64> {
         let mut versions = service.update.as_ref().map(|status| status.rejected.clone()).unwrap_or_default();
         versions.extend(service.canary().map(|_| service.spec_version));
-        // This also drops the version of an earlier change in the same entry, which the new version shares.
+        // The filter also drops the version of an earlier change in the same entry, which the new version shares.
         versions.retain(|version| {
             *version != self.index && self.state.tasks_of_service(service.id).any(|task| task.spec_version == *version)
         });

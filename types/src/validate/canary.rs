@@ -41,7 +41,7 @@ pub(super) fn canary(found: &mut Found, spec: &ServiceSpec) {
         found.check(is_name, FIELD, || {
             format!("the {key}'s name must have 1-{CANARY_MATCH_LENGTH_MAX} letters, digits, \"-\", \"_\" or \".\"")
         });
-        // These are the characters of a cookie's value in RFC 6265, section 4.1.1.
+        // RFC 6265, section 4.1.1, allows these characters in a cookie's value.
         let is_value = consists_of(value, |byte| byte.is_ascii_graphic() && !b"\",;\\".contains(&byte));
         found.check(is_value, FIELD, || {
             format!(

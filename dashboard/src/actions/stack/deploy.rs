@@ -23,7 +23,7 @@ use crate::pages::service::network_names;
 use crate::pages::stack::Planned;
 use crate::view::{count, href};
 
-/// What the page draws beside and into the file.
+/// The details that the page draws beside the file and inside it.
 #[derive(Default, Serialize)]
 struct Details {
     remarks: Vec<Remark>,

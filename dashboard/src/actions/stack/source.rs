@@ -121,7 +121,7 @@ pub fn marks(file: &str, text: &str, stack: &str, entries: &[Entry]) -> Vec<Mark
 
 struct Line<'a> {
     number: usize,
-    /// Without the indentation and the dash of a list.
+    /// The line's text, without the indentation and the dash of a list.
     text: &'a str,
     /// The keys of the blocks around the line, and its own.
     keys: Vec<&'a str>,

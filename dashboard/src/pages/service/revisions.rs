@@ -22,7 +22,7 @@ pub struct Revision {
     pub author: String,
     /// Absent if the revision before it is no longer kept.
     pub at: Option<u64>,
-    /// Whether all tasks had reached it.
+    /// Whether all tasks had reached this revision.
     was_up: bool,
     changes: Vec<Change>,
 }

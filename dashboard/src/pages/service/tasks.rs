@@ -21,7 +21,7 @@ pub struct Row {
     state: String,
     /// When the task reached its state.
     at: u64,
-    /// Its error, or why it was stopped.
+    /// The task's error, or the reason why it was stopped.
     note: String,
     node: Option<Link>,
     /// 0 = unknown.
