@@ -39,11 +39,11 @@ impl<Q, A> Call<Q, A> {
 
 /// The current state of a call.
 pub struct Answer<A> {
-    /// The last answer, which stays while the call is repeated.
+    /// Pages keep showing this answer while the server repeats the call.
     pub value: Option<Arc<A>>,
-    /// When `value` arrived.
+    /// Time at which `value` arrived.
     pub at: TimestampMs,
-    /// Why the last attempt failed.
+    /// Error of the last attempt, if it failed.
     pub error: Option<String>,
     pub is_running: bool,
 }

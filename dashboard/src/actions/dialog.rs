@@ -30,7 +30,7 @@ pub struct Dialog {
     /// Identifies the state that the preview describes. The action does not run if the user has confirmed another one.
     pub basis: String,
     pub(super) refusal: Option<String>,
-    /// Whether the refusal only asks for a value.
+    /// The action is refused only because the user has not filled in a field yet.
     is_incomplete: bool,
     fields: Vec<Field>,
     #[serde(skip)]

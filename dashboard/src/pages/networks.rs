@@ -59,7 +59,7 @@ struct Members {
     name: String,
     gateways: String,
     rows: Rows<Member>,
-    /// Why standalone containers may be missing.
+    /// Error of the call that lists standalone containers. `rows` may then lack them.
     error: Option<String>,
 }
 

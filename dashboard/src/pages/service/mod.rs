@@ -124,7 +124,7 @@ fn rollback(service: &Service) -> Option<u64> {
     match service.update.as_ref().map(|update| update.state) {
         // The managers know the revision before the canaries.
         _ if service.canary().is_some() => Some(0),
-        // The last change may be a scaling, and undoing that would not stop the update.
+        // A plain rollback might only undo a later `service scale`, so the page names the revision before the update.
         Some(UpdateState::Updating | UpdateState::Paused) if service.revision > 1 => Some(service.revision - 1),
         _ => service.previous.as_ref().map(|_| 0),
     }
