@@ -161,6 +161,31 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
+    /// Performs the TLS handshake with another node, of any role. The caller must limit the time.
+    ///
+    /// # Errors
+    /// Returns an error if the other side does not have a certificate of this cluster for `node`.
+    pub async fn connect_to_node(
+        &self,
+        tcp: TcpStream,
+        node: rswarm_types::NodeId,
+    ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+        let name = ServerName::try_from(node.to_string()).map_err(io::Error::other)?;
+        let config = self.client_config().map_err(io::Error::other)?;
+        TlsConnector::from(config).connect(name, tcp).await
+    }
+
+    /// Answers [`Credentials::connect_to_node`], and also returns the other node's id. The caller must limit the time.
+    ///
+    /// # Errors
+    /// Returns an error if the other side has no certificate of this cluster.
+    pub async fn accept_node(&self, tcp: TcpStream) -> io::Result<(TlsStream<TcpStream>, rswarm_types::NodeId)> {
+        let config = self.server_config().map_err(io::Error::other)?;
+        let tls = TlsAcceptor::from(config).accept(tcp).await?;
+        let node = node_of(&tls).ok_or(io::ErrorKind::PermissionDenied)?;
+        Ok((tls, node))
+    }
+
     fn client_config(&self) -> Result<Arc<ClientConfig>, CredentialsError> {
         let loaded = self.current.load();
         let mut config = ClientConfig::builder_with_provider(provider())

@@ -269,7 +269,12 @@ impl Neighbours for OneNode {
             return stream::iter([Err(NeighbourError::Nobody)]).boxed();
         }
         let digest = wanted.digest.map(|digest| digest.to_string()).unwrap_or_default();
-        let order = What::ReadBaseImage(pb::ReadBlobOrder { image: self.image.clone(), digest, offset: wanted.offset });
+        let order = What::ReadBaseImage(pb::ReadBlobOrder {
+            image: self.image.clone(),
+            digest,
+            offset: wanted.offset,
+            receiver: None,
+        });
         let from = self.node.id.clone();
         let pieces = stream::once(self.cluster.ask(&self.node, order, stream::empty().boxed())).map_ok(|answers| {
             stream::try_unfold(answers, |mut answers: Answers| async move {

@@ -98,6 +98,34 @@ fn inspecting_a_name_copies_the_newest_image(cluster: &Cluster) {
     assert!(told.contains("No such image"), "{told}");
 }
 
+/// Runs a new image with a large layer on all workers, and returns how many times the manager has sent the layer.
+fn copies_through_the_manager(cluster: &Cluster, name: &str) -> u64 {
+    const LAYER_BYTES: u64 = 8 << 20;
+    let (w1, image) = (cluster.host("w1"), format!("10.99.0.100:5000/{name}:1"));
+    sh(w1, &format!("mkdir {name}; cd {name}; head -c {LAYER_BYTES} /dev/urandom > large"));
+    sh(w1, &format!("printf 'FROM busybox:1.35\\nCOPY large /' > {name}/Dockerfile"));
+    must(w1, &format!("build --quiet --tag {image} {WORK}/{name}"));
+    let sent = || -> u64 {
+        let line = sh(cluster.manager(), "grep ' eth0:' /proc/net/dev");
+        line.split_once(':').unwrap().1.split_whitespace().nth(8).unwrap().parse().unwrap()
+    };
+    let before = sent();
+    let everywhere = "--mode global --constraint node.role==worker --stop-grace-period 1s";
+    cluster.run(&format!("service create --detach --name {name} {everywhere} {image} tail -f /dev/null"));
+    cluster.await_running(name, 3);
+    cluster.run(&format!("service rm {name}"));
+    (sent() - before) / LAYER_BYTES
+}
+
+fn a_layer_passes_through_the_manager_only_to_nodes_behind_a_firewall(cluster: &Cluster) {
+    assert_eq!(copies_through_the_manager(cluster, "direct"), 0);
+    sh(cluster.host("w2"), "nft add table inet block");
+    sh(cluster.host("w2"), "nft 'add chain inet block in { type filter hook input priority -10 ; }'");
+    sh(cluster.host("w2"), "nft add rule inet block in tcp dport 7946 drop");
+    assert_eq!(copies_through_the_manager(cluster, "forwarded"), 1);
+    sh(cluster.host("w2"), "nft delete table inet block");
+}
+
 /// Returns the id of an image that a service without tasks needs, and that w1 has not listed among its many images.
 fn an_old_image_among_many_gets_a_second_copy(cluster: &Cluster) -> String {
     let w1 = cluster.host("w1");
@@ -139,6 +167,7 @@ fn an_image_loaded_on_one_host_is_enough_for_a_service_on_all() {
 
     a_name_means_the_newest_image_everywhere(&cluster);
     inspecting_a_name_copies_the_newest_image(&cluster);
+    a_layer_passes_through_the_manager_only_to_nodes_behind_a_firewall(&cluster);
     let old = an_old_image_among_many_gets_a_second_copy(&cluster);
 
     // `image prune` keeps the images of services, even on nodes that run none of their tasks.

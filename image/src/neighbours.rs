@@ -197,6 +197,11 @@ impl Drop for Offer<'_> {
 }
 
 impl ImageStore {
+    /// Returns whether this node is downloading an image with this part.
+    pub fn is_downloading(&self, image: &str, part: Digest) -> bool {
+        self.inner.offers.has(image, part)
+    }
+
     /// Opens a part of an image at `offset` for another node, or the manifest if `part` is `None`. Only complete parts that belong
     /// to the image are opened. This call blocks.
     ///

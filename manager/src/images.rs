@@ -1,4 +1,5 @@
-//! Transfers images from one node to another through this manager, and decides which node may have which image.
+//! Arranges the transfers of images between nodes, and decides which node may have which image. The data passes through
+//! this manager only if the sender cannot connect to the receiver.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ pub async fn fetch(
     asker: NodeId,
     request: pb::FetchBlobRequest,
 ) -> Result<PartStream, Status> {
-    let pb::FetchBlobRequest { image, digest, offset, except, is_local } = request;
+    let pb::FetchBlobRequest { image, digest, offset, except, is_local, ticket } = request;
     // The worker may have learned about its task before this manager did.
     let state = core.consensus.read().await.map_err(Status::from)?.state;
     let names_it = |task: &&Arc<Task>| {
@@ -101,12 +102,26 @@ pub async fn fetch(
         let holdings = Holdings::survey(core, peers, &state, &wanted).await;
         known.extend(holdings.with(manifest, is_local).into_iter().filter(|node| may_give(node)).map(|node| node.id));
     }
+    let address = state.node(asker).and_then(|node| node.description.data_path_address.or(node.status.address));
+    // No digest proves a manifest that is requested by name, so it always passes through this manager.
+    let address = address.filter(|_| !ticket.is_empty() && !digest.is_empty() && state.level() >= level::DIRECT_LEVEL);
+    let direct = address.map(|address| pb::BlobReceiver { node: asker.to_pb(), address: address.to_string(), ticket });
     drop(state);
     let except: Vec<NodeId> = Wire::from_pb(except).map_err(status::from_wire)?;
     let tried = except.into_iter().chain([asker]).collect();
     let (parts, receiver) = mpsc::channel(QUEUE_LENGTH);
-    let errand =
-        Errand { core: core.clone(), peers: peers.clone(), service, known, image, digest, offset, tried, parts };
+    let errand = Errand {
+        core: core.clone(),
+        peers: peers.clone(),
+        service,
+        known,
+        image,
+        digest,
+        offset,
+        direct,
+        tried,
+        parts,
+    };
     let (stop, wanted) = (core.stopping(), errand.parts.clone());
     core.tasks().spawn(async move {
         tokio::select! {
@@ -128,8 +143,10 @@ struct Errand {
     known: Vec<NodeId>,
     image: String,
     digest: String,
-    /// Number of bytes that have been transferred.
+    /// Number of bytes that the receiver had, plus those that this manager has forwarded.
     offset: u64,
+    /// Where a node can send the part itself. `None` after a node has begun to send, in one way or the other.
+    direct: Option<pb::BlobReceiver>,
     /// Nodes that must not be tried, or have been tried already.
     tried: BTreeSet<NodeId>,
     parts: mpsc::Sender<Result<pb::BlobPart, Status>>,
@@ -183,7 +200,8 @@ impl Errand {
     async fn take_from(&mut self, turn: &Turn) -> Result<(), Failure> {
         let broken = |why: &str| Failure::Broken(format!("node {}: {why}", turn.node.short()));
         let mut entry = call(&self.core, &self.peers, turn.node).await.map_err(broken)?;
-        let wanted = pb::ReadBlobOrder { image: self.image.clone(), digest: self.digest.clone(), offset: self.offset };
+        let (image, digest) = (self.image.clone(), self.digest.clone());
+        let wanted = pb::ReadBlobOrder { image, digest, offset: self.offset, receiver: self.direct.clone() };
         let order = pb::EnterOrder { container: String::new(), what: Some(pb::enter_order::What::ReadBlob(wanted)) };
         let order = pb::EnterMessage { message: Some(Message::Order(order)) };
         entry.hears.send(Ok(order)).await.map_err(|_| broken("the connection was lost"))?;
@@ -191,7 +209,9 @@ impl Errand {
             let message = tokio::time::timeout(SILENCE_MAX, entry.says.message()).await;
             let message = message.map_err(|_| broken("it stopped responding"))?;
             match message.map_err(|_| broken("the connection was lost"))?.and_then(|message| message.message) {
+                Some(Message::Started(_)) => self.direct = None,
                 Some(Message::Output(data)) => {
+                    self.direct = None;
                     self.offset += data.len() as u64;
                     let part = pb::BlobPart { from: turn.node.to_pb(), data };
                     // Sending fails if the receiving node is gone. The whole transfer is then cancelled.

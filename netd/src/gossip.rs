@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::handover::{MARK, Tickets};
 use super::limits::{EXCHANGE_TIMEOUT, EXCHANGES_MAX, FAREWELL, GOSSIP_BATCH, GOSSIP_ORDERS, LISTEN_PAUSE};
 use super::protocol::{GossipTable, GossipView, Reach, ReachedMember, TaskOnNode};
 use super::saved::{remove, save, saved};
@@ -53,13 +54,14 @@ pub struct Desk {
     /// File with the saved table.
     path: PathBuf,
     station: Option<Station>,
+    pub(crate) tickets: Tickets,
     view: watch::Sender<GossipView>,
 }
 
 impl Desk {
     /// Creates the state without starting gossip.
     pub fn new(path: PathBuf) -> Self {
-        Self { path, station: None, view: watch::Sender::default() }
+        Self { path, station: None, tickets: Tickets::default(), view: watch::Sender::default() }
     }
 
     /// Loads the table that the previous netd saved.
@@ -85,7 +87,7 @@ impl Desk {
             _ => {
                 // The old sockets must be closed first, because the new ones may use the same address.
                 self.leave().await;
-                self.station = Some(Station::start(table, self.view.clone())?);
+                self.station = Some(Station::start(table, self.view.clone(), self.tickets.clone())?);
             }
         }
         if let Err(error) = save(&self.path, table) {
@@ -181,7 +183,7 @@ impl Station {
     ///
     /// # Errors
     /// Returns an error if the table is inconsistent.
-    fn start(table: &GossipTable, view: watch::Sender<GossipView>) -> Result<Self, TableError> {
+    fn start(table: &GossipTable, view: watch::Sender<GossipView>, tickets: Tickets) -> Result<Self, TableError> {
         let place = Identity::of(table);
         let (roster, keys) = check(table)?;
         let mut chance = [0; 16];
@@ -205,6 +207,7 @@ impl Station {
             streams: JoinSet::new(),
             requests,
             requests_sender,
+            tickets,
             swept_at: Instant::now(),
             published_at: Instant::now(),
             has_news: true,
@@ -292,6 +295,7 @@ struct Speaker {
     streams: JoinSet<()>,
     requests: mpsc::Receiver<Request>,
     requests_sender: mpsc::Sender<Request>,
+    tickets: Tickets,
     swept_at: Instant,
     published_at: Instant,
     /// `view` is out of date and must be updated.
@@ -505,10 +509,10 @@ impl Speaker {
         if !self.gossip.roster().members().iter().any(|member| member.address.ip() == from) {
             return;
         }
-        let requests = self.requests_sender.clone();
+        let (requests, tickets) = (self.requests_sender.clone(), self.tickets.clone());
         self.streams.spawn(
             async move {
-                if let Ok(Err(error)) = timeout(EXCHANGE_TIMEOUT, serve(stream, requests)).await {
+                if let Ok(Err(error)) = timeout(EXCHANGE_TIMEOUT, serve(stream, requests, tickets)).await {
                     tracing::debug!(%from, %error, "gossip exchange failed");
                 }
             }
@@ -579,27 +583,36 @@ async fn bind(at: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
     Ok((UdpSocket::bind(at).await?, TcpListener::bind(at).await?))
 }
 
-/// Sends a request and returns the answer. Uses this node's gossip address, because the other side accepts only known
-/// ones.
-async fn ask(from: IpAddr, to: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
+/// Connects from this node's gossip address, because the other side accepts only known ones.
+pub(crate) async fn connect(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
     let socket = if from.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
     socket.bind(SocketAddr::new(from, 0))?;
-    let mut stream = socket.connect(to).await?;
-    write_packet(&mut stream, packet).await?;
-    read_packet(&mut stream).await
+    socket.connect(to).await
 }
 
-async fn serve(mut stream: TcpStream, requests: mpsc::Sender<Request>) -> io::Result<()> {
-    let packet = read_packet(&mut stream).await?;
+/// Sends a request and returns the answer.
+async fn ask(from: IpAddr, to: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = connect(from, to).await?;
+    write_packet(&mut stream, packet).await?;
+    let length = stream.read_u32().await?;
+    read_packet(&mut stream, length).await
+}
+
+async fn serve(mut stream: TcpStream, requests: mpsc::Sender<Request>, tickets: Tickets) -> io::Result<()> {
+    let length = stream.read_u32().await?;
+    if length == MARK {
+        return tickets.admit(stream).await;
+    }
+    let packet = read_packet(&mut stream, length).await?;
     let (answer, answered) = oneshot::channel();
     let ended = |_| io::Error::from(io::ErrorKind::ConnectionAborted);
     requests.send(Request { packet, answer }).await.map_err(|_| io::Error::from(io::ErrorKind::ConnectionAborted))?;
     write_packet(&mut stream, &answered.await.map_err(ended)?).await
 }
 
-/// Reads a packet: four bytes with the length in big-endian order, then the content.
-async fn read_packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let length = stream.read_u32().await? as usize;
+/// Reads the content of a packet, which follows four bytes with its length in big-endian order.
+async fn read_packet(stream: &mut TcpStream, length: u32) -> io::Result<Vec<u8>> {
+    let length = length as usize;
     if length > EXCHANGE_BYTES_MAX {
         let what = format!("the exchange has {length} bytes; the maximum is {EXCHANGE_BYTES_MAX}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));

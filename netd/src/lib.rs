@@ -13,6 +13,7 @@
 pub mod client;
 pub mod descriptors;
 pub mod edge_sockets;
+pub mod handover;
 pub mod limits;
 pub mod protocol;
 pub mod tunnel;

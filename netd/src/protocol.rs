@@ -399,6 +399,11 @@ pub enum Request {
     /// Subscribes to the state of gossip. netd sends a [`Response::Gossip`] now and after each change, until the
     /// connection ends.
     WatchGossip,
+    /// Waits for a connection to the gossip port that starts with this ticket. Its descriptor follows the response
+    /// when it arrives. See [`crate::handover`].
+    Expect {
+        ticket: crate::handover::Ticket,
+    },
     /// Checks whether these members and all peers of the tunnels answer. netd sends a [`Response::Reached`] when all
     /// have answered, or after [`super::limits::EXAMINE_WINDOW`].
     Examine {

@@ -385,6 +385,10 @@ async fn converse(
                 let view = gossip.lock().await.view();
                 return tell_views(stream, view).await;
             }
+            Request::Expect { ticket } => {
+                let tickets = gossip.lock().await.tickets.clone();
+                return tickets.serve(stream, ticket).await;
+            }
             Request::KeepSockets { sockets } => {
                 write_frame(&mut stream, &Response::Done).await?;
                 let descriptors = descriptors::receive(&stream, sockets.len()).await?;

@@ -61,6 +61,8 @@ pub const LOG_DETAILS_LEVEL: u32 = 3;
 /// Feature level of nodes that provide images to others.
 pub const GIVE_LEVEL: u32 = 2;
 
+/// Level from which nodes send the parts of images directly to each other.
+pub const DIRECT_LEVEL: u32 = 4;
 /// Feature level from which managers also store a spec's original form, if it came from a client of Docker's API.
 pub const AS_GIVEN_LEVEL: u32 = 3;
 

@@ -25,7 +25,7 @@ use crate::worker::Worker;
 /// Maximum number of messages that wait for the client, each with up to 64 KiB.
 pub const ENTER_QUEUE: usize = 4;
 /// Size in bytes of the pieces in which images and layers are sent.
-const PIECE_BYTES: usize = 256 << 10;
+pub const PIECE_BYTES: usize = 256 << 10;
 
 /// Returns the exit code of a command as soon as it has exited, even if its client has disconnected before. Returns
 /// `None` if there was no command, or if the exit code is unknown.
@@ -189,8 +189,10 @@ impl Worker {
     pub(crate) async fn answer(&self, mut caller: Caller) {
         let Some(order) = caller.order().await else { return };
         match order.what.clone().filter(|_| order.container.is_empty()) {
-            Some(What::ReadBlob(part) | What::ReadBaseImage(part)) => {
-                return self.inner.host.give_part(part, caller).await;
+            Some(What::ReadBlob(part)) => return self.inner.host.give_part(part, caller).await,
+            // This order comes from a client, and only managers may name a receiver.
+            Some(What::ReadBaseImage(part)) => {
+                return self.inner.host.give_part(pb::ReadBlobOrder { receiver: None, ..part }, caller).await;
             }
             Some(What::Repository(order)) => return self.inner.host.use_repository(order, caller).await,
             Some(what @ (What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_))) => {

@@ -23,6 +23,7 @@ mod agent;
 mod build_sandbox;
 mod claims;
 mod departure;
+mod direct;
 mod edge;
 mod enter;
 mod examine;

@@ -98,6 +98,18 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub const PLACE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two attempts to report a container's attachments.
 pub const PLACE_PAUSE: Duration = Duration::from_millis(500);
+/// Maximum time to connect to a node that receives a part of an image. After that, the manager forwards the data.
+pub const DIRECT_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time without progress on such a connection.
+pub const DIRECT_STALL_MAX: Duration = Duration::from_secs(10);
+/// Time between two messages that tell the manager that such a transfer continues. The manager waits for 10 s.
+pub const DIRECT_SIGN_PERIOD: Duration = Duration::from_secs(2);
+/// How long a request for a part waits until this node has verified and stored it. The manager sends the next nodes as
+/// soon as the last byte has arrived.
+pub const PART_STORED_WITHIN: Duration = Duration::from_secs(5);
+/// Time between two checks whether the part is stored.
+pub const PART_STORED_POLL: Duration = Duration::from_millis(20);
+const _: () = assert!(PART_STORED_WITHIN.as_secs() + DIRECT_OPEN_TIMEOUT.as_secs() < 10);
 /// Timeout for asking a manager which images the services use.
 pub const NEEDED_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two such questions of a node that has more images than it lists.

@@ -1,28 +1,43 @@
-//! Transfers images between nodes through the managers, because nodes do not accept connections from each other.
+//! Transfers images between nodes. A manager selects the sender, and forwards the data unless the sender can connect to
+//! the receiver ([`crate::direct`]).
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream, TryStreamExt as _};
 use rswarm_api::pb::dispatcher_client::DispatcherClient;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
-use rswarm_image::{ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
+use rswarm_image::{Digest, ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
+use rswarm_netd::handover::{Expected, Handover};
 use rswarm_types::NodeId;
 use rswarm_types::sort::SortExt;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
+use crate::direct;
 use crate::enter::Caller;
-use crate::limits::{NEEDED_AT_ONCE, NEEDED_PERIOD, NEEDED_TIMEOUT};
+use crate::limits::{
+    DIRECT_OPEN_TIMEOUT, NEEDED_AT_ONCE, NEEDED_PERIOD, NEEDED_TIMEOUT, PART_STORED_POLL, PART_STORED_WITHIN,
+};
 use crate::worker::Worker;
 
+type Pieces = BoxStream<'static, Result<Piece, NeighbourError>>;
+
 /// Access to the other nodes that have an image.
+#[derive(Clone)]
 pub struct OtherNodes {
     pub credentials: Credentials,
     pub managers: watch::Receiver<Vec<SocketAddr>>,
+    pub handover: Handover,
+    /// Set after a direct transfer has failed. The rest of the image then passes through managers, because the path
+    /// between the nodes may be the cause.
+    pub needs_manager: Arc<AtomicBool>,
     /// Name of the image in the task.
     pub image: String,
     /// No registry has the image, and `image` has a digest. This node then needs no task that uses it.
@@ -30,40 +45,77 @@ pub struct OtherNodes {
 }
 
 impl Neighbours for OtherNodes {
-    fn part(&self, wanted: WantedPart) -> BoxStream<'static, Result<Piece, NeighbourError>> {
-        let digest = wanted.digest.map(|digest| digest.to_string()).unwrap_or_default();
-        let except = wanted.except.iter().filter_map(|node| node.parse::<NodeId>().ok()).map(|id| id.to_pb()).collect();
-        let managers = in_turn(self.managers.borrow().clone(), if digest.is_empty() { &self.image } else { &digest });
-        let (image, is_local) = (self.image.clone(), self.is_local);
-        let request = pb::FetchBlobRequest { image, digest, offset: wanted.offset, except, is_local };
-        let credentials = self.credentials.clone();
-        let pieces = async move {
-            let mut trouble = NeighbourError::Nobody;
-            for manager in managers {
-                // Use a separate connection, because a large part blocks it.
-                match DispatcherClient::new(credentials.bulk_channel(manager)).fetch_blob(request.clone()).await {
-                    Ok(parts) => return Ok(parts.into_inner().map(|part| part.map_err(why).and_then(piece))),
-                    Err(status) => trouble = why(status),
-                }
-                if trouble == NeighbourError::Nobody {
-                    break;
-                }
-            }
-            Err(trouble)
-        };
-        stream::once(pieces).try_flatten().boxed()
+    fn part(&self, wanted: WantedPart) -> Pieces {
+        stream::once(self.clone().fetch(wanted)).try_flatten().boxed()
     }
 }
 
-/// Returns the managers in the order in which to ask them. The order depends only on the part, so that all nodes ask
-/// the same manager first, which then knows who has the part.
-fn in_turn(mut managers: Vec<SocketAddr>, part: &str) -> Vec<SocketAddr> {
-    managers.order();
-    if !managers.is_empty() {
-        let sum: usize = part.bytes().map(usize::from).sum();
-        let first = sum % managers.len();
-        managers.rotate_left(first);
+impl OtherNodes {
+    async fn fetch(self, wanted: WantedPart) -> Result<Pieces, NeighbourError> {
+        let mut expected = None;
+        if wanted.digest.is_some() && !self.needs_manager.load(Ordering::Relaxed) {
+            match self.handover.expect().await {
+                Ok(registered) => expected = Some(registered),
+                Err(error) => tracing::debug!(%error, "cannot receive an image directly"),
+            }
+        }
+        let ticket = expected.as_ref().map(|expected| expected.ticket.to_vec()).unwrap_or_default();
+        let forwarded = self.ask(wanted, ticket).await?;
+        let Some(expected) = expected else { return Ok(forwarded) };
+        Ok(self.either(expected, forwarded).await)
     }
+
+    /// Asks for a part, and returns the data that the manager forwards.
+    async fn ask(&self, wanted: WantedPart, ticket: Vec<u8>) -> Result<Pieces, NeighbourError> {
+        let digest = wanted.digest.map(|digest| digest.to_string()).unwrap_or_default();
+        let except = wanted.except.iter().filter_map(|node| node.parse::<NodeId>().ok()).map(|id| id.to_pb()).collect();
+        let managers = in_turn(self.managers.borrow().clone(), self.credentials.identity().node);
+        let (image, is_local, ticket) = (self.image.clone(), self.is_local, ticket.into());
+        let request = pb::FetchBlobRequest { image, digest, offset: wanted.offset, except, is_local, ticket };
+        let mut trouble = NeighbourError::Nobody;
+        for manager in managers {
+            // Use a separate connection, because a large part blocks it.
+            match DispatcherClient::new(self.credentials.bulk_channel(manager)).fetch_blob(request.clone()).await {
+                Ok(parts) => return Ok(parts.into_inner().map(|part| part.map_err(why).and_then(piece)).boxed()),
+                Err(status) => trouble = why(status),
+            }
+            if trouble == NeighbourError::Nobody {
+                break;
+            }
+        }
+        Err(trouble)
+    }
+
+    /// Returns the data from the sender's connection, or from the manager if that comes first.
+    async fn either(self, expected: Expected, mut forwarded: Pieces) -> Pieces {
+        let accepting = async { direct::accept(&self.credentials, expected.arrived().await?).await };
+        // Cancel safe: if a sender loses its connection before it is accepted, it sends through the manager.
+        let pieces = tokio::select! {
+            biased;
+            Ok(pieces) = accepting => pieces,
+            first = forwarded.next() => return match first {
+                Some(first) => stream::iter([first]).chain(forwarded).boxed(),
+                None => stream::empty().boxed(),
+            },
+        };
+        let needs_manager = Arc::clone(&self.needs_manager);
+        let pieces = pieces.map_err(move |error| {
+            needs_manager.store(true, Ordering::Relaxed);
+            NeighbourError::Broken(format!("the connection to the sending node failed: {error}"))
+        });
+        // The manager must see the end of the transfer, or else it sends no other nodes to this one.
+        let ending = stream::once(async move {
+            let _ = timeout(DIRECT_OPEN_TIMEOUT, forwarded.next()).await;
+        });
+        pieces.chain(ending.filter_map(|()| std::future::ready(None))).boxed()
+    }
+}
+
+/// Returns the managers in the order in which a node asks them. The nodes spread evenly, because their ids are random.
+fn in_turn(mut managers: Vec<SocketAddr>, node: NodeId) -> Vec<SocketAddr> {
+    managers.order();
+    let first = node.0.checked_rem(managers.len() as u128).unwrap_or(0);
+    managers.rotate_left(first as usize);
     managers
 }
 
@@ -80,17 +132,39 @@ fn piece(part: pb::BlobPart) -> Result<Piece, NeighbourError> {
     Ok(Piece { from: from.to_string(), bytes: part.data })
 }
 
-/// Sends a part of an image to another node.
-pub async fn give(images: &ImageStore, order: pb::ReadBlobOrder, caller: Caller) {
-    let store = images.clone();
-    let opened = rswarm_runtime::blocking(move || {
-        let digest = if order.digest.is_empty() { None } else { Some(order.digest.parse().ok()?) };
-        store.open_part(&order.image, digest, order.offset).ok()
-    });
-    let Some(file) = opened.await.ok().flatten() else {
+/// Sends a part of an image to another node: directly if that is possible, and otherwise through the calling manager.
+pub async fn give(
+    images: &ImageStore,
+    handover: &Handover,
+    credentials: Option<&Credentials>,
+    mut order: pb::ReadBlobOrder,
+    caller: Caller,
+) {
+    let Some(file) = open_part(images, &order).await else {
         return caller.refuse(pb::EnterFailure::NoContainer, "this node does not have the image".to_owned()).await;
     };
-    caller.send(tokio::fs::File::from_std(file)).await;
+    let file = tokio::fs::File::from_std(file);
+    if let Some((receiver, credentials)) = order.receiver.take().zip(credentials) {
+        match direct::open(handover, credentials, receiver).await {
+            Ok(connection) => return direct::send(file, connection, caller).await,
+            Err(error) => tracing::debug!(%error, "cannot connect to the other node; sending through the manager"),
+        }
+    }
+    caller.send(file).await;
+}
+
+async fn open_part(images: &ImageStore, order: &pb::ReadBlobOrder) -> Option<File> {
+    let digest: Option<Digest> = if order.digest.is_empty() { None } else { Some(order.digest.parse().ok()?) };
+    let asked = Instant::now();
+    loop {
+        let may_come = digest.is_some_and(|digest| images.is_downloading(&order.image, digest));
+        let (store, image, offset) = (images.clone(), order.image.clone(), order.offset);
+        let opened = rswarm_runtime::blocking(move || store.open_part(&image, digest, offset).ok()).await.ok()?;
+        if opened.is_some() || !may_come || asked.elapsed() >= PART_STORED_WITHIN {
+            return opened;
+        }
+        sleep(PART_STORED_POLL).await;
+    }
 }
 
 impl Worker {
@@ -188,18 +262,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_tries_the_managers_in_the_same_order_for_a_part() {
+    fn nodes_spread_evenly_over_the_managers() {
         let managers: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([10, 0, 0, n], 2377))).collect();
-        let mut others = managers.clone();
-        others.reverse();
-        let firsts: std::collections::BTreeSet<_> = ["sha256:a", "sha256:b", "sha256:c"]
-            .into_iter()
-            .map(|part| {
-                assert_eq!(in_turn(managers.clone(), part), in_turn(others.clone(), part));
-                in_turn(managers.clone(), part)[0]
-            })
-            .collect();
-        assert_eq!(firsts.len(), 3);
-        assert!(in_turn(Vec::new(), "sha256:a").is_empty());
+        let firsts: Vec<_> = (0..99).map(|node| in_turn(managers.clone(), NodeId(node))[0]).collect();
+        for manager in &managers {
+            assert_eq!(firsts.iter().filter(|first| *first == manager).count(), 33);
+        }
+        assert_eq!(in_turn(managers, NodeId(1)).len(), 3);
+        assert!(in_turn(Vec::new(), NodeId(1)).is_empty());
     }
 }

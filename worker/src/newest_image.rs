@@ -32,6 +32,7 @@ pub struct ClusterImages {
     pub(crate) store: ImageStore,
     pub(crate) credentials: Credentials,
     pub(crate) managers: watch::Receiver<Vec<SocketAddr>>,
+    pub(crate) handover: rswarm_netd::handover::Handover,
     /// The manager to ask first.
     pub(crate) connected: Option<SocketAddr>,
 }
@@ -216,7 +217,9 @@ impl ClusterImages {
         progress: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<ImageId, ImageError> {
         let (credentials, managers) = (self.credentials.clone(), self.managers.clone());
-        let others = OtherNodes { credentials, managers, image: pinned.to_owned(), is_local: true };
+        let (handover, needs_manager) = (self.handover.clone(), Default::default());
+        let others =
+            OtherNodes { credentials, managers, handover, needs_manager, image: pinned.to_owned(), is_local: true };
         self.store.copy_local(pinned, naming, &others, progress).await
     }
 

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use rswarm_api::events::EventLog;
 use rswarm_api::tls::Credentials;
 use rswarm_image::ImageStore;
+use rswarm_netd::handover::Handover;
 use rswarm_netd::tunnel::KeyRing;
 use rswarm_overlay::{NamespaceSource, Overlay, OverlayConfig, OverlayError};
 use rswarm_runtime::Runtime;
@@ -187,6 +188,7 @@ impl WorkerConfig {
             held: Mutex::default(),
             edge: Arc::new(Edge::new(launch, overlay.clone(), payloads.clone())),
             overlay,
+            handover: Handover::new(&self.run_dir, self.data_path_address),
             disk: Disk::new(self.data_dir.clone()),
             samples: Arc::new(Samples::new(self.data_dir.clone())),
             events: self.events.clone(),

@@ -29,6 +29,9 @@ struct Table {
     turns: u64,
     /// Parts with the nodes that recently received them, oldest first.
     got: VecDeque<(String, NodeId)>,
+    /// A fair lock for each part that nodes wait for. Only its holder searches for a node, because thousands of
+    /// searches after each transfer would overload the manager.
+    queues: BTreeMap<String, Arc<tokio::sync::Mutex<()>>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -69,6 +72,12 @@ impl Givers {
         holders: impl Fn() -> Vec<NodeId>,
         may: impl Fn(NodeId) -> bool,
     ) -> Option<Turn> {
+        let queue = {
+            let queues = &mut self.lock().queues;
+            queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+            Arc::clone(queues.entry(part.to_owned()).or_default())
+        };
+        let _first = queue.lock().await;
         loop {
             let news = self.news.notified();
             tokio::pin!(news);
@@ -132,5 +141,24 @@ mod tests {
         assert_eq!(waits.await.unwrap().node, NodeId(7));
         busy.pop();
         assert_eq!(givers.turn("a", || vec![NodeId(1)], |node| node != NodeId(7)).await.unwrap().node, NodeId(1));
+    }
+
+    #[tokio::test]
+    async fn only_the_first_of_the_waiting_nodes_searches() {
+        let (givers, searches) = (Givers::default(), std::cell::Cell::new(0));
+        let holders = || {
+            searches.set(searches.get() + 1);
+            vec![NodeId(1)]
+        };
+        let mut turns: Vec<_> = (0..100).map(|_| Box::pin(givers.turn("a", holders, |_| true))).collect();
+        let mut poll_all = || {
+            let mut given = Vec::new();
+            turns.retain_mut(|turn| turn.now_or_never().map(|turn| given.push(turn)).is_none());
+            given
+        };
+        let mut given = poll_all();
+        assert_eq!((given.len(), searches.get()), (GIVEN_AT_ONCE, GIVEN_AT_ONCE + 1));
+        given.pop();
+        assert_eq!((poll_all().len(), searches.get()), (1, GIVEN_AT_ONCE + 3));
     }
 }

@@ -84,6 +84,8 @@ impl RealHost {
         let others = cluster.map(|(managers, credentials)| OtherNodes {
             credentials: credentials.clone(),
             managers: managers.clone(),
+            handover: self.handover.clone(),
+            needs_manager: Arc::default(),
             image: reference.clone(),
             is_local: false,
         });

@@ -19,6 +19,7 @@ use rswarm_api::pb::{self, Event};
 use rswarm_api::tls::Credentials;
 use rswarm_image::{Image, ImageStore};
 use rswarm_metrics::recorded::EVENTS;
+use rswarm_netd::handover::Handover;
 use rswarm_overlay::Overlay;
 use rswarm_runtime::volume::{Held, Volumes};
 use rswarm_runtime::{
@@ -89,6 +90,7 @@ pub struct RealHost {
     /// Mounted volumes of containers that are about to start.
     pub held: Mutex<BTreeMap<TaskId, Held>>,
     pub overlay: Overlay,
+    pub handover: Handover,
     pub edge: Arc<Edge>,
     pub disk: Disk,
     pub samples: Arc<Samples>,
@@ -546,12 +548,13 @@ impl Host for RealHost {
     }
 
     async fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) {
-        neighbours::give(&self.images, part, caller).await;
+        neighbours::give(&self.images, &self.handover, self.credentials.as_ref(), part, caller).await;
     }
 
     fn cluster_images(&self) -> Option<crate::ClusterImages> {
         let (credentials, managers) = (self.credentials.clone()?, self.managers.get()?.clone());
-        Some(crate::ClusterImages { store: self.images.clone(), credentials, managers, connected: None })
+        let (store, handover) = (self.images.clone(), self.handover.clone());
+        Some(crate::ClusterImages { store, credentials, managers, handover, connected: None })
     }
 
     fn know_managers(&self, managers: watch::Receiver<Vec<SocketAddr>>) {
