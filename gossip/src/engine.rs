@@ -273,6 +273,11 @@ impl Gossip {
         self.roster.place(node).map(|place| self.standings[place])
     }
 
+    /// Returns all members with what is known about them, ordered by id.
+    pub fn standings(&self) -> impl Iterator<Item = (&Member, &Standing)> {
+        self.roster.members().iter().zip(&self.standings)
+    }
+
     /// Returns the members that are considered dead, ordered by id.
     pub fn dead(&self) -> &BTreeSet<NodeId> {
         &self.dead

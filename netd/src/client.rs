@@ -25,7 +25,7 @@ use super::limits::{
 };
 use super::protocol::{
     GossipTable, GossipView, Hello, NetdTable, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reached, Reply, Request,
-    Response, read_frame, write_frame,
+    Response, TaskOnNode, read_frame, write_frame,
 };
 use super::sys::watch_readable;
 
@@ -187,6 +187,14 @@ impl Client {
     /// Returns an error if netd does not answer in time or refuses the settings because they are inconsistent.
     pub async fn gossip(&self, table: &GossipTable) -> Result<(), ClientError> {
         self.order(&Request::Gossip(table.clone())).await
+    }
+
+    /// Replaces [`GossipTable::kept`] in the last settings for gossip.
+    ///
+    /// # Errors
+    /// Returns an error if netd does not answer in time, has no settings, or is too old.
+    pub async fn keep_withdrawals(&self, kept: Vec<TaskOnNode>) -> Result<(), ClientError> {
+        self.order(&Request::KeepWithdrawals(kept)).await
     }
 
     /// Withdraws an endpoint of this node from load balancing on all nodes.

@@ -96,6 +96,15 @@ impl Desk {
         Ok(())
     }
 
+    /// Replaces [`GossipTable::kept`].
+    ///
+    /// # Errors
+    /// Returns an error if gossip is not running.
+    pub async fn keep(&self, kept: Vec<TaskOnNode>) -> Result<(), TableError> {
+        let station = self.station.as_ref().ok_or(TableError::Ended)?;
+        station.orders.send(Order::Keep(kept)).await.map_err(|_| TableError::Ended)
+    }
+
     /// Withdraws an endpoint of this node from load balancing. Does nothing if gossip is not running.
     ///
     /// # Errors
@@ -174,6 +183,7 @@ struct Identity {
 #[derive(Debug)]
 enum Order {
     Table(Arc<Roster>, Vec<GossipKey>, u32, Vec<TaskOnNode>),
+    Keep(Vec<TaskOnNode>),
     Withdraw(TaskId),
     Call { nodes: Vec<NodeId>, since: Instant, answer: oneshot::Sender<Vec<ReachedMember>> },
 }
@@ -380,6 +390,7 @@ impl Speaker {
                     tracing::error!(%error, "cannot use the gossip keys");
                 }
             }
+            Order::Keep(kept) => self.kept = kept.iter().map(|k| (k.task, k.node)).collect(),
             Order::Withdraw(task) => {
                 tracing::info!(task.id = %task, "endpoint withdrawn");
                 let now = self.now();
@@ -544,15 +555,13 @@ impl Speaker {
     fn publish(&mut self, is_running: bool) {
         (self.has_news, self.published_at) = (false, Instant::now());
         let gossip = &self.gossip;
-        let members = gossip.roster().members().iter().filter(|member| member.id != self.place.node);
+        let members = gossip.standings().filter(|(member, _)| member.id != self.place.node);
         let mut view = GossipView { is_running, notices: self.notices.clone(), ..GossipView::default() };
-        for member in members {
-            match gossip.standing(member.id) {
-                Some(standing) if standing.status >= Status::Dead => view.dead.push(member.id),
-                Some(standing) if !standing.is_heard || standing.status == Status::Suspect => {
-                    view.unsure.push(member.id)
-                }
-                _ => {}
+        for (member, standing) in members {
+            if standing.status >= Status::Dead {
+                view.dead.push(member.id);
+            } else if !standing.is_heard || standing.status == Status::Suspect {
+                view.unsure.push(member.id);
             }
         }
         let all = gossip.withdrawals().iter(self.origin.elapsed()).filter(|(w, _)| w.is_withdrawn);

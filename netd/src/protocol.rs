@@ -391,6 +391,8 @@ pub enum Request {
     /// Changes the current table into the next one. netd refuses the change if it starts from a different table.
     Change(TableChange),
     Gossip(GossipTable),
+    /// Replaces only [`GossipTable::kept`], which changes much more often than the members. netd does not save it.
+    KeepWithdrawals(Vec<TaskOnNode>),
     /// Withdraws an endpoint of this node from load balancing, because its container has ended.
     Withdraw {
         #[serde(with = "text")]

@@ -379,6 +379,7 @@ async fn converse(
             Request::Load(table) => loaded(netd.lock().await.load(table).await),
             Request::Change(change) => loaded(netd.lock().await.change(change).await),
             Request::Gossip(table) => done(gossip.lock().await.load(&table).await),
+            Request::KeepWithdrawals(kept) => done(gossip.lock().await.keep(kept).await),
             Request::Withdraw { task } => done(gossip.lock().await.withdraw(task).await),
             Request::Examine { nodes } => Response::Reached(examine(&nodes, netd, gossip).await),
             Request::WatchGossip => {

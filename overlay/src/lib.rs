@@ -26,6 +26,7 @@ mod fast;
 mod gateway;
 mod mute;
 mod name_table;
+mod partners;
 mod path_mtu;
 mod shell;
 mod silence;

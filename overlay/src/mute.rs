@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use rswarm_types::assignment::{Assignments, Endpoint};
+use rswarm_types::assignment::{Assignments, Endpoint, Peer};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::sort::CollectExt;
@@ -47,34 +47,48 @@ pub fn without(assignments: &Arc<Assignments>, muted: &BTreeSet<TaskId>) -> Arc<
     Arc::new(less)
 }
 
+/// Returns the withdrawals that gossip must not forget, because their endpoints are still in the orders.
+pub fn kept(assignments: &Assignments, view: &GossipView) -> Vec<TaskOnNode> {
+    let is_here = |w: &&TaskOnNode| assignments.endpoints.get(w.task).is_some_and(|e| e.node == w.node);
+    view.withdrawn.iter().filter(is_here).copied().collect()
+}
+
+fn member(peer: &Peer) -> GossipMember {
+    GossipMember { id: peer.id, number: peer.number, address: peer.address, is_down: !peer.is_up }
+}
+
+/// Returns whether two orders give the same gossip table. Only their differences are compared.
+pub fn has_same_members(last: &Assignments, now: &Assignments) -> bool {
+    (last.node.id, last.node.cluster) == (now.node.id, now.node.cluster)
+        && now.peers.changes(&last.peers).all(|change| change.before().map(member) == change.after().map(member))
+}
+
 /// Returns the gossip table for netd, or `None` if there are no keys or this node is not a member yet.
-pub fn table(assignments: &Assignments, keys: &GossipKeys, address: IpAddr, view: &GossipView) -> Option<GossipTable> {
+pub fn table(
+    assignments: &Assignments,
+    keys: &GossipKeys,
+    address: IpAddr,
+    kept: Vec<TaskOnNode>,
+) -> Option<GossipTable> {
     let own = assignments.node.id;
     if keys.keys.is_empty() || !assignments.peers.contains(own) {
         return None;
     }
-    let members = assignments.peers.iter().map(|peer| GossipMember {
-        id: peer.id,
-        number: peer.number,
-        address: peer.address,
-        is_down: !peer.is_up,
-    });
-    let is_here = |w: &&TaskOnNode| assignments.endpoints.get(w.task).is_some_and(|e| e.node == w.node);
     Some(GossipTable {
         cluster: assignments.node.cluster,
         node: own,
         address,
         port: GOSSIP_PORT,
-        members: members.collect(),
+        members: assignments.peers.iter().map(member).collect(),
         keys: keys.keys.iter().map(|key| SealKey { id: key.id, secret: key.secret }).collect(),
         primary: keys.primary,
-        kept: view.withdrawn.iter().filter(is_here).copied().collect(),
+        kept,
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::assignment::{NodeOrders, Peer};
+    use rswarm_types::assignment::NodeOrders;
     use rswarm_types::cluster::GossipKey;
     use rswarm_types::task::Slot;
     use rswarm_types::{ServiceId, TimestampMs};
@@ -164,12 +178,26 @@ mod tests {
         let keys = GossipKeys { keys: vec![key], primary: 7, changed: TimestampMs(0) };
         let address = IpAddr::from([10, 0, 0, 1]);
         let view = view(&[], &[(2, OTHER), (9, OTHER)]);
-        assert_eq!(table(&assignments(), &GossipKeys::default(), address, &view), None);
+        assert_eq!(table(&assignments(), &GossipKeys::default(), address, Vec::new()), None);
         let nobody = Assignments { peers: Default::default(), ..assignments() };
-        assert_eq!(table(&nobody, &keys, address, &view), None);
-        let table = table(&assignments(), &keys, address, &view).unwrap();
+        assert_eq!(table(&nobody, &keys, address, Vec::new()), None);
+        let table = table(&assignments(), &keys, address, kept(&assignments(), &view)).unwrap();
         assert_eq!((table.members.len(), table.primary, table.port), (2, 7, GOSSIP_PORT));
         assert_eq!(table.kept, [TaskOnNode { task: TaskId(2), node: OTHER }]);
         assert!(!format!("{table:?}").contains("1, 1"), "no secret in a log");
+    }
+
+    #[test]
+    fn gossip_gets_a_new_table_only_if_a_member_changes() {
+        let last = assignments();
+        let with = |edit: fn(&mut Peer)| {
+            let (mut now, mut peer) = (last.clone(), last.peers.get(OTHER).unwrap().clone());
+            edit(&mut peer);
+            now.peers.insert(peer);
+            now.endpoints.remove(TaskId(2));
+            has_same_members(&last, &now)
+        };
+        assert!(with(|peer| peer.path_mtu = 1_400));
+        assert!(!with(|peer| peer.is_up = false) && !with(|peer| peer.id = NodeId(3)));
     }
 }

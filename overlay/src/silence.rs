@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rswarm_types::NodeId;
-use rswarm_types::assignment::Assignments;
+use rswarm_types::assignment::{Assignments, Peer};
+use rswarm_types::{NodeId, Table};
 
 /// How long the tasks of a node that is down keep their connections. It is longer than tasks with a volume wait for their
 /// node by default, and than Swarm waits for a heartbeat.
@@ -17,19 +17,29 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The other nodes that are down, and since when this node knows it.
 #[derive(Debug, Default)]
-pub struct Silence(BTreeMap<NodeId, Instant>);
+pub struct Silence {
+    since: BTreeMap<NodeId, Instant>,
+    /// The rows that `since` is based on.
+    peers: Table<Peer>,
+}
 
 impl Silence {
     /// Follows the orders, and returns the nodes that have been down for too long.
     pub fn overdue(&mut self, assignments: &Assignments, now: Instant) -> BTreeSet<NodeId> {
-        let down = assignments.peers.iter().filter(|peer| !peer.is_up && peer.id != assignments.node.id);
-        self.0 = down.map(|peer| (peer.id, self.0.get(&peer.id).copied().unwrap_or(now))).collect();
-        self.0.iter().filter(|(_, since)| now >= **since + SILENCE_MAX).map(|(node, _)| *node).collect()
+        let last = std::mem::replace(&mut self.peers, assignments.peers.clone());
+        for change in assignments.peers.changes(&last) {
+            if let Some(peer) = change.after().filter(|peer| !peer.is_up && peer.id != assignments.node.id) {
+                self.since.entry(peer.id).or_insert(now);
+            } else if let Some(peer) = change.before() {
+                self.since.remove(&peer.id);
+            }
+        }
+        self.since.iter().filter(|(_, since)| now >= **since + SILENCE_MAX).map(|(node, _)| *node).collect()
     }
 
     /// Returns when the next node becomes overdue.
     pub fn next(&self, now: Instant) -> Option<Instant> {
-        self.0.values().map(|since| *since + SILENCE_MAX).filter(|due| *due > now).min()
+        self.since.values().map(|since| *since + SILENCE_MAX).filter(|due| *due > now).min()
     }
 }
 

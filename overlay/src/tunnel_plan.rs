@@ -6,11 +6,13 @@ use std::path::PathBuf;
 
 use rswarm_types::NetworkId;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
+use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::limits::ENCRYPTED_PORT;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task::EndpointState;
 
 use crate::model::{Mac, names};
+use crate::partners::SMALL_CLUSTER_MAX;
 use rswarm_netd::tunnel::address::inner_address;
 use rswarm_netd::{EncryptedNetwork, KeyFile, PlannedPeer, TunnelPlan};
 
@@ -79,10 +81,16 @@ fn remotes(
     network: &AssignedNetwork,
     peers: &BTreeMap<u16, PlannedPeer>,
 ) -> Vec<([u8; 6], Ipv4Addr)> {
+    let only_calls = only_calls(assignments, network);
     if network.ingress {
-        return peers.iter().map(|(number, peer)| (Mac::of_node(*number).0, peer.inner)).collect();
+        let serving = only_calls.then(|| {
+            let published = assignments.endpoints.iter().filter(|e| !e.ingress.is_empty());
+            published.map(|e| e.node_number).collect_tree::<BTreeSet<u16>>()
+        });
+        let needed = peers.iter().filter(|(number, _)| serving.as_ref().is_none_or(|nodes| nodes.contains(*number)));
+        return needed.map(|(number, peer)| (Mac::of_node(*number).0, peer.inner)).collect();
     }
-    let endpoints = assignments.endpoints.iter();
+    let endpoints = assignments.endpoints.iter().filter(|e| !only_calls || e.task != edge_of(e.node));
     let elsewhere = endpoints.filter(|e| e.node != assignments.node.id && e.state != EndpointState::Dead);
     let found = elsewhere.filter_map(|endpoint| {
         let peer = peers.get(&endpoint.node_number)?;
@@ -90,6 +98,18 @@ fn remotes(
         Some((Mac::of_addresses(*addresses).0, peer.inner))
     });
     found.collect()
+}
+
+/// Returns whether this node needs only tunnels to the network's tasks, because it has none itself. Small clusters keep
+/// all tunnels, so that `doctor` finds a closed port before a task needs it.
+fn only_calls(assignments: &Assignments, network: &AssignedNetwork) -> bool {
+    let is_on_it = |task: &AssignedTask| match network.ingress {
+        true => !task.ingress.is_empty(),
+        false => task.id != edge_of(assignments.node.id) && task.attachments.iter().any(|a| a.network == network.id),
+    };
+    assignments.peers.len() > SMALL_CLUSTER_MAX
+        && (network.ingress || network.id == EDGE_NETWORK)
+        && !assignments.tasks.iter().any(is_on_it)
 }
 
 #[cfg(test)]
@@ -149,5 +169,19 @@ mod tests {
         cluster.peers[1].tunnel_keys.clear();
         let plan = plan_of(&cluster, 0).unwrap();
         assert_eq!((plan.peers, &plan.networks[0].remotes), (vec![], &vec![]));
+    }
+
+    #[test]
+    fn in_a_large_cluster_only_nodes_with_published_tasks_have_tunnels_to_all_others() {
+        let addresses: Vec<IpAddr> = (0..=SMALL_CLUSTER_MAX).map(|n| [10, 99, 0, n as u8].into()).collect();
+        let mut cluster = Cluster::new(&addresses);
+        cluster.networks[0].encrypted = true;
+        cluster.peers.iter_mut().for_each(|peer| peer.tunnel_keys = vec![TunnelKey([peer.number as u8; 32])]);
+        let web = cluster.service("web", &[], &[crate::fixture::tcp(rswarm_types::spec::PublishMode::Ingress, 80, 80)]);
+        cluster.task(web, 1);
+        let tunnels = |cluster: &Cluster| [0, 1].map(|node| plan_of(cluster, node).unwrap().peers.len());
+        assert_eq!(tunnels(&cluster), [1, SMALL_CLUSTER_MAX]);
+        cluster.peers.pop();
+        assert_eq!(tunnels(&cluster), [SMALL_CLUSTER_MAX - 1; 2]);
     }
 }

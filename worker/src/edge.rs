@@ -161,7 +161,12 @@ impl Edge {
             return;
         }
         let basis = (orders.endpoints.clone(), self.overlay.muted(&orders));
-        if basis != state.basis || table.splits != state.splits {
+        let is_on_network = |e: &Endpoint| e.addresses.iter().any(|(network, _)| *network == EDGE_NETWORK);
+        let has_other_tasks = basis
+            .0
+            .changes(&state.basis.0)
+            .any(|change| change.before().into_iter().chain(change.after()).any(is_on_network));
+        if has_other_tasks || basis.1 != state.basis.1 || table.splits != state.splits {
             state.endpoints = Arc::new(Endpoints::of(&orders, &basis.1, &table.splits));
             state.splits.clone_from(&table.splits);
         }

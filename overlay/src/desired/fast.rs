@@ -51,7 +51,7 @@ pub struct FastPlan {
     /// Whether programs may be attached with tcx, where version 0.3.0 would neither update nor remove them.
     pub may_use_tcx: bool,
     /// Data path addresses of the other nodes.
-    pub nodes: BTreeSet<IpAddr>,
+    pub nodes: OrdSet<IpAddr>,
     pub networks: BTreeMap<NetworkId, FastNetwork>,
     /// The ingress network, unless it is encrypted.
     pub mesh: Option<FastNetwork>,
@@ -133,7 +133,7 @@ pub(super) fn add(view: &View<'_>, reach: &Reach, sandboxes: &Sandboxes, desired
         data_path: Some(view.facts.data_path),
         udp_port: view.data_path_port(),
         may_use_tcx: node.cluster == ClusterId::default() || node.level >= level::TCX_LEVEL,
-        nodes: view.others().map(|peer| peer.address).collect(),
+        nodes: reach.nodes.vteps.all.clone(),
         virtual_addresses: reach.virtual_addresses.map.clone(),
         backends: reach.on_overlays.set.clone(),
         hooked: sandboxes.hooked.clone(),

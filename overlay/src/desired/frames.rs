@@ -16,7 +16,7 @@ pub(super) fn frame(data_path_port: u16) -> Expressions {
 fn in_clear(sets: &HostSets, frame: impl Fn() -> Expressions) -> Vec<Rule> {
     let to_node = |version| frame().vni_in_set("encrypted").to_address_in_set(version, &of(version, "nodes"));
     // All frames use the same IP version, that of the nodes' data path addresses.
-    let version = sets.vteps.first().map(|address| Version::of(*address));
+    let version = sets.vteps.keys().next().copied();
     let version = version.filter(|_| !sets.encrypted.is_empty());
     version.map(|version| to_node(version).count().drop().rule()).into_iter().collect()
 }

@@ -12,6 +12,7 @@ use rswarm_types::spec::PublishMode;
 
 use super::bridges::{self, host_address};
 use super::network::carrier;
+use super::nodes::Nodes;
 use super::pools::{Backend, Frontend, translated};
 use super::reach::Reach;
 use super::rules::{self, HostSets};
@@ -21,7 +22,6 @@ use super::way_back::Priorities;
 use super::{Desired, Subject, View, may_only_answer, neighbours, uplinks, way_back};
 use crate::model::{Link, LinkKind, Mac, Namespace, NamespaceKey, Route, RoutingRule, Version, closed, names};
 use rswarm_netd::PublishedPort;
-use rswarm_netd::tunnel::address::inner_address;
 
 pub const TABLE_MAIN: u32 = 254;
 /// Routing table for the gateway's subnets. Its routing rules come after those that route replies by their marks.
@@ -46,12 +46,12 @@ pub(super) fn add(view: &View<'_>, reach: &mut Reach, sandboxes: &Sandboxes, des
     let ingress = view.ingress();
     if let Some((network, addresses)) = ingress {
         host.routes.clone_from(&reach.routes.set);
-        add_ingress(view, network, addresses, &mut host);
+        add_ingress(view, &reach.nodes, network, addresses, &mut host);
         desired.failures.extend(carrier(view, network).err().map(|reason| (Subject::Network(network.id), reason)));
     }
     bridges::add_to_host(view, desired, &mut host);
     keep_way_to_containers(view, ingress.map(|(network, _)| network), &mut host);
-    let sets = host_sets(view, sandboxes, ingress.is_some());
+    let sets = host_sets(view, &reach.nodes, sandboxes, ingress.is_some());
     let mut table = rules::host(&sets, &reach.published.table, view.facts.gateway, view.data_path_port());
     way_back::add_to_table(view, &mut table);
     table.sets.extend(uplinks::maps(view));
@@ -144,12 +144,16 @@ pub(super) fn silence(host: &mut Namespace, interface: &str) {
     set(host, &format!("net/ipv6/conf/{interface}/addr_gen_mode"), "1");
 }
 
-fn add_ingress(view: &View<'_>, network: &AssignedNetwork, own: Addresses, host: &mut Namespace) {
+/// Returns the kind of the ingress device. If this node cannot encrypt, frames end in a TAP device that nobody reads.
+/// Its own tasks stay reachable.
+pub(super) fn ingress_kind(view: &View<'_>, network: &AssignedNetwork) -> LinkKind {
+    carrier(view, network).map_or(LinkKind::Tap, |(_, kind)| kind)
+}
+
+fn add_ingress(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own: Addresses, host: &mut Namespace) {
     let device = names::INGRESS.to_owned();
-    // If this node cannot encrypt, frames end in a TAP device that nobody reads. Its own tasks stay reachable.
-    let kind = carrier(view, network).map_or(LinkKind::Tap, |(_, kind)| kind);
     let mac = Some(Mac::of_node(view.assignments.node.number));
-    host.links.insert(device.clone(), Link::new(kind.clone(), mac, view.mtu(network)));
+    host.links.insert(device.clone(), Link::new(ingress_kind(view, network), mac, view.mtu(network)));
     let own = reachable(view, own);
     host.addresses.extend(own.iter().map(|address| (device.clone(), IpNet::from(address))));
     set(host, "net/ipv4/conf/rswarm_vxi/src_valid_mark", "1");
@@ -160,20 +164,14 @@ fn add_ingress(view: &View<'_>, network: &AssignedNetwork, own: Addresses, host:
         set(host, "net/ipv6/conf/rswarm_vxi/disable_ipv6", "1");
     }
 
-    for peer in view.others().filter(|peer| view.is_on_mesh(peer)) {
-        let mac = Mac::of_node(peer.number);
-        let to = match kind {
-            LinkKind::SealedVxlan { .. } => Some(inner_address(peer.number).into()),
-            LinkKind::Tap => None,
-            _ => Some(peer.address),
-        };
-        host.forwarding.extend(to.map(|to| ((device.clone(), mac), to)));
-        for address in reachable(view, peer.ingress).iter() {
-            host.neighbours.insert((device.clone(), address), mac);
-            host.routes.insert(ingress_route(address, None));
-        }
+    host.forwarding.clone_from(&nodes.forwarding);
+    // Extend the larger map, which then shares most of its entries with the last plan.
+    let mut smaller = nodes.neighbours.clone();
+    if smaller.len() > host.neighbours.len() {
+        std::mem::swap(&mut smaller, &mut host.neighbours);
     }
-    way_back::add(view, network, own, host);
+    host.neighbours.extend(smaller);
+    way_back::add(view, nodes, network, own, host);
 }
 
 /// Removes the IPv6 address if the gateway has no IPv6, because its packets could not be forwarded to a container.
@@ -190,9 +188,14 @@ pub(super) fn route(table: u32, to: IpNet, via: Option<IpAddr>) -> Route {
     Route { table, to, via, device: names::INGRESS.into(), is_onlink: via.is_some(), source: None }
 }
 
-fn host_sets(view: &View<'_>, sandboxes: &Sandboxes, has_ingress: bool) -> HostSets {
-    let mut sets = HostSets { vteps: view.others().map(|peer| peer.address).collect(), ..HostSets::default() };
-    sets.vteps.insert(view.facts.data_path);
+fn host_sets(view: &View<'_>, nodes: &Nodes, sandboxes: &Sandboxes, has_ingress: bool) -> HostSets {
+    let mut sets = HostSets {
+        vteps: nodes.vteps.elements_with(view.facts.data_path),
+        nodes: nodes.addresses.elements_with(view.facts.data_path),
+        zones: nodes.zones.clone(),
+        marks: nodes.marks.clone(),
+        ..HostSets::default()
+    };
     let overlays = view.assignments.networks.iter().filter(|network| !network.driver.is_local());
     let (encrypted, plain): (Vec<_>, Vec<_>) = overlays.partition(|network| network.encrypted);
     sets.encrypted = encrypted.iter().map(|network| network.vni).collect();
@@ -200,10 +203,7 @@ fn host_sets(view: &View<'_>, sandboxes: &Sandboxes, has_ingress: bool) -> HostS
     sets.outside.clone_from(&view.facts.outside);
     sets.shared_ports.clone_from(&view.facts.shared_ports);
     sets.closed = view.facts.closed.difference(&view.facts.decided).copied().collect();
-    sets.nodes = view.assignments.peers.iter().flat_map(|peer| peer.addresses.iter().copied()).collect();
-    sets.nodes.extend(&sets.vteps);
     if has_ingress {
-        sets.zones = view.others().map(|p| p.number).filter(|n| *n > 0).collect();
         for task in &view.tasks {
             add_target(view, task, &mut sets);
         }

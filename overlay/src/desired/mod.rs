@@ -10,6 +10,7 @@ pub mod met;
 mod neighbours;
 mod network;
 mod network_balancer;
+mod nodes;
 pub mod order;
 pub mod pools;
 pub mod port_backends;
@@ -355,11 +356,9 @@ impl<'a> View<'a> {
         endpoint.state == EndpointState::Ready && self.is_node_up(endpoint.node)
     }
 
-    /// Returns the other nodes to which frames can be sent. A VXLAN device supports only one IP version.
-    fn others(&self) -> impl Iterator<Item = &'a Peer> {
-        let (own, data_path) = (self.assignments.node.id, self.facts.data_path);
-        let others = self.assignments.peers.iter().filter(move |p| p.id != own);
-        others.filter(move |p| p.address.is_ipv4() == data_path.is_ipv4())
+    /// Returns whether this is another node to which frames can be sent. A VXLAN device supports only one IP version.
+    fn is_other(&self, peer: &Peer) -> bool {
+        peer.id != self.assignments.node.id && peer.address.is_ipv4() == self.facts.data_path.is_ipv4()
     }
 
     /// Returns the MTU of a network's interfaces.

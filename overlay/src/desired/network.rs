@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rswarm_types::assignment::AssignedNetwork;
-use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
+use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::spec::NetworkDriver;
 
 use super::reach::Reach;
@@ -44,7 +44,7 @@ pub(super) fn add<'a>(
         match made {
             Ok(None) => {}
             Ok(Some(mut namespace)) => {
-                add_ports(view, network, &mut namespace, sandboxes);
+                add_ports(view, reach, network, &mut namespace, sandboxes);
                 network_balancer::add(view, reach, network, sandboxes.bridges.get(&network.id), &mut namespace);
                 desired.world.namespaces.insert(NamespaceKey::Network(network.id), namespace.into());
             }
@@ -124,14 +124,19 @@ pub(super) fn carrier(view: &View<'_>, network: &AssignedNetwork) -> Result<(&'s
 }
 
 /// Adds the host's side of the interfaces of local tasks, and the filter for their packets.
-fn add_ports<'a>(view: &View<'a>, network: &'a AssignedNetwork, namespace: &mut Namespace, sandboxes: &Sandboxes) {
+fn add_ports<'a>(
+    view: &View<'a>,
+    reach: &Reach,
+    network: &'a AssignedNetwork,
+    namespace: &mut Namespace,
+    sandboxes: &Sandboxes,
+) {
     let carrier = [names::VXLAN, names::TAP].into_iter().find(|name| namespace.links.contains_key(*name));
     let ports = sandboxes.bridges.get(&network.id);
     let senders = ports.map(|ports| ports.senders.elements()).unwrap_or_default();
     let mut guard = rules::guard(carrier, &senders);
     if network.id == EDGE_NETWORK {
-        let edges = view.assignments.peers.iter().filter_map(|peer| view.assignments.endpoints.get(edge_of(peer.id)));
-        rules::only_with_edges(&mut guard, edges.filter_map(|edge| edge.addresses.first()?.1.v4));
+        rules::only_with_edges(&mut guard, reach.nodes.edges.clone());
     }
     if network.driver == NetworkDriver::Bridge {
         // As in Docker, containers with `NET_ADMIN` can be routers, or take further addresses.

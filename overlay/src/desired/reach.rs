@@ -20,6 +20,7 @@ use rswarm_types::{NetworkId, NodeId, ServiceId, Table as Rows, TaskId};
 
 use super::claims::{ClaimedMap, ClaimedSet, Claims, Turned};
 use super::host::{ingress_route, reachable, versions};
+use super::nodes::Nodes;
 use super::order::{Slots, known, settle};
 use super::pools::{self, Backend, Frontend, Pool, Pools};
 use super::port_backends::{PortBackends, listed};
@@ -43,6 +44,7 @@ pub struct Reach {
     members: BTreeMap<ServiceId, BTreeSet<TaskId>>,
     /// Previous positions of backends in nftables maps, which are only needed while results are computed again.
     slots: Slots,
+    pub nodes: Nodes,
     /// Overlay networks on this node.
     pub networks: BTreeMap<NetworkId, Remotes>,
     /// Services that a sandbox can reach, by its networks.
@@ -53,7 +55,7 @@ pub struct Reach {
     pub virtual_addresses: ClaimedMap<ServiceId, IpAddr, (u32, Pool<IpAddr>)>,
     /// Addresses that may answer connections to `virtual_addresses`.
     pub on_overlays: ClaimedSet<TaskId, IpAddr>,
-    /// Routes over the ingress network to endpoints on other nodes.
+    /// Routes over the ingress network to endpoints on other nodes. `nodes` adds those to the nodes themselves.
     pub routes: ClaimedSet<TaskId, Route>,
     /// Addresses that may answer connections to published ports of this node.
     pub backends: ClaimedSet<TaskId, IpAddr>,
@@ -137,6 +139,7 @@ impl Default for Reach {
             seen: Seen::default(),
             members: BTreeMap::new(),
             slots: Slots::default(),
+            nodes: Nodes::default(),
             networks: BTreeMap::new(),
             sandboxes: BTreeMap::new(),
             version: 0,
@@ -184,6 +187,7 @@ impl Reach {
         if self.ground.as_ref() != Some(&ground) {
             self.begin_anew(ground, view);
         }
+        self.nodes.follow(view, &mut self.routes.set);
         let has_more = self.make_room(view);
         let mut dirty = self.dirty(view);
         if has_more || self.seen.networks != view.assignments.networks {

@@ -82,16 +82,18 @@ pub type Sender = (Mac, IpAddr);
 #[derive(Clone, Debug, Default)]
 pub struct HostSets {
     /// Data path addresses of all nodes. VXLAN frames are only accepted from these.
-    pub vteps: BTreeSet<IpAddr>,
+    pub vteps: BTreeMap<Version, Elements>,
     /// All addresses of all nodes. If a node connects to a published port of this node, the reply must return through
     /// this node.
-    pub nodes: BTreeSet<IpAddr>,
+    pub nodes: BTreeMap<Version, Elements>,
     /// VNIs of encrypted networks. Their frames must never be sent unencrypted.
     pub encrypted: BTreeSet<u32>,
     /// VNIs of the other networks on this node. Their frames are only accepted from nodes.
     pub plain: BTreeSet<u32>,
-    /// Numbers of the other nodes, which are also their conntrack zones.
-    pub zones: BTreeSet<u16>,
+    /// Map from the MAC addresses of the other nodes to their numbers, which are also their conntrack zones.
+    pub zones: Elements,
+    /// Map from these zones to marks.
+    pub marks: Elements,
     /// Containers on the gateway, encoded by [`sender`]. Packets from other senders are dropped there.
     pub senders: BTreeMap<Version, Elements>,
     /// Map from a local task's ingress address to its gateway address.
@@ -253,9 +255,8 @@ pub fn only_with_host(guard: &mut Table) {
 }
 
 /// Extends the guard of the edge's network, so that tasks cannot reach each other on it. The network has no IPv6.
-pub fn only_with_edges(guard: &mut Table, edges: impl Iterator<Item = Ipv4Addr>) {
-    let elements = edges.map(|address| (address.octets().to_vec(), Value::None)).collect();
-    guard.sets.insert("edges".into(), set(kind::IPV4, 4, elements));
+pub fn only_with_edges(guard: &mut Table, edges: Elements) {
+    guard.sets.insert("edges".into(), set(kind::IPV4, 4, edges));
     let between_tasks = rule().holds(ETHERTYPE_IPV4).neither_end_in_set(Version::V4, "edges").count().drop().rule();
     let chain = base(ChainKind::Filter, HOOK_BRIDGE_PREROUTING, PRIORITY_FILTER, vec![between_tasks]);
     guard.chains.insert("edges".into(), chain);
@@ -308,18 +309,14 @@ fn vni_word(vni: u32) -> Vec<u8> {
 }
 
 fn host_maps(sets: &HostSets) -> BTreeMap<String, Set> {
-    // When the kernel loads a zone into a register, it extends the zone to 32 bits with zeros.
-    let zone = |node: u16| u32::from(node).to_le_bytes().to_vec();
-    let macs = sets.zones.iter().map(|n| (Mac::of_node(*n).0.to_vec(), Value::Bytes(zone(*n))));
     let vnis =
         |all: &BTreeSet<u32>| set(kind::INTEGER, 4, all.iter().map(|vni| (vni_word(*vni), Value::None)).collect());
     let outside = sets.outside.iter().map(|name| (interface(name), Value::None));
     let shared = sets.shared_ports.iter().map(|(protocol, port)| key(&[&[number(*protocol)], &port.to_be_bytes()]));
     let shared = shared.map(|port| (port, Value::None)).collect();
-    let marks = sets.zones.iter().map(|n| (zone(*n), Value::Bytes(mark(*n))));
     let mut found = BTreeMap::from([
-        ("node_id".to_owned(), map(kind::ETHER, 6, (kind::MARK, 4), macs.collect())),
-        ("zone_mark".to_owned(), map(kind::MARK, 4, (kind::MARK, 4), marks.collect())),
+        ("node_id".to_owned(), map(kind::ETHER, 6, (kind::MARK, 4), sets.zones.clone())),
+        ("zone_mark".to_owned(), map(kind::MARK, 4, (kind::MARK, 4), sets.marks.clone())),
         ("encrypted".to_owned(), vnis(&sets.encrypted)),
         ("plain".to_owned(), vnis(&sets.plain)),
         ("shared".to_owned(), set(kind::concatenation(&[kind::PROTOCOL, kind::SERVICE]), 8, shared)),
@@ -341,17 +338,17 @@ fn versioned_maps(version: Version, sets: &HostSets) -> [(&'static str, Set); 7]
     let targets = sets.targets.iter().filter(|(a, ..)| is_of(a)).map(|(address, protocol, port)| {
         (key(&[&octets(*address), &[number(*protocol)], &port.to_be_bytes()]), Value::None)
     });
-    let senders = sets.senders.get(&version).cloned().unwrap_or_default();
+    let ready = |all: &BTreeMap<Version, Elements>| all.get(&version).cloned().unwrap_or_default();
     let (kind, bytes) = (kind::address(version), version.octets());
     let target_kind = kind::concatenation(&[kind, kind::PROTOCOL, kind::SERVICE]);
     [
-        ("vteps", set(kind, bytes, addresses(&sets.vteps))),
-        ("nodes", set(kind, bytes, addresses(&sets.nodes))),
+        ("vteps", set(kind, bytes, ready(&sets.vteps))),
+        ("nodes", set(kind, bytes, ready(&sets.nodes))),
         ("internal", set(kind, bytes, addresses(&sets.internal))),
         ("enclosed", set(kind, bytes, addresses(&sets.enclosed))),
         ("in", map(kind, bytes, (kind, bytes), inward.collect())),
         ("local", set(target_kind, bytes + 8, targets.collect())),
-        ("senders", set(kind::concatenation(&[kind::ETHER, kind]), bytes + 8, senders)),
+        ("senders", set(kind::concatenation(&[kind::ETHER, kind]), bytes + 8, ready(&sets.senders))),
     ]
 }
 

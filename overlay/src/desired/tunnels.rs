@@ -11,7 +11,7 @@ use rswarm_types::TunnelKey;
 
 use super::host::TABLE_MAIN;
 use super::{Desired, INNER_MTU_MIN, VXLAN_OVERHEAD, View, rules, tunnel_overhead};
-use crate::model::{Link, LinkKind, Namespace, NamespaceKey, Route, WireGuardPeer, names};
+use crate::model::{Link, LinkKind, Namespace, NamespaceKey, Route, WireGuard, WireGuardPeer, names};
 use crate::tunnel_plan::plan;
 use rswarm_netd::tunnel::address::{BLOCK, sender_address};
 use rswarm_netd::{KeyFile, PlannedPeer};
@@ -45,11 +45,14 @@ pub(super) fn add(view: &View<'_>, desired: &mut Desired) {
     namespace.wireguard.port = plan.local.port();
     for peer in &plan.peers {
         let used = key_of(peer, &facts.met);
+        // Only the keys of one node can have the same address, so `set_peer` need not search all nodes.
+        let mut of_node = WireGuard::default();
         for key in &peer.keys {
             let to = (Some(key) == used).then_some(peer.inner);
             let addresses = to.into_iter().chain([sender_address(peer.inner, *key)]).collect();
-            namespace.wireguard.set_peer(*key, WireGuardPeer { endpoint: peer.endpoint, addresses });
+            of_node.set_peer(*key, WireGuardPeer { endpoint: peer.endpoint, addresses });
         }
+        namespace.wireguard.peers.extend(of_node.peers);
     }
     desired.tunnel_key = Some(key.clone());
     desired.world.namespaces.insert(NamespaceKey::Tunnels, namespace.into());

@@ -13,8 +13,9 @@ use rswarm_types::network::{Addresses, SubnetBlock};
 
 use super::View;
 use super::host::{reachable, route};
-use super::rules::{HOOK_POSTROUTING, MARK, MARK_MASK, PRIORITY_FILTER, base, kind, map, mark, rule};
-use crate::model::ruleset::{ChainKind, Table, Value};
+use super::nodes::Nodes;
+use super::rules::{HOOK_POSTROUTING, MARK, MARK_MASK, PRIORITY_FILTER, base, kind, map, rule};
+use crate::model::ruleset::{ChainKind, Elements, Table};
 use crate::model::{Mac, Namespace, RoutingRule, Version, names};
 
 /// Routing table for replies without a rule for their node.
@@ -45,7 +46,7 @@ impl Priorities {
 
 /// Adds the routing rules and routes for replies. If the kernel can modify outgoing frames, this includes the table
 /// that selects the node for each frame. `own` is the address of this node on the ingress network.
-pub(super) fn add(view: &View<'_>, network: &AssignedNetwork, own: Addresses, host: &mut Namespace) {
+pub(super) fn add(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own: Addresses, host: &mut Namespace) {
     let priorities = Priorities::of(view);
     for version in own.iter().map(Version::of) {
         // This route is also needed for the reverse path check of packets from the mesh, even if each node has a rule.
@@ -54,12 +55,11 @@ pub(super) fn add(view: &View<'_>, network: &AssignedNetwork, own: Addresses, ho
             lead(host, version, (MARK, MARK_MASK), (priorities.back, TABLE), back);
         }
     }
-    let numbers = view.others().map(|peer| peer.number).filter(|number| *number > 0);
     if view.facts.has_egress_hook {
-        host.tables.insert(names::return_table(), Arc::new(egress(numbers)));
+        host.tables.insert(names::return_table(), Arc::new(egress(nodes.macs.clone())));
         return;
     }
-    for peer in view.others().filter(|peer| view.is_on_mesh(peer)) {
+    for peer in view.assignments.peers.iter().filter(|peer| view.is_other(peer) && view.is_on_mesh(peer)) {
         let mark = MARK | u32::from(peer.number);
         for address in reachable(view, peer.ingress).iter() {
             lead(host, Version::of(address), (mark, u32::MAX), (priorities.of_node, mark), address);
@@ -93,10 +93,10 @@ pub(super) fn add_to_table(view: &View<'_>, table: &mut Table) {
     table.chains.insert("leave".into(), base(ChainKind::Filter, HOOK_POSTROUTING, PRIORITY_LAST, vec![rule]));
 }
 
-/// Returns the netdev table that sends the frames of replies to the node through which the connection arrived.
-pub fn egress(nodes: impl Iterator<Item = u16>) -> Table {
-    let elements = nodes.map(|n| (mark(n), Value::Bytes(Mac::of_node(n).0.to_vec())));
-    let node_mac = map(kind::MARK, 4, (kind::ETHER, 6), elements.collect());
+/// Returns the netdev table that sends the frames of replies to the node through which the connection arrived. `macs` maps
+/// the marks to the nodes' MAC addresses.
+pub fn egress(macs: Elements) -> Table {
+    let node_mac = map(kind::MARK, 4, (kind::ETHER, 6), macs);
     // Remove the mark, which could affect the routing of the VXLAN packets that carry the replies, or the rules of
     // other programs.
     let rules = vec![

@@ -54,7 +54,7 @@ pub enum Detour {
 }
 
 /// The way to each node, by its data path address.
-pub type Hops = BTreeMap<IpAddr, Result<Hop, Detour>>;
+pub type Hops = imbl::OrdMap<IpAddr, Result<Hop, Detour>>;
 
 /// Returns whether IPsec policies apply to the packets of a namespace. `socket` has the protocol `NETLINK_XFRM`.
 pub fn has_ipsec(socket: &mut Socket) -> Result<bool, NetlinkError> {

@@ -18,11 +18,13 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use imbl::OrdSet;
 use rswarm_types::assignment::Assignments;
 use rswarm_types::examination::{Detour, FastPathState};
 use rswarm_types::{ClusterId, TaskId, level};
 
 use crate::desired::fast::{FastFacts, FastPlan};
+use crate::model::sharing::members_beyond;
 use crate::model::{Change, NamespaceKey, Op, World};
 use crate::net::execute::Chain;
 use crate::net::kernel::{Kernel, KernelError};
@@ -88,6 +90,8 @@ pub struct FastPath {
     may_have_frames: bool,
     hooks: Part<Hooks>,
     hops: Hops,
+    /// The keys of `hops`, shared with the last plan.
+    nodes: OrdSet<IpAddr>,
     /// Tasks whose sandbox or ports were created since the last plan was applied.
     renewed: BTreeSet<TaskId>,
     /// Socket for IPsec policies, or `None` if the kernel has no IPsec.
@@ -106,6 +110,7 @@ impl FastPath {
             may_have_frames: true,
             hooks,
             hops: Hops::new(),
+            nodes: OrdSet::new(),
             renewed: BTreeSet::new(),
             policies,
         }
@@ -131,7 +136,7 @@ impl FastPath {
             facts.unhooked.extend(world.sandboxes());
         }
         if !facts.has_programs {
-            self.hops.clear();
+            (self.hops, self.nodes) = Default::default();
             self.detach_frames(world, kernel);
         }
     }
@@ -163,8 +168,13 @@ impl FastPath {
     /// needed.
     pub fn apply(&mut self, plan: &FastPlan, world: &World, kernel: &mut Kernel) -> bool {
         let (renewed, mut has_failed) = (std::mem::take(&mut self.renewed), false);
-        if self.frames.on().is_some() && !self.hops.keys().eq(&plan.nodes) {
-            self.hops = self.find_hops(plan.data_path, &plan.nodes, kernel);
+        if self.frames.on().is_some() {
+            let last = std::mem::replace(&mut self.nodes, plan.nodes.clone());
+            for node in members_beyond(&last, &plan.nodes) {
+                self.hops.remove(&node);
+            }
+            let new = self.find_hops(plan.data_path, &members_beyond(&plan.nodes, &last), kernel);
+            self.hops.extend(new);
         }
         if let Some(frames) = self.frames.on() {
             self.may_have_frames = true;
@@ -180,9 +190,9 @@ impl FastPath {
         has_failed
     }
 
-    fn find_hops(&mut self, own: Option<IpAddr>, nodes: &BTreeSet<IpAddr>, kernel: &mut Kernel) -> Hops {
-        let all = |detour| nodes.iter().map(|node| (*node, Err(detour))).collect();
-        if !nodes.is_empty() && self.policies.as_mut().is_some_and(|socket| hops::has_ipsec(socket).unwrap_or(true)) {
+    fn find_hops(&mut self, own: Option<IpAddr>, nodes: &[IpAddr], kernel: &mut Kernel) -> Hops {
+        let all = |detour| nodes.iter().map(|node| (*node, Err::<hops::Hop, hops::Detour>(detour))).collect();
+        if !nodes.is_empty() && self.has_ipsec() {
             return all(hops::Detour::Ipsec);
         }
         match own.zip(kernel.route_socket(NamespaceKey::Host).ok()) {
@@ -191,11 +201,26 @@ impl FastPath {
         }
     }
 
+    fn has_ipsec(&mut self) -> bool {
+        self.policies.as_mut().is_some_and(|socket| hops::has_ipsec(socket).unwrap_or(true))
+    }
+
+    /// Returns whether IPsec was turned on or off since the routes to the nodes were read.
+    pub fn has_other_policies(&mut self) -> bool {
+        let has_ipsec = self.has_ipsec();
+        self.hops.values().any(|hop| (*hop == Err(hops::Detour::Ipsec)) != has_ipsec)
+    }
+
     /// Returns whether the routes to the nodes have changed. The next call of [`Self::apply`] uses the new ones.
     pub fn has_other_hops(&mut self, own: IpAddr, kernel: &mut Kernel) -> bool {
-        let nodes = self.hops.keys().copied().collect();
+        let nodes: Vec<IpAddr> = self.hops.keys().copied().collect();
         let now = self.find_hops(Some(own), &nodes, kernel);
-        std::mem::replace(&mut self.hops, now) != self.hops
+        // Keep equal routes, because they are shared with the copy in `frames`.
+        let is_other = now != self.hops;
+        if is_other {
+            self.hops = now;
+        }
+        is_other
     }
 
     /// Returns whether a program has been removed, or a container needs nftables. The next plan corrects both.
@@ -217,7 +242,8 @@ impl FastPath {
 
     /// Removes the whole fast path from the kernel.
     pub fn remove(&mut self, world: &World, kernel: &mut Kernel) -> Result<(), KernelError> {
-        (self.frames, self.hooks, self.hops) = (Part::Unknown, Part::Unknown, Hops::new());
+        (self.frames, self.hooks) = (Part::Unknown, Part::Unknown);
+        (self.hops, self.nodes) = Default::default();
         frames::detach_all(world, kernel)?;
         hooks::remove(&self.folder).map_err(|error| KernelError::Io("cannot remove the socket hooks".into(), error))
     }

@@ -278,7 +278,7 @@ impl Kernel {
 /// Returns whether the kernel can modify outgoing frames, by creating such a chain in a temporary namespace.
 fn has_egress_hook() -> bool {
     let made = namespaces::apart(|| {
-        let mut table = way_back::egress(std::iter::empty());
+        let mut table = way_back::egress(Default::default());
         for hook in table.chains.values_mut().filter_map(|chain| chain.hook.as_mut()) {
             hook.device = Some(names::LOOPBACK.into());
         }

@@ -1,5 +1,6 @@
 //! Waits for changes of other programs that must be repaired.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Disturbance, Overlay, OverlayError, blocking};
@@ -19,15 +20,14 @@ impl Overlay {
     /// `repair` checks the complete state, so nothing is missed.
     pub async fn watch(&self) -> Result<Disturbance, OverlayError> {
         // Cancel safe: the first two branches only wait, and the others continue where they stopped.
-        tokio::select! {
-            reply = self.inner.netd.watch() => {
-                reply?;
-                Ok(Disturbance::Netd)
-            }
+        let found = tokio::select! {
+            reply = self.inner.netd.watch() => reply.map(|_| Disturbance::Netd).map_err(OverlayError::from),
             changed = self.foreign_change() => changed.map(|()| Disturbance::Ruleset),
             changed = self.foreign_routing() => changed.map(|()| Disturbance::Routing),
             ended = self.follow_gossip() => ended.map(|never| match never {}),
-        }
+        };
+        self.inner.is_disturbed.store(true, Ordering::Relaxed);
+        found
     }
 
     async fn foreign_change(&self) -> Result<(), OverlayError> {

@@ -12,13 +12,13 @@ use tokio::sync::watch;
 
 use super::{Overlay, OverlayError, State};
 use crate::{mute, silence};
-use rswarm_netd::GossipView;
+use rswarm_netd::{GossipTable, GossipView};
 
 impl Overlay {
     /// Sets the keys for gossip.
     pub async fn set_gossip_keys(&self, keys: GossipKeys) {
         let mut state = self.inner.state.lock().await;
-        state.keys = keys;
+        (state.keys, state.told) = (keys, None);
         self.tell_gossip(&mut state).await;
     }
 
@@ -46,15 +46,18 @@ impl Overlay {
 
     /// Sends the list of members to netd, if it has changed. After an error, the next orders try again.
     pub(super) async fn tell_gossip(&self, state: &mut State) {
-        let view = self.inner.gossip.borrow().clone();
-        let table = mute::table(&state.ordered, &state.keys, self.inner.address, &view);
-        if table.is_none() || table == state.told {
+        let ordered = Arc::clone(&state.ordered);
+        let kept = mute::kept(&ordered, &self.inner.gossip.borrow());
+        // An older netd refuses `keep_withdrawals`, and gets the whole table.
+        if let Some((told, _)) = state.told.take().filter(|(_, last)| mute::has_same_members(last, &ordered))
+            && (told.kept == kept || self.inner.netd.keep_withdrawals(kept.clone()).await.is_ok())
+        {
+            state.told = Some((GossipTable { kept, ..told }, ordered));
             return;
         }
-        state.told = None;
-        let Some(table) = table else { return };
+        let Some(table) = mute::table(&ordered, &state.keys, self.inner.address, kept) else { return };
         match self.inner.netd.gossip(&table).await {
-            Ok(()) => state.told = Some(table),
+            Ok(()) => state.told = Some((table, ordered)),
             Err(error) => {
                 tracing::warn!(
                     error = OverlayError::from(error).report(),

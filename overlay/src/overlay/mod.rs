@@ -7,11 +7,12 @@ mod paths;
 mod routing;
 mod serving;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ipnet::Ipv4Net;
@@ -32,6 +33,7 @@ use crate::net::execute::Chain;
 use crate::net::kernel::{Kernel, KernelError};
 use crate::net::namespaces::{self, NamespaceSource};
 use crate::net::ruleset_news::RulesetNews;
+use crate::partners::{Partners, Places};
 use crate::ports::{PortPlan, PortProblem};
 use crate::shell::{Haste, Shell, numbers};
 use crate::silence::{self, Silence};
@@ -124,9 +126,6 @@ pub enum Disturbance {
     Routing,
 }
 
-/// Address of each node and the MTU of its interface; 0 if unknown.
-type Places = BTreeMap<NodeId, (IpAddr, u32)>;
-
 /// The container networks of this node. Clones are cheap, and calls run one after another.
 #[derive(Clone)]
 pub struct Overlay {
@@ -141,8 +140,10 @@ struct Inner {
     /// Information from gossip, which `followers` updates.
     gossip: watch::Receiver<GossipView>,
     _followers: JoinSet<()>,
-    /// All other nodes that are up.
+    /// The nodes to which paths are measured.
     peers: watch::Sender<Places>,
+    /// Set from a disturbance until the next repair.
+    is_disturbed: AtomicBool,
     /// Nodes whose endpoints are currently excluded, because they have been down for too long.
     overdue: watch::Sender<BTreeSet<NodeId>>,
     /// MTU of this node's data path interface; 0 if unknown.
@@ -170,9 +171,10 @@ struct State {
     /// Tasks that are currently excluded because of gossip.
     muted: BTreeSet<TaskId>,
     silence: Silence,
+    partners: Partners,
     keys: GossipKeys,
-    /// Current gossip table of netd.
-    told: Option<GossipTable>,
+    /// Current gossip table of netd, and the orders that it belongs to.
+    told: Option<(GossipTable, Arc<Assignments>)>,
     /// Number of handled crashes of netd.
     netd_deaths: u64,
     repaired: Repaired,
@@ -221,6 +223,7 @@ impl Overlay {
             ordered: Arc::default(),
             muted: BTreeSet::new(),
             silence: Silence::default(),
+            partners: Partners::default(),
             keys: GossipKeys::default(),
             told: None,
             netd_deaths: 0,
@@ -240,6 +243,7 @@ impl Overlay {
                 gossip,
                 _followers: followers,
                 peers,
+                is_disturbed: AtomicBool::new(false),
                 overdue: watch::Sender::default(),
                 path_mtu: watch::Sender::new(0),
                 state,
@@ -307,9 +311,11 @@ impl Overlay {
         state.ordered = assignments.clone();
         state.shell.haste = haste;
         self.tell_gossip(&mut state).await;
+        state.partners.follow(assignments, self.inner.address);
+        let places = state.partners.places.clone();
         let converged = self.converge_muted(state, sandboxes).await;
         if converged.is_ok() {
-            self.note_peers(assignments);
+            self.note_peers(places);
         }
         converged
     }
@@ -366,9 +372,10 @@ impl Overlay {
         if state.shell.facts.is_none() {
             return Ok(false);
         }
-        let (mut state, round) = blocking(state, |state| {
+        let is_disturbed = self.inner.is_disturbed.swap(false, Ordering::Relaxed);
+        let (mut state, round) = blocking(state, move |state| {
             let settled = state.settled.take();
-            let is_news = state.shell.look_again()?;
+            let is_news = state.shell.look_again(is_disturbed)?;
             // The host's addresses may have changed, which is not visible in our namespaces.
             if settled.is_some() && !is_news && state.shell.published_at().next().is_none() {
                 state.settled = settled;

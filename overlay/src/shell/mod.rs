@@ -89,6 +89,8 @@ pub struct Shell {
     cursor: Option<NamespaceKey>,
     /// Last namespace in which a repair has checked whether the ruleset has changed.
     asked: Option<NamespaceKey>,
+    /// Number of repairs since the last one that has read the host.
+    skipped: usize,
     /// Failures of the last plan.
     refused: BTreeMap<NamespaceKey, String>,
     pub haste: Haste,
@@ -132,6 +134,7 @@ impl Shell {
             sandboxes: BTreeSet::new(),
             cursor: None,
             asked: None,
+            skipped: 0,
             refused: BTreeMap::new(),
             haste: Haste::default(),
             disturbed: BTreeSet::new(),

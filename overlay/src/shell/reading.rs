@@ -19,6 +19,9 @@ const READ_PER_REPAIR: usize = 4;
 /// Maximum number of namespaces in which a repair checks whether the ruleset has changed. Each check is one short
 /// request.
 const ASKED_PER_REPAIR: usize = 100;
+/// For each so many nodes, one more repair leaves out the host, which has routes and neighbours for every node. The
+/// cost of an idle node then does not grow with the cluster.
+const NODES_PER_SKIP: usize = 250;
 
 impl Shell {
     /// Returns whether the interfaces with other machines behind them have changed since the host was read.
@@ -130,14 +133,16 @@ impl Shell {
     }
 
     /// Reads the host, the tunnels, and some of the other namespaces again. Returns whether something differs from the
-    /// expected state.
+    /// expected state. With `is_disturbed`, the host is read even in a large cluster.
     ///
     /// # Errors
     ///
     /// If the kernel does not answer.
-    pub fn look_again(&mut self) -> Result<bool, OverlayError> {
+    pub fn look_again(&mut self, is_disturbed: bool) -> Result<bool, OverlayError> {
         let keys: Vec<_> = self.mirror.namespaces.keys().copied().collect();
-        self.stale.insert(NamespaceKey::Host);
+        let is_host_due = is_disturbed || self.skipped >= self.assignments.peers.len() / NODES_PER_SKIP;
+        self.skipped = if is_host_due { 0 } else { self.skipped + 1 };
+        self.stale.extend(is_host_due.then_some(NamespaceKey::Host));
         self.stale.extend(keys.contains(&NamespaceKey::Tunnels).then_some(NamespaceKey::Tunnels));
         for key in next(&keys, &mut self.asked, ASKED_PER_REPAIR) {
             // If the check fails, read the namespace again.
@@ -147,7 +152,7 @@ impl Shell {
         }
         self.stale.extend(next(&keys, &mut self.cursor, READ_PER_REPAIR));
         let mut is_news = self.read_stale()?;
-        is_news |= self.has_other_hops();
+        is_news |= (is_host_due || self.fast.has_other_policies()) && self.has_other_hops();
         if let Some(facts) = &mut self.facts {
             is_news |= self.fast.needs_repair(&mut facts.fast, &mut self.kernel)?;
         }

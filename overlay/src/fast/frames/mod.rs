@@ -61,7 +61,7 @@ const COUNTS_PEER_REDIRECTS: u32 = 8;
 struct Maps {
     locals: Entries,
     remotes: Map,
-    peers: Entries,
+    peers: Map,
     untranslated: Map,
     counters: Map,
     features: u32,
@@ -73,8 +73,13 @@ pub struct Frames {
     arrive: Program,
     leave: Program,
     deliver: Program,
-    /// Content of the map `remotes`, by VNI.
+    /// Content of the map `peers`, and the source address and the port in its entries.
+    hops: Hops,
+    sender: (Option<IpAddr>, u16),
+    /// Content of the map `remotes` and of `waiting`, by VNI.
     remotes: BTreeMap<u32, Forwarding>,
+    /// Entries for which `remotes` has no room.
+    waiting: BTreeMap<Vec<u8>, Ipv4Addr>,
     networks: BTreeMap<NetworkId, Attached>,
     /// Index and VNI of the routing mesh's device.
     mesh: Option<(u32, u32)>,
@@ -114,7 +119,7 @@ impl Maps {
         Ok(Self {
             locals: Entries::create(LOCALS)?,
             remotes: Map::create(REMOTES)?,
-            peers: Entries::create(PEERS)?,
+            peers: Map::create(PEERS)?,
             untranslated: Map::create(UNTRANSLATED)?,
             counters: Map::create(COUNTS)?,
             features,
@@ -122,7 +127,7 @@ impl Maps {
     }
 
     fn load(&self, name: &str, vni: u32) -> io::Result<Program> {
-        let maps = [&self.locals.map, &self.remotes, &self.peers.map, &self.untranslated, &self.counters];
+        let maps = [&self.locals.map, &self.remotes, &self.peers, &self.untranslated, &self.counters];
         FRAMES.load(name, ProgramKind::Filter, &maps, &[("features", self.features), ("vni", vni)])
     }
 }
@@ -138,8 +143,20 @@ impl Frames {
     pub fn load() -> io::Result<Self> {
         let maps = Maps::create()?;
         let (arrive, leave, deliver) = (maps.load("arrive", 0)?, maps.load("leave", 0)?, maps.load("deliver", 0)?);
-        let (remotes, networks) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { maps, arrive, leave, deliver, remotes, networks, mesh: None, uplinks: None, may_use_tcx: false })
+        Ok(Self {
+            maps,
+            arrive,
+            leave,
+            deliver,
+            hops: Hops::new(),
+            sender: (None, 0),
+            remotes: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            networks: BTreeMap::new(),
+            mesh: None,
+            uplinks: None,
+            may_use_tcx: false,
+        })
     }
 
     /// Fills the maps and attaches the programs. `world` says which interfaces exist, and `renewed` which containers have
@@ -153,7 +170,7 @@ impl Frames {
         (world, renewed): (&World, &BTreeSet<TaskId>),
         kernel: &mut Kernel,
     ) -> Result<(), KernelError> {
-        self.maps.peers.replace(&[], peers(plan, hops)).map_err(of_maps)?;
+        self.set_peers(plan, hops).map_err(of_maps)?;
         let networks = plan.networks.values().chain(&plan.mesh);
         self.set_remotes(networks.map(|network| (network.vni, network.remotes.clone())).collect()).map_err(of_maps)?;
         let mesh = plan.mesh.as_ref().zip(index(kernel, world, NamespaceKey::Host, names::INGRESS));
@@ -184,7 +201,10 @@ impl Frames {
         }
         self.mesh = mesh.map(|(mesh, index)| (index, mesh.vni));
         self.may_use_tcx = plan.may_use_tcx;
-        self.set_uplinks(hops.values().flatten().map(|hop| hop.uplink).collect(), kernel)
+        // Collecting would sort a number for each node, although most hosts have one uplink.
+        let mut uplinks = BTreeSet::new();
+        uplinks.extend(hops.values().flatten().map(|hop| hop.uplink));
+        self.set_uplinks(uplinks, kernel)
     }
 
     /// Attaches the programs of a network, and updates the containers that have changed.
@@ -247,22 +267,48 @@ impl Frames {
         unattached.into_iter().try_for_each(|port| attach(kernel, key, port, Side::Ingress, &attached.program))
     }
 
+    fn set_peers(&mut self, plan: &FastPlan, hops: &Hops) -> io::Result<()> {
+        let mut due: Vec<IpAddr> = differing(&self.hops, hops).collect();
+        if std::mem::replace(&mut self.sender, (plan.data_path, plan.udp_port)) != self.sender {
+            due.extend(hops.keys());
+        }
+        for node in due {
+            let key = v4(node).octets();
+            match hops.get(&node).and_then(|hop| peer(plan, hop.as_ref().ok()?)) {
+                Some(value) => self.maps.peers.insert(&key, &value)?,
+                None => self.maps.peers.remove(&key)?,
+            }
+        }
+        self.hops = hops.clone();
+        Ok(())
+    }
+
     fn set_remotes(&mut self, wanted: BTreeMap<u32, Forwarding>) -> io::Result<()> {
-        let none = Forwarding::new();
+        let (none, was_full) = (Forwarding::new(), !self.waiting.is_empty());
         for vni in self.remotes.keys().chain(wanted.keys()).collect_tree::<BTreeSet<_>>() {
             for change in self.remotes.get(vni).unwrap_or(&none).diff(wanted.get(vni).unwrap_or(&none)) {
-                match change {
-                    DiffItem::Add((_, mac), node) | DiffItem::Update { new: ((_, mac), node), .. } => {
-                        match self.maps.remotes.insert(&station(*vni, *mac), &v4(*node).octets()) {
-                            Err(error) if error.raw_os_error() == Some(libc::E2BIG) => {}
-                            result => result?,
-                        }
-                    }
-                    DiffItem::Remove((_, mac), _) => self.maps.remotes.remove(&station(*vni, *mac))?,
+                // A moved endpoint is removed too, so that its old node does not stay in a full map.
+                if let DiffItem::Remove((_, mac), _) | DiffItem::Update { old: ((_, mac), _), .. } = change {
+                    self.maps.remotes.remove(&station(*vni, *mac))?;
+                    self.waiting.remove(&station(*vni, *mac));
+                }
+                if let DiffItem::Add((_, mac), node) | DiffItem::Update { new: ((_, mac), node), .. } = change {
+                    self.waiting.insert(station(*vni, *mac), v4(*node));
                 }
             }
         }
         self.remotes = wanted;
+        while let Some(entry) = self.waiting.first_entry() {
+            match self.maps.remotes.insert(entry.key(), &entry.get().octets()) {
+                Err(error) if error.raw_os_error() == Some(libc::E2BIG) => break,
+                result => result?,
+            }
+            entry.remove();
+        }
+        if !was_full && !self.waiting.is_empty() {
+            let limit = REMOTES.entries_max;
+            tracing::info!(limit, "the fast path has no room for more endpoints; using the bridge for the others");
+        }
         Ok(())
     }
 
@@ -401,14 +447,10 @@ fn local(port: u32, pair: Option<(u32, u32)>, station: &Station) -> Vec<u8> {
     value
 }
 
-fn peers(plan: &FastPlan, hops: &Hops) -> Content {
-    let peer = |(node, hop): (&IpAddr, &Result<Hop, _>)| {
-        let hop = hop.as_ref().ok()?;
-        let mut value = [hop.uplink.to_ne_bytes(), hop.next.octets(), v4(plan.data_path?).octets()].concat();
-        value.extend([hop.mtu.to_ne_bytes(), plan.udp_port.to_be_bytes()].concat());
-        Some((v4(*node).octets().to_vec(), value))
-    };
-    hops.iter().filter_map(peer).collect()
+fn peer(plan: &FastPlan, hop: &Hop) -> Option<Vec<u8>> {
+    let mut value = [hop.uplink.to_ne_bytes(), hop.next.octets(), v4(plan.data_path?).octets()].concat();
+    value.extend([hop.mtu.to_ne_bytes(), plan.udp_port.to_be_bytes()].concat());
+    Some(value)
 }
 
 #[cfg(test)]

@@ -25,8 +25,8 @@ fn node(own: u8) -> (Frames, Program) {
     let (here, there) = (container(own + 1), container(2 - own));
     let other = IpAddr::from(NODES[usize::from(1 - own)]);
     let plan = FastPlan { data_path: Some(NODES[usize::from(own)].into()), udp_port: 4789, ..FastPlan::default() };
-    let hops = Hops::from([(other, Ok(Hop { uplink: LOOPBACK, next: v4(other), mtu: 1_500 }))]);
-    frames.maps.peers.replace(&[], peers(&plan, &hops)).unwrap();
+    let hops = Hops::unit(other, Ok(Hop { uplink: LOOPBACK, next: v4(other), mtu: 1_500 }));
+    frames.set_peers(&plan, &hops).unwrap();
     let locals = [
         (station(VNI, here.mac), local(LOOPBACK, Some((8, 9)), &here)),
         (station(VNI, BRIDGE), local(0, None, &Station::default())),
@@ -135,7 +135,7 @@ fn a_port_leaves_forged_and_unusual_frames_to_the_bridge() {
     assert_eq!(frames.maps.untranslated.keys().unwrap().len(), 0);
     assert_eq!(port.run(&changed(&changed(&v4, 23, &[132]), 0, &BRIDGE.0)).unwrap().0, DROP);
     assert_eq!(frames.maps.untranslated.keys().unwrap().len(), 1);
-    frames.maps.peers.replace(&[], Content::new()).unwrap();
+    frames.set_peers(&FastPlan::default(), &Hops::new()).unwrap();
     assert_passes(&frames, &port, &v4, Some("no-route"));
 }
 
@@ -157,4 +157,24 @@ fn an_uplink_leaves_foreign_and_unusual_frames_to_the_host() {
     ] {
         assert_passes(&frames, &frames.arrive, &frame, reason);
     }
+}
+
+#[test]
+fn an_endpoint_beyond_the_limit_uses_the_bridge_until_there_is_room() {
+    let (mut frames, port) = node(0);
+    let other = IpAddr::from(NODES[1]);
+    let filler = |number: u32| {
+        let [a, b, c, d] = number.to_be_bytes();
+        (String::new(), Mac([2, 0, a, b, c, d]))
+    };
+    let mut remotes: Forwarding = (0..REMOTES.entries_max).map(|number| (filler(number), other)).collect();
+    let mut verdict = |remotes: &Forwarding| {
+        frames.set_remotes([(VNI, remotes.clone())].into()).unwrap();
+        port.run(&datagram(false, 100)).unwrap().0
+    };
+    assert_eq!(verdict(&remotes), PASS);
+    remotes.insert((String::new(), container(2).mac), other);
+    assert_eq!(verdict(&remotes), PASS);
+    remotes.remove(&filler(0));
+    assert_eq!(verdict(&remotes), REDIRECT);
 }
