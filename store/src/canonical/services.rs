@@ -1,0 +1,154 @@
+//! The bytes of services and tasks, without their specs.
+
+use rswarm_types::command::{Home, RestartHistory};
+use rswarm_types::service::{Rebalance, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp};
+use rswarm_types::task::{Attachment, Slot, Task, TaskStatus};
+use rswarm_types::task_state::{DesiredState, TaskState};
+
+use super::Canonical;
+use crate::digest::RowHash;
+
+unit_enums! {
+    DesiredState { Ready = 0, Running = 1, Shutdown = 2, Remove = 3 }
+    UpdateState { Updating = 0, Paused = 1, Completed = 2, RollbackStarted = 3, RollbackPaused = 4, RollbackCompleted = 5 }
+}
+
+records! {
+    Scaling { at, from, to, reason }
+    SlotFailure { slot, at }
+    Rebalance { started, limit, moved, is_over, message }
+    VirtualIp { network, addresses }
+    Attachment { network, addresses, aliases }
+    TaskStatus { state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port }
+    Home { node, at, sources }
+    RestartHistory { service, slot, spec_version, attempts, times, failures, full_nodes, home, succeeded_at, failed_at }
+}
+
+impl Canonical for TaskState {
+    fn write(&self, out: &mut Vec<u8>) {
+        (*self as u16).write(out);
+    }
+}
+
+impl Canonical for Slot {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Number(number) => {
+                out.push(0);
+                number.write(out);
+            }
+            Self::Node(node) => {
+                out.push(1);
+                node.write(out);
+            }
+        }
+    }
+}
+
+impl Canonical for Revision {
+    fn write(&self, out: &mut Vec<u8>) {
+        // The service writes the authors of its revisions.
+        let Self { number, spec, replaced_at, was_up, author: _ } = self;
+        number.write(out);
+        spec.write(out);
+        replaced_at.write(out);
+        was_up.write(out);
+    }
+}
+
+/// A record that is written with the hash of its spec instead of the spec itself, because many records share one spec.
+pub(crate) struct WithSpec<'a, T>(pub &'a T, pub &'a RowHash);
+
+impl Canonical for WithSpec<'_, Service> {
+    fn write(&self, out: &mut Vec<u8>) {
+        let Service {
+            id,
+            meta,
+            spec: _,
+            previous,
+            spec_version,
+            revision,
+            author,
+            revisions,
+            last_run,
+            scalings,
+            ports,
+            vips,
+            image_port,
+            update,
+            rebalance,
+            removing,
+            registry_auth,
+        } = self.0;
+        id.write(out);
+        meta.write(out);
+        self.1.write(out);
+        previous.write(out);
+        spec_version.write(out);
+        revision.write(out);
+        revisions.write(out);
+        last_run.write(out);
+        ports.write(out);
+        vips.write(out);
+        update.write(out);
+        rebalance.write(out);
+        removing.write(out);
+        registry_auth.write(out);
+        // Only services of feature level 4 have this port.
+        if *image_port != 0 {
+            image_port.write(out);
+        }
+        // Authors come last and only if there are any, so that older services keep their digests.
+        let authors = || revisions.iter().map(|revision| &revision.author).chain([author]);
+        if authors().any(|name| !name.is_empty()) {
+            authors().for_each(|name| name.write(out));
+        }
+        if !scalings.is_empty() {
+            "scalings".write(out);
+            scalings.write(out);
+        }
+    }
+}
+
+impl Canonical for WithSpec<'_, Task> {
+    fn write(&self, out: &mut Vec<u8>) {
+        let Task {
+            id,
+            meta,
+            service,
+            slot,
+            node,
+            spec: _,
+            spec_version,
+            status,
+            desired,
+            desired_reason,
+            stop_at,
+            attachments,
+            ingress,
+            allocated,
+            start_after,
+            replaces,
+            created,
+            running_since,
+        } = self.0;
+        id.write(out);
+        meta.write(out);
+        service.write(out);
+        slot.write(out);
+        node.write(out);
+        self.1.write(out);
+        spec_version.write(out);
+        status.write(out);
+        desired.write(out);
+        desired_reason.write(out);
+        stop_at.write(out);
+        attachments.write(out);
+        ingress.write(out);
+        allocated.write(out);
+        start_after.write(out);
+        replaces.write(out);
+        created.write(out);
+        running_since.write(out);
+    }
+}

@@ -1,0 +1,103 @@
+//! The bytes of the specs of services.
+
+use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
+use rswarm_types::spec::container::DnsConfig;
+use rswarm_types::spec::{
+    Balance, BindOptions, ContainerSpec, Dependency, DependencyCondition, EndpointMode, EndpointSpec, FailureAction,
+    FileRef, Healthcheck, HostAddress, HostEntry, LogDriver, Mount, MountKind, NetworkAttachment, OnUpdate, Overlap,
+    Placement, PortConfig, PortRange, Privileges, Protocol, PublishMode, Resources, RestartCondition, RestartPolicy,
+    Schedule, ServiceMode, ServiceSpec, SpreadPreference, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, UpdateOrder,
+    VolumeOptions,
+};
+
+use super::Canonical;
+
+unit_enums! {
+    MountKind { Volume = 0, Bind = 1, Tmpfs = 2 }
+    RestartCondition { None = 0, OnFailure = 1, Any = 2 }
+    UpdateOrder { StopFirst = 0, StartFirst = 1 }
+    FailureAction { Pause = 0, Continue = 1, Rollback = 2 }
+    Overlap { Wait = 0, Replace = 1 }
+    DependencyCondition { Started = 0, Healthy = 1, Completed = 2 }
+    EndpointMode { Vip = 0, DnsRr = 1 }
+    Protocol { Tcp = 0, Udp = 1, Sctp = 2 }
+    PublishMode { Ingress = 0, Host = 1 }
+}
+
+records! {
+    DnsConfig { nameservers, search, options }
+    Privileges { no_new_privileges, seccomp_unconfined, selinux_disabled, apparmor, shares_users }
+    HostEntry { name, address }
+    Healthcheck { test, interval, timeout, start_period, start_interval, retries }
+    Ulimit { name, soft, hard }
+    BindOptions { propagation, non_recursive, create_source, writable_below }
+    VolumeOptions { no_copy, labels, subpath, driver, options }
+    TmpfsOptions { size, mode, options }
+    Mount { kind, source, target, read_only, bind, volume, tmpfs }
+    ContainerSpec {
+        image, labels, command, args, env, hostname, dir, user, groups, privileges, tty, open_stdin, read_only,
+        stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,
+        oom_score_adj, files, devices,
+    }
+    FileRef { kind, source, id, version, target, uid, gid, mode, on_update }
+    Resources { limit_cpu, limit_memory, limit_swap, swappiness, limit_pids, reserve_cpu, reserve_memory }
+    RestartPolicy { condition, delay, max_attempts, window }
+    SpreadPreference { descriptor }
+    Placement { constraints, preferences, max_replicas_per_node, platforms, volume_wait }
+    NetworkAttachment { target, aliases, driver_opts }
+    LogDriver { name, options }
+    TaskSpec { container, resources, generic_resources, restart, placement, networks, log_driver, force_update }
+    UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, progress_deadline }
+    PortRange { first, last }
+    PortConfig { protocol, target, published, mode, address, range }
+    Balance { by_client, prefers_local }
+    EndpointSpec { mode, balance, ports }
+    Dependency { service, condition }
+    Schedule { cron, time_zone, overlap }
+    ScheduledMin { cron, min }
+    Autoscale { min, max, cpu, requests, active, at, time_zone, idle }
+    ServiceSpec {
+        name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
+        autoscale, canary
+    }
+}
+
+impl Canonical for HostAddress {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Ip(address) => address.write(out),
+            Self::Node => out.push(0),
+        }
+    }
+}
+
+impl Canonical for OnUpdate {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Restart => out.push(0),
+            Self::Exchange { signal } => {
+                out.push(1);
+                signal.write(out);
+            }
+            Self::Keep => out.push(2),
+        }
+    }
+}
+
+impl Canonical for ServiceMode {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Replicated { replicas } => {
+                out.push(0);
+                replicas.write(out);
+            }
+            Self::Global => out.push(1),
+            Self::ReplicatedJob { completions, max_concurrent } => {
+                out.push(2);
+                completions.write(out);
+                max_concurrent.write(out);
+            }
+            Self::GlobalJob => out.push(3),
+        }
+    }
+}
