@@ -10,13 +10,12 @@ use rswarm_api::identity::Identity;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_types::command::{Answer, Body, Caller};
 use rswarm_types::host_network::{HostNetwork, SubnetClash};
-use rswarm_types::node::{Node, NodeState};
+use rswarm_types::node::NodeState;
 use rswarm_types::spec::{Availability, Role};
 use rswarm_types::{ClusterId, NodeId, Refusal, RequestId, level};
 use tokio::time::Instant;
 
 use crate::access::{self, Denied};
-use crate::assign::data_path_address;
 use crate::ca::{self, CheckedRequest, Grant};
 use crate::consensus::Consensus;
 use crate::machine::Snapshot;
@@ -189,12 +188,8 @@ async fn role_of(consensus: &Consensus, given: &str) -> Result<Role, AdmissionEr
 /// Rejects a node that could not exchange VXLAN packets with the other nodes, because its address belongs to the other
 /// IP version.
 fn check_data_path(snapshot: &Snapshot, own: IpAddr) -> Result<(), Refusal> {
-    let talks_otherwise = |node: &&Arc<Node>| {
-        data_path_address(node).is_some_and(|address| address.to_canonical().is_ipv4() != own.is_ipv4())
-    };
-    let Some(other) = snapshot.state.nodes().find(talks_otherwise) else { return Ok(()) };
+    let Some((other, theirs)) = snapshot.state.node_with_data_path(!own.is_ipv4()) else { return Ok(()) };
     let (wanted, given) = if own.is_ipv4() { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
-    let theirs = data_path_address(other).map_or_else(String::new, |address| address.to_string());
     Err(Refusal::Conflict(format!(
         "the data path address of this node, {own}, is an {given} address, but the cluster uses {wanted} \
          ({} has {theirs})\n       specify an {wanted} address: --data-path-addr",

@@ -117,11 +117,8 @@ impl pb::ca_server::Ca for CaService {
         self.pass(&request)?;
         let hash: [u8; 32] = Wire::from_pb(request.into_inner().key_hash).map_err(status::from_wire)?;
         let snapshot = self.core.consensus.local();
-        let node = snapshot
-            .state
-            .nodes()
-            .find(|n| n.key_hash == hash)
-            .ok_or_else(|| Status::not_found("no node has joined with this key"))?;
+        let node =
+            snapshot.state.node_of_key(&hash).ok_or_else(|| Status::not_found("no node has joined with this key"))?;
         Ok(Response::new(pb::IssueCertificateReply {
             node: node.id.to_pb(),
             cluster: snapshot.state.cluster().map(|c| c.id).unwrap_or_default().to_pb(),

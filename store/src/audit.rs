@@ -45,10 +45,13 @@ impl State {
     /// Finds addresses, subnets, VNIs, node numbers and published ports that are assigned twice.
     pub(crate) fn held_twice(&self) -> Audit {
         let mut problems = Vec::new();
-        let mut addresses: BTreeMap<(NetworkId, IpAddr), Holder> = BTreeMap::new();
-        for (network, address, holder) in self.holders() {
-            if let Some(other) = addresses.insert((network, address), holder) {
-                problems.push(format!("{address} of network {network} is held by {other:?} and {holder:?}"));
+        // The index has each address once. Counting is enough in the usual case, and needs no second table.
+        if self.holders().count() != self.indexes.addresses.len() {
+            let mut addresses: BTreeMap<(NetworkId, IpAddr), Holder> = BTreeMap::new();
+            for (network, address, holder) in self.holders() {
+                if let Some(other) = addresses.insert((network, address), holder) {
+                    problems.push(format!("{address} of network {network} is held by {other:?} and {holder:?}"));
+                }
             }
         }
         let ids = |what: &'static str, pairs: Vec<(u32, String)>| {
@@ -95,9 +98,9 @@ impl State {
         problems
     }
 
-    fn holders(&self) -> Vec<(NetworkId, IpAddr, Holder)> {
+    fn holders(&self) -> impl Iterator<Item = (NetworkId, IpAddr, Holder)> {
         let ingress = self.indexes.ingress;
-        let mut out = Vec::new();
+        let mut out: Vec<(NetworkId, IpAddr, Holder)> = Vec::new();
         for network in self.networks() {
             out.extend(fixed_addresses(network).into_iter().map(|(address, holder)| (network.id, address, holder)));
         }
@@ -109,11 +112,10 @@ impl State {
             let held = held_vips(service);
             out.extend(held.map(|(network, address)| (network, address, Holder::Vip(service.id))));
         }
-        for task in self.tasks() {
-            let held = held_addresses(task, ingress);
-            out.extend(held.map(|(network, address)| (network, address, Holder::Task(task.id))));
-        }
-        out
+        out.into_iter().chain(self.tasks().flat_map(move |task| {
+            let holder = Holder::Task(task.id);
+            held_addresses(task, ingress).map(move |(network, address)| (network, address, holder))
+        }))
     }
 
     /// Finds attachments of standalone containers whose node or network does not exist.

@@ -20,7 +20,8 @@ pub struct Changed {
     pub payloads: bool,
     /// Whether a certificate or a key of the edge was created, changed or removed.
     pub certificates: bool,
-    /// Whether one of [`Self::services`] was created or removed, or has or had labels for the edge.
+    /// Whether one of [`Self::services`] has or had labels for the edge, or was created or removed while another one
+    /// has them.
     pub routes: bool,
     /// Groups of volumes whose record or settings changed.
     pub groups: BTreeSet<GroupId>,

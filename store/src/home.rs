@@ -11,6 +11,7 @@ use rswarm_types::volume::VolumeGroup;
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
 
 use crate::state::State;
+use crate::tags::Tag;
 
 impl State {
     /// Returns the managed volumes that a spec mounts in this slot, each with its group.
@@ -54,7 +55,7 @@ impl State {
         if own.is_some_and(|node| is_ready(node)) {
             return Some(id);
         }
-        let again = self.nodes().filter(|node| node.description.former.contains(&id));
+        let again = self.nodes_with(Tag::Former(id));
         let again = again.max_by_key(|node| (is_ready(node), node.description.former.len(), node.id));
         again.or(own).map(|node| node.id)
     }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use imbl::{OrdMap, OrdSet};
+use ipnet::IpNet;
 use rswarm_types::network::{Addresses, Network, SubnetBlock};
 use rswarm_types::node::Node;
 use rswarm_types::payload::PayloadKind;
@@ -15,6 +16,7 @@ use rswarm_types::{
 };
 
 use crate::audit_log::Share;
+use crate::tags::{Tags, host_subnets};
 
 /// The holder of an address in a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +61,11 @@ pub(crate) struct Indexes {
     pub volumes: OrdMap<String, GroupId>,
     pub node_keys: OrdMap<[u8; 32], NodeId>,
     pub node_numbers: OrdMap<u16, NodeId>,
+    /// Numbers of removed nodes, by the cluster time at which they are free again.
+    pub retired_by_time: OrdSet<(TimestampMs, u16)>,
+    pub tags: Tags,
+    /// Subnets and addresses that nodes use outside the cluster's networks, with the number of uses.
+    pub host_subnets: OrdMap<IpNet, u64>,
     pub vnis: OrdMap<u32, NetworkId>,
     /// Maps the first address of each subnet to its last address and its network.
     pub subnets: OrdMap<IpAddr, (IpAddr, NetworkId)>,
@@ -95,6 +102,15 @@ pub(crate) struct Indexes {
 
 impl Indexes {
     pub fn replace_node(&mut self, old: Option<&Node>, new: Option<&Node>) {
+        self.tags.replace_node(old, new);
+        if !old.into_iter().flat_map(host_subnets).eq(new.into_iter().flat_map(host_subnets)) {
+            for subnet in new.into_iter().flat_map(host_subnets) {
+                recount(&mut self.host_subnets, subnet, |count| count + 1);
+            }
+            for subnet in old.into_iter().flat_map(host_subnets) {
+                recount(&mut self.host_subnets, subnet, less);
+            }
+        }
         let key = |node: &Node| (node.key_hash, node.number, node.ingress);
         if old.map(key) == new.map(key) {
             return;
@@ -153,6 +169,7 @@ impl Indexes {
     pub fn replace_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
         new.into_iter().flat_map(specs).for_each(|spec| self.use_files(spec));
         old.into_iter().flat_map(specs).for_each(|spec| self.leave_files(spec));
+        self.tags.replace_service(old, new);
         let is_held_alike = |(old, new): (&Service, &Service)| {
             (&old.spec.name, old.removing, &old.ports, &old.vips)
                 == (&new.spec.name, new.removing, &new.ports, &new.vips)

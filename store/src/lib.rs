@@ -32,6 +32,7 @@ mod changed;
 mod digest;
 mod indexes;
 mod rows;
+mod tags;
 
 pub use audit::Audit;
 pub use changed::Changed;

@@ -231,11 +231,15 @@ impl State {
     }
 
     pub(crate) fn put_retired(&mut self, retired: RetiredNumber) {
+        self.remove_retired(retired.number);
+        self.indexes.retired_by_time.insert((retired.until, retired.number));
         self.retired.insert(retired.number, Row::new(retired));
     }
 
     pub(crate) fn remove_retired(&mut self, number: u16) {
-        self.retired.remove(&number);
+        if let Some(row) = self.retired.remove(&number) {
+            self.indexes.retired_by_time.remove(&(row.record.until, number));
+        }
     }
 
     pub(crate) fn put_address_cursor(&mut self, network: NetworkId, address: IpAddr) {

@@ -10,6 +10,9 @@ use rswarm_types::task::Task;
 
 use crate::state::{Position, State};
 
+/// Maximum number of tasks in a slot among which a task looks for its spec. All standalone containers share one slot.
+const MATES_COMPARED: usize = 16;
+
 /// An error in the records of a snapshot. No valid state produces such records.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSnapshot {
@@ -189,7 +192,7 @@ impl State {
     fn shared_spec(&self, task: &Task) -> Arc<ServiceSpec> {
         let service = self.service(task.service).map(|service: &Arc<Service>| &service.spec);
         let previous = self.service(task.service).and_then(|service| service.previous.as_ref());
-        let slot_mates = self.tasks_of_slot(task.service, task.slot).map(|mate| &mate.spec);
+        let slot_mates = self.tasks_of_slot(task.service, task.slot).take(MATES_COMPARED).map(|mate| &mate.spec);
         let mut candidates = service.into_iter().chain(previous).chain(slot_mates);
         candidates.find(|spec| **spec == task.spec).unwrap_or(&task.spec).clone()
     }

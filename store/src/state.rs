@@ -113,8 +113,8 @@ impl State {
 
     /// Returns the cluster time of the last removal of a node, if the node's number is still reserved.
     pub fn last_removal(&self) -> Option<TimestampMs> {
-        let rested = |row: &Row<RetiredNumber>| row.record.until.0.saturating_sub(NODE_NUMBER_REST_MS);
-        let last = self.retired.values().map(rested).max().map(TimestampMs);
+        let last = self.indexes.retired_by_time.get_max();
+        let last = last.map(|(until, _)| TimestampMs(until.0.saturating_sub(NODE_NUMBER_REST_MS)));
         last.filter(|at| self.now().since(*at).as_millis() < u128::from(NODE_NUMBER_REST_MS))
     }
 

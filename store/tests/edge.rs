@@ -96,7 +96,7 @@ fn the_first_running_task_of_a_service_with_a_domain_changes_its_routes() {
 fn only_services_that_come_go_or_have_labels_for_the_edge_change_routes() {
     let mut cell = Cell::new();
     let id = cell.service(1, spec("shop"));
-    assert!(cell.changed.concerns_edge());
+    assert!(!cell.changed.concerns_edge(), "no route can name it");
     for (key, expected) in [
         ("colour", false),
         ("rswarm.domain", true),
@@ -113,6 +113,9 @@ fn only_services_that_come_go_or_have_labels_for_the_edge_change_routes() {
         cell.run(update).expect("the version is the latest");
         assert_eq!(cell.changed.concerns_edge(), expected, "{key}");
     }
+    cell.service(2, with_domain("blog", "b.test"));
+    cell.service(3, spec("login"));
+    assert!(cell.changed.concerns_edge());
     cell.run(Body::RemoveService { id }).expect("the service exists");
     assert!(cell.changed.concerns_edge());
 }

@@ -89,7 +89,7 @@ impl Routing {
     pub fn of(state: &State) -> Self {
         let Some(cluster) = state.cluster().filter(|_| state.level() >= EDGE_LEVEL) else { return Self::default() };
         let context = Context { state, settings: &cluster.spec.edge };
-        let mut services: Vec<&Service> = state.services().map(AsRef::as_ref).filter(|s| !s.removing).collect();
+        let mut services: Vec<&Service> = state.edge_services().map(AsRef::as_ref).filter(|s| !s.removing).collect();
         services.order_by_key(|service| (service.meta.created_at, &service.spec.name));
         let mut entries: Vec<Entry> = services.iter().flat_map(|service| own::entries(&context, service)).collect();
         if context.settings.reads_traefik_labels {

@@ -1,13 +1,11 @@
 //! Allocates subnets: those that the user named, or else the lowest free ones in the cluster's address pools.
 
-use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
 use ipnet::{IpNet, Ipv6Net};
 use rswarm_types::ipam::{self, Family, families};
 use rswarm_types::limits::SUBNET_BITS_IPV6;
 use rswarm_types::network::{SubnetBlock, first_host, overlap};
-use rswarm_types::node::Node;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NetworkSpec, SubnetSpec};
 use rswarm_types::{ClusterId, NetworkId, Refusal};
@@ -55,14 +53,13 @@ impl Draft {
     /// already use outside the cluster's networks.
     pub(crate) fn cut_block(&self, family: Family) -> Result<SubnetBlock, Refusal> {
         let (pools, bits) = self.pools(family);
-        let taken = self.state.used_by_nodes(family);
+        let taken = self.state.used_by_nodes(&pools);
         // A node's route may cover a whole pool, which does not mean that all its addresses are in use. The second
         // attempt therefore ignores such routes, and the last one ignores everything that nodes use.
         let is_part = |net: &&IpNet| !pools.iter().any(|pool| net.contains(pool));
         let parts: Vec<IpNet> = taken.iter().filter(is_part).copied().collect();
-        let choices = [merged(&taken), merged(&parts), Vec::new()];
-        let cut = |taken: &Vec<IpNet>| pools.iter().find_map(|pool| self.state.lowest_free(*pool, bits, taken));
-        let subnet = choices.iter().find_map(cut).ok_or_else(|| {
+        let cut = |taken: Vec<IpNet>| pools.iter().find_map(|pool| self.state.lowest_free(*pool, bits, &taken));
+        let subnet = [taken, parts, Vec::new()].iter().map(merged).find_map(cut).ok_or_else(|| {
             let pools = pools.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             Refusal::Exhausted(format!(
                 "no subnet of /{bits} is free in the address pools {pools}\n       \
@@ -110,20 +107,16 @@ impl State {
         })
     }
 
-    /// Returns the subnets and addresses that nodes use outside the cluster's networks.
+    /// Returns the subnets and addresses in the pools that nodes use outside the cluster's networks.
     ///
     /// Returns nothing below feature level 3: managers from older releases do not know these addresses, and all
     /// managers must allocate the same subnet.
-    fn used_by_nodes(&self, family: Family) -> BTreeSet<IpNet> {
+    fn used_by_nodes(&self, pools: &[IpNet]) -> Vec<IpNet> {
         if self.level() < 3 {
-            return BTreeSet::new();
+            return Vec::new();
         }
-        let of_node = |node: &Node| -> Vec<IpNet> {
-            let own = node.description.addresses.iter().chain(&node.status.address);
-            own.map(|address| IpNet::from(*address)).chain(node.description.network.subnets()).collect()
-        };
-        let all = self.nodes().flat_map(|node| of_node(node));
-        all.filter(|net| Family::of(net.addr()) == family).collect()
+        let all = self.indexes.host_subnets.keys().copied();
+        all.filter(|net| pools.iter().any(|pool| overlap(*pool, *net))).collect()
     }
 }
 

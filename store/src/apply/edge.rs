@@ -52,7 +52,7 @@ impl Draft {
             if new.is_empty() {
                 continue;
             }
-            for other in self.state.services().filter(|other| other.id != service.id) {
+            for other in self.state.edge_services().filter(|other| other.id != service.id) {
                 if let Some(taken) = domains(other).iter().find(|taken| new.iter().any(|domain| domain.meets(taken))) {
                     let (name, id) = (&other.spec.name, other.id.short());
                     return Err(Refusal::Conflict(format!(
@@ -73,7 +73,7 @@ impl Draft {
             Some((domains.find(|domain| domain.name == name && !service.removing)?, service.spec.name.clone()))
         };
         if self.changed.cluster
-            && let Some((domain, service)) = self.state.services().find_map(|service| taken(service))
+            && let Some((domain, service)) = self.state.edge_services().find_map(|service| taken(service))
         {
             return Err(Refusal::Conflict(format!(
                 "domain {domain} already belongs to service \"{service}\"\n       \
@@ -125,7 +125,7 @@ impl Draft {
         ];
         let settings = settings.into_iter().chain(cluster.spec.ui.secrets()).filter(|(_, secret)| *secret == name);
         let rules = edge.rules.iter().filter(|(_, text)| Rule::parse(text).is_ok_and(|rule| rule.auth == name));
-        let services = self.state.services().filter(|service| !service.removing).filter_map(|service| {
+        let services = self.state.edge_services().filter(|service| !service.removing).filter_map(|service| {
             let mut domains = domain::of_labels(&service.spec.labels).into_iter();
             let user = domains.find(|domain| domain.secrets().any(|secret| secret == name))?;
             Some(format!("domain {user} of service \"{}\"", service.spec.name))

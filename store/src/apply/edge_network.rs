@@ -32,7 +32,7 @@ impl Draft {
     /// If no address is free, a running task or a node stays unattached until its next change. New tasks show the error.
     pub(super) fn follow_edge_network(&mut self) {
         let services: Vec<ServiceId> = match self.changed.cluster {
-            true => self.state.services().map(|service| service.id).collect(),
+            true => self.state.edge_services().map(|service| service.id).collect(),
             false => self.changed.services.iter().copied().collect(),
         };
         for &service in &services {
@@ -74,8 +74,8 @@ impl Draft {
             _ => false,
         };
         !self.is_dashboard_routed()
+            && !self.state.edge_services().any(|service| self.is_routed(service.id))
             && !self.state.addresses(EDGE_NETWORK).any(|(_, holder)| is_of_service(&holder))
-            && !self.state.services().any(|service| self.is_routed(service.id))
     }
 
     fn create_edge_network(&mut self) -> Result<(), Refusal> {

@@ -165,9 +165,9 @@ impl State {
         {
             self.remove_request(caller, request);
         }
-        let rested: Vec<u16> =
-            self.retired.values().filter(|row| row.record.until <= now).map(|row| row.record.number).collect();
-        for number in rested {
+        while let Some((until, number)) = self.indexes.retired_by_time.get_min().copied()
+            && until <= now
+        {
             self.remove_retired(number);
         }
     }
@@ -298,10 +298,12 @@ impl Draft {
     fn put_service(&mut self, service: Service) {
         self.changed.services.insert(service.id);
         // A route can name any service for its logins, so it matters whether a service without labels exists or
-        // has canaries.
+        // has canaries. That needs a route, and so a service with labels.
         let is_plain =
             |service: &Service| !service.removing && !has_labels(&service.spec) && service.traffic_split().is_none();
-        self.changed.routes |= !(is_plain(&service) && self.state.service(service.id).is_some_and(|old| is_plain(old)));
+        let stays_plain = is_plain(&service) && self.state.service(service.id).is_some_and(|old| is_plain(old));
+        let has_routes = has_labels(&service.spec) || self.state.edge_services().next().is_some();
+        self.changed.routes |= has_routes && !stays_plain;
         self.state.put_service(service);
     }
 

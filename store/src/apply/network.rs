@@ -6,12 +6,13 @@ use std::net::IpAddr;
 use rswarm_types::conflict::{NameInUse, NetworkInUse};
 use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::{Addresses, Network};
-use rswarm_types::spec::{NetworkDriver, NetworkSpec, PublishMode};
+use rswarm_types::spec::{NetworkDriver, NetworkSpec};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, Refusal, ServiceId};
 
 use super::Draft;
 use crate::indexes::fixed_addresses;
+use crate::tags::Tag;
 
 /// Names of predefined networks, which users cannot use. `ingress` is allowed for an ingress network.
 const RESERVED_NAMES: [&str; 4] = ["host", "none", "bridge", "ingress"];
@@ -103,16 +104,9 @@ impl Draft {
 
     /// Returns a service that needs the network, and the reason. Ignores services that are being removed.
     fn user_of_network(&self, network: &Network) -> Option<(String, &'static str)> {
-        let id = network.id.to_string();
-        let services = || self.state.services().filter(|s| !s.removing);
-        let member = services().find(|s| s.spec.task.networks.iter().any(|n| n.target == id));
-        let publisher = || {
-            let publishes = |s: &&_| -> bool {
-                let service: &rswarm_types::service::Service = s;
-                service.ports.iter().any(|p| p.mode == PublishMode::Ingress)
-            };
-            services().map(AsRef::as_ref).find(publishes).filter(|_| network.spec.ingress)
-        };
+        let member = self.state.services_on_network(network.id).find(|s| !s.removing);
+        let publisher =
+            || self.state.services_with(Tag::Ingress).find(|s| !s.removing).filter(|_| network.spec.ingress);
         member
             .map(|s| (s.spec.name.clone(), ""))
             .or_else(|| publisher().map(|s| (s.spec.name.clone(), ", which publishes ports through it")))

@@ -133,8 +133,12 @@ impl Draft {
         let lags = |file: &FileRef| file.id == id && file.version != latest && file.on_update != OnUpdate::Keep;
         let is_behind =
             |service: &&Arc<Service>| !service.removing && service.spec.task.container.files.iter().any(lags);
-        let behind: Vec<(ServiceId, Arc<ServiceSpec>)> =
-            self.state.services().filter(is_behind).map(|service| (service.id, Arc::clone(&service.spec))).collect();
+        let behind: Vec<(ServiceId, Arc<ServiceSpec>)> = self
+            .state
+            .services_with_payload(id)
+            .filter(is_behind)
+            .map(|service| (service.id, Arc::clone(&service.spec)))
+            .collect();
         for (service, spec) in behind {
             let mut spec = spec.as_ref().clone();
             spec.task.container.files.iter_mut().filter(|file| lags(file)).for_each(|file| file.version = latest);
@@ -145,10 +149,8 @@ impl Draft {
 
     pub(super) fn remove_payload(&mut self, id: PayloadId) -> Result<(), Refusal> {
         let payload = self.payload(id)?;
-        let uses = |service: &&Arc<Service>| {
-            !service.removing && service.spec.task.container.files.iter().any(|file| file.id == id)
-        };
-        let users: Vec<&str> = self.state.services().filter(uses).map(|service| service.spec.name.as_str()).collect();
+        let users = self.state.services_with_payload(id).filter(|service| !service.removing);
+        let users: Vec<&str> = users.map(|service| service.spec.name.as_str()).collect();
         if !users.is_empty() {
             let (kind, name) = (payload.spec.kind, &payload.spec.name);
             let noun = if users.len() == 1 { "service" } else { "services" };

@@ -320,13 +320,11 @@ impl Draft {
         if !spec.is_stateful {
             return Ok(());
         }
-        let is_replica = |name: &str| {
-            let rest = name.strip_prefix(spec.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
-            rest.is_some_and(is_number)
-        };
-        let mut others = self.state.services().filter(|other| other.id != id && !other.removing);
-        match others.find(|other| is_replica(&other.spec.name)) {
-            Some(other) => Err(clash(&spec.name, &other.spec.name)),
+        let prefix = format!("{}-", spec.name);
+        let near =
+            names.range(prefix.clone()..).map_while(|(name, other)| Some((*other, name, name.strip_prefix(&prefix)?)));
+        match near.filter(|(other, _, rest)| *other != id && is_number(rest)).min() {
+            Some((_, name, _)) => Err(clash(&spec.name, name)),
             None => Ok(()),
         }
     }

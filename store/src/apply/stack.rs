@@ -164,7 +164,6 @@ impl Draft {
     }
 
     pub(super) fn services_of_stack(&self, name: &str) -> Vec<Service> {
-        let is_ours = |service: &&Arc<Service>| !service.removing && is_of_stack(&service.spec.labels, name);
-        self.state.services().filter(is_ours).map(|s| s.as_ref().clone()).collect()
+        self.state.services_labelled_with_stack(name).filter(|s| !s.removing).map(|s| s.as_ref().clone()).collect()
     }
 }

@@ -30,7 +30,7 @@ impl Draft {
     /// Creates a task. Does nothing if the service has changed, or if the slot has a live task other than the one to be
     /// replaced.
     pub(super) fn create_task(&mut self, new: &NewTask) {
-        let Ok(service) = self.service(new.service) else { return };
+        let Some(service) = self.state.service(new.service).filter(|service| !service.removing) else { return };
         let is_stray = new.node.is_some_and(|node| self.state.node(node).is_none());
         if service.spec_version != new.spec_version || self.state.task(new.id).is_some() || is_stray {
             return;
@@ -40,7 +40,7 @@ impl Draft {
             return;
         }
         let (spec, spec_version) = match new.spec_of.map(|id| self.state.task(id)) {
-            None => (service.spec, service.spec_version),
+            None => (Arc::clone(&service.spec), service.spec_version),
             Some(Some(former)) if former.service == new.service => {
                 (kept_spec(&former.spec, &service.spec), former.spec_version)
             }
@@ -240,7 +240,7 @@ impl Draft {
 
     /// Remembers on which node the task left its data, for later tasks of the same slot.
     fn remember_home(&mut self, task: &Task) {
-        if self.state.level() < 2 || self.service(task.service).is_err() {
+        if self.state.level() < 2 || self.state.service(task.service).is_none_or(|service| service.removing) {
             return;
         }
         let Some(home) = home::of_task(task) else { return };

@@ -41,7 +41,8 @@ pub(super) fn stacks(state: &State) -> BTreeSet<&str> {
 
 /// Returns the services of a stack, including those being removed.
 pub(super) fn services_of<'a>(state: &'a State, stack: &str) -> Vec<&'a Service> {
-    state.services().map(|service| &**service).filter(|service| stack_of_service(service) == Some(stack)).collect()
+    let labelled = state.services_labelled_with_stack(stack).map(|service| &**service);
+    labelled.filter(|service| stack_of_service(service) == Some(stack)).collect()
 }
 
 /// Returns the services that do not belong to a stack, except those being removed.

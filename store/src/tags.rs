@@ -1,0 +1,127 @@
+//! Finds nodes and services by a property, without a look at all of them.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use imbl::OrdSet;
+use ipnet::IpNet;
+use rswarm_types::edge::has_labels;
+use rswarm_types::node::Node;
+use rswarm_types::service::Service;
+use rswarm_types::spec::{PublishMode, STACK_LABEL};
+use rswarm_types::{NetworkId, NodeId, PayloadId, ServiceId};
+
+use crate::state::State;
+
+/// A property by which nodes or services are found.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tag {
+    /// The node's host was this node before it joined again.
+    Former(NodeId),
+    /// The node has an address for VXLAN in this IP version.
+    DataPath { is_ipv4: bool },
+    /// The service has a label that the edge reads.
+    Edge,
+    /// The service has the label of this stack.
+    Stack(String),
+    /// The service's spec names this network.
+    Network(String),
+    /// The service's spec uses this secret or config.
+    Payload(PayloadId),
+    /// The service publishes a port through the routing mesh.
+    Ingress,
+}
+
+/// Tags with the ids of the nodes or services that have them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Tags(OrdSet<(Tag, u128)>);
+
+impl Tags {
+    pub fn replace_node(&mut self, old: Option<&Node>, new: Option<&Node>) {
+        let Some(node) = new.or(old) else { return };
+        self.replace(node.id.0, old.map(of_node).unwrap_or_default(), new.map(of_node).unwrap_or_default());
+    }
+
+    pub fn replace_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
+        let Some(service) = new.or(old) else { return };
+        self.replace(service.id.0, old.map(of_service).unwrap_or_default(), new.map(of_service).unwrap_or_default());
+    }
+
+    fn replace(&mut self, id: u128, old: Vec<Tag>, new: Vec<Tag>) {
+        if old == new {
+            return;
+        }
+        for tag in old {
+            self.0.remove(&(tag, id));
+        }
+        for tag in new {
+            self.0.insert((tag, id));
+        }
+    }
+
+    fn ids(&self, tag: Tag) -> impl Iterator<Item = u128> {
+        let range = (tag.clone(), 0)..=(tag, u128::MAX);
+        self.0.range(range).map(|(_, id)| *id)
+    }
+}
+
+impl State {
+    /// Returns the node with the lowest id whose address for VXLAN has this IP version, and that address.
+    pub fn node_with_data_path(&self, is_ipv4: bool) -> Option<(&Arc<Node>, IpAddr)> {
+        let node = self.nodes_with(Tag::DataPath { is_ipv4 }).next()?;
+        Some((node, data_path(node)?))
+    }
+
+    /// Returns the services with a label that the edge reads, including those being removed, ordered by id.
+    pub fn edge_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.services_with(Tag::Edge)
+    }
+
+    /// Returns the services with the label of this stack, including those being removed, ordered by id.
+    pub fn services_labelled_with_stack<'a>(&'a self, stack: &str) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
+        self.services_with(Tag::Stack(stack.to_owned()))
+    }
+
+    /// Returns the services whose current spec names the network, including those being removed, ordered by id.
+    pub fn services_on_network(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
+        self.services_with(Tag::Network(network.to_string()))
+    }
+
+    /// Returns the services whose current spec uses the secret or config, including those being removed, ordered by id.
+    pub fn services_with_payload(&self, payload: PayloadId) -> impl Iterator<Item = &Arc<Service>> {
+        self.services_with(Tag::Payload(payload))
+    }
+
+    pub(crate) fn nodes_with(&self, tag: Tag) -> impl Iterator<Item = &Arc<Node>> {
+        self.indexes.tags.ids(tag).filter_map(|id| self.node(NodeId(id)))
+    }
+
+    pub(crate) fn services_with(&self, tag: Tag) -> impl Iterator<Item = &Arc<Service>> {
+        self.indexes.tags.ids(tag).filter_map(|id| self.service(ServiceId(id)))
+    }
+}
+
+/// Returns the subnets and addresses that a node uses outside the cluster's networks.
+pub(crate) fn host_subnets(node: &Node) -> impl Iterator<Item = IpNet> {
+    let own = node.description.addresses.iter().chain(&node.status.address);
+    own.map(|address| IpNet::from(*address)).chain(node.description.network.subnets())
+}
+
+fn data_path(node: &Node) -> Option<IpAddr> {
+    node.description.data_path_address.or(node.status.address)
+}
+
+fn of_node(node: &Node) -> Vec<Tag> {
+    let path = data_path(node).map(|address| Tag::DataPath { is_ipv4: address.to_canonical().is_ipv4() });
+    node.description.former.iter().map(|id| Tag::Former(*id)).chain(path).collect()
+}
+
+fn of_service(service: &Service) -> Vec<Tag> {
+    let spec = &service.spec;
+    let mut tags: Vec<Tag> = spec.task.networks.iter().map(|network| Tag::Network(network.target.clone())).collect();
+    tags.extend(spec.task.container.files.iter().map(|file| Tag::Payload(file.id)));
+    tags.extend(spec.labels.get(STACK_LABEL).cloned().map(Tag::Stack));
+    tags.extend(has_labels(spec).then_some(Tag::Edge));
+    tags.extend(service.ports.iter().any(|port| port.mode == PublishMode::Ingress).then_some(Tag::Ingress));
+    tags
+}
