@@ -354,6 +354,7 @@ fn secrets_and_configs_survive() {
     let outcome = StackOutcome::Payload { kind: PayloadKind::Secret, name: "a".into(), id, fate };
     check(&Ok::<_, Refusal>(Answer::Stack(vec![outcome])));
     check(&Ok::<_, Refusal>(Answer::Payload { id, latest: 3 }));
+    check(&Ok::<_, Refusal>(Answer::Batch(vec![Ok(Answer::Epoch(7)), Err(Refusal::Conflict("no".into()))])));
 }
 
 fn root() -> RootCa {
@@ -419,6 +420,7 @@ fn commands_survive() {
             is_deploy: true,
         },
         Body::RemovePayload { id: PayloadId(1) },
+        Body::Batch(vec![Body::Report { node: NodeId(1), epoch: 2, statuses: Vec::new() }, Body::Tick]),
         Body::SetNodeState {
             node: NodeId(1),
             epoch: 2,

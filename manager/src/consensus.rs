@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::access::Denied;
+use crate::batch::{self, Waiting};
 use crate::engine::Engine;
 use crate::environment::Environment;
 use crate::feed::{Feed, Inbox};
@@ -37,7 +38,7 @@ use crate::peers::{PeerError, Peers, Proposed};
 /// Capacity of the leader's queue of commands. Further callers wait until there is room.
 const QUEUE_LENGTH: usize = 4_096;
 /// Maximum time to look for a leader during one call.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// Maximum time to wait for another manager when checking whether it is reachable.
 const ASK_TIMEOUT: Duration = Duration::from_millis(400);
 /// Time between two checks whether this leader still has a majority, while a command takes longer than expected.
@@ -124,7 +125,7 @@ pub struct Consensus {
 }
 
 /// Error text while this manager shuts down or is being demoted.
-const STOPS: &str = "this manager is shutting down";
+pub(crate) const STOPS: &str = "this manager is shutting down";
 /// Error text if the other managers no longer accept this node as a manager.
 const DISOWNED: &str =
     "the other managers no longer accept this node as a manager; it was demoted or removed while it was offline";
@@ -137,12 +138,14 @@ struct Inner {
     feed: Feed,
     environment: Environment,
     queue: mpsc::Sender<Queued>,
+    collector: mpsc::Sender<Waiting>,
     clock: Mutex<Clock>,
     stop: CancellationToken,
 }
 
 impl Consensus {
-    /// Starts the task that adds the cluster time to commands. The task runs on `tasks` until `stop` is cancelled.
+    /// Starts the tasks that collect commands and add the cluster time to them. They run on `tasks` until `stop` is
+    /// cancelled.
     pub fn start(
         engine: Arc<dyn Engine>,
         peers: Arc<dyn Peers>,
@@ -153,11 +156,24 @@ impl Consensus {
         stop: CancellationToken,
     ) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_LENGTH);
+        let (collector, collected) = mpsc::channel(batch::BODIES_MAX);
         let (clock, member) = (Mutex::default(), engine.status().member);
-        let inner =
-            Arc::new(Inner { engine, member, peers, current, feed, environment, queue, clock, stop: stop.clone() });
-        tasks.spawn(stamp(Arc::clone(&inner), receiver, stop).boxed());
-        Self { inner }
+        let inner = Arc::new(Inner {
+            engine,
+            member,
+            peers,
+            current,
+            feed,
+            environment,
+            queue,
+            collector,
+            clock,
+            stop: stop.clone(),
+        });
+        tasks.spawn(stamp(Arc::clone(&inner), receiver, stop.clone()).boxed());
+        let consensus = Self { inner };
+        tasks.spawn(stop.run_until_cancelled_owned(batch::collect(consensus.clone(), collected)).map(drop).boxed());
+        consensus
     }
 
     /// Returns this manager's current state, which may be behind the leader's.
@@ -287,9 +303,18 @@ impl Consensus {
         let needs_level = needs_level.max(if author.is_some() { level::ACCESS_LEVEL } else { 0 });
         let (at, wall) = (TimestampMs(0), TimestampMs(0));
         let command = Command { at, wall, request, caller, needs_level, asked, author, body };
+        self.propose_until(deadline, || command.clone()).await
+    }
+
+    /// Proposes a command until it is applied or the deadline has passed. Each attempt calls `command`.
+    pub(crate) async fn propose_until(
+        &self,
+        deadline: Instant,
+        mut command: impl FnMut() -> Command,
+    ) -> Result<(u64, Answer), ProposeError> {
         let mut sent = false;
         loop {
-            let problem = match self.try_propose(command.clone(), &mut sent, deadline).await {
+            let problem = match self.try_propose(command(), &mut sent, deadline).await {
                 Ok((index, result)) => {
                     let answer = result?;
                     self.wait_applied(index, deadline).await;
@@ -339,6 +364,11 @@ impl Consensus {
     /// See [`ProposeError`].
     pub async fn propose_own(&self, body: Body) -> Result<(u64, Answer), ProposeError> {
         self.propose(body, RequestId::default(), Caller::default()).await
+    }
+
+    /// Returns the queue of [`Consensus::propose_collected`].
+    pub(crate) fn collector(&self) -> &mpsc::Sender<Waiting> {
+        &self.inner.collector
     }
 
     async fn try_propose(&self, command: Command, sent: &mut bool, deadline: Instant) -> Result<Applied, String> {

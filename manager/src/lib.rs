@@ -7,6 +7,7 @@ pub mod announce;
 mod assign;
 pub mod autolock;
 mod autoscale;
+mod batch;
 pub mod ca;
 mod canaries;
 pub mod cluster_backup;

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use rswarm_api::identity::Identity;
 use rswarm_api::{Wire, pb, status};
-use rswarm_types::NodeId;
-use rswarm_types::command::{Body, Command};
+use rswarm_types::command::{Answer, Body, Command};
 use rswarm_types::load::LoadQuestion;
+use rswarm_types::{NodeId, Refusal};
 use tonic::Status;
 
 use crate::access::{self, Denied};
+use crate::batch::Withheld;
 use crate::core::Core;
 use crate::dispatcher::copied;
 use crate::peers::{Proposed, RelayAnswer, SessionFact};
@@ -37,18 +38,32 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the caller is not a manager.
-    pub async fn take_proposal(&self, who: &Identity, command: Command) -> Result<Result<Proposed, String>, Denied> {
+    pub async fn take_proposal(
+        &self,
+        who: &Identity,
+        mut command: Command,
+    ) -> Result<Result<Proposed, String>, Denied> {
         self.check_manager(who)?;
-        // A manager with a copied data folder accepts its own node's session, because it knows no other session of this
-        // node. The leader must therefore check again.
-        if let Body::OpenSession { node, boot_id, .. } = &command.body
-            && self.consensus.leads()
-            && self.liveness.hears_another(&self.consensus.local(), *node, boot_id)
-        {
+        if let Some(refusal) = self.refuse_clone(&command.body) {
             let index = self.consensus.local().log_id().index;
-            return Ok(Ok(Proposed::Applied { index, result: Err(copied(*node)) }));
+            return Ok(Ok(Proposed::Applied { index, result: Err(refusal) }));
         }
-        Ok(self.consensus.propose_here(command).await)
+        let withheld = Withheld::take(&mut command.body, |body| self.refuse_clone(body));
+        let mut proposed = self.consensus.propose_here(command).await;
+        if let Ok(Proposed::Applied { result: Ok(Answer::Batch(results)), .. }) = &mut proposed {
+            withheld.complete(results);
+        }
+        Ok(proposed)
+    }
+
+    /// Returns a refusal if the body opens a session for a node whose daemon already has one.
+    ///
+    /// A manager with a copied data folder accepts its own node's session, because it knows no other session of this
+    /// node. The leader must therefore check again.
+    fn refuse_clone(&self, body: &Body) -> Option<Refusal> {
+        let Body::OpenSession { node, boot_id, .. } = body else { return None };
+        (self.consensus.leads() && self.liveness.hears_another(&self.consensus.local(), *node, boot_id))
+            .then(|| copied(*node))
     }
 
     /// Returns the log index that a linearizable read must wait for. `None`: this manager is not the leader.

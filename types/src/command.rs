@@ -237,6 +237,23 @@ pub enum Body {
         epoch: u64,
         statuses: Vec<(TaskId, TaskStatus)>,
     },
+    /// Bodies of different nodes that share one log entry; see [`Body::batched_node`]. Each one is applied or refused
+    /// by itself, and gets its own result in [`Answer::Batch`].
+    Batch(Vec<Body>),
+}
+
+impl Body {
+    /// Returns the node that this body is about, if the body can be part of a [`Body::Batch`].
+    #[must_use]
+    pub fn batched_node(&self) -> Option<NodeId> {
+        match self {
+            Self::OpenSession { node, .. }
+            | Self::DescribeNode { node, .. }
+            | Self::SetNodeState { node, .. }
+            | Self::Report { node, .. } => Some(*node),
+            _ => None,
+        }
+    }
 }
 
 /// Network to create, with the id that the proposer chose.
@@ -405,6 +422,8 @@ pub enum Answer {
     Tokens(JoinTokens),
     /// Ids of the networks in a [`ContainerNetworks`], in its order.
     Place(Vec<NetworkId>),
+    /// Results of the bodies in a [`Body::Batch`], in their order.
+    Batch(Vec<Result<Answer, crate::Refusal>>),
 }
 
 /// Change to one object of a stack.

@@ -39,6 +39,9 @@ pub const ACCESS_LEVEL: u32 = 4;
 /// Feature level of nodes that keep samples of their load.
 pub const LOAD_LEVEL: u32 = 4;
 
+/// Level from which the reports and sessions of many nodes share one log entry.
+pub const BATCH_LEVEL: u32 = 4;
+
 /// Level from which the cluster sends alerts.
 pub const ALERTS_LEVEL: u32 = 4;
 
@@ -191,6 +194,7 @@ impl Body {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
+            Self::Batch(_) => BATCH_LEVEL,
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::PromoteService { .. } => CANARY_LEVEL,

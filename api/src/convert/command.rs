@@ -164,6 +164,7 @@ impl Wire for Body {
             Self::Access(change) => Pb::Access(change.to_pb()),
             Self::Note(note) => Pb::Note(note.to_pb()),
             Self::SetPlace(place) => Pb::SetPlace(place.to_pb()),
+            Self::Batch(bodies) => Pb::Batch(m::Batch { bodies: bodies.to_pb() }),
             Self::Reconcile(changes) => Pb::Reconcile(m::Reconcile { changes: changes.to_pb() }),
             Self::Report { node, epoch, statuses } => {
                 Pb::Report(m::Report { node: node.to_pb(), epoch: *epoch, statuses: statuses.to_pb() })
@@ -275,6 +276,7 @@ impl Wire for Body {
             Pb::Access(change) => Self::Access(Wire::from_pb(change)?),
             Pb::Note(note) => Self::Note(Wire::from_pb(note)?),
             Pb::SetPlace(place) => Self::SetPlace(Wire::from_pb(place)?),
+            Pb::Batch(m) => Self::Batch(Wire::from_pb(m.bodies)?),
             Pb::Reconcile(m) => Self::Reconcile(Wire::from_pb(m.changes)?),
             Pb::Report(m) => {
                 Self::Report { node: Wire::from_pb(m.node)?, epoch: m.epoch, statuses: Wire::from_pb(m.statuses)? }
@@ -467,6 +469,7 @@ impl Wire for Answer {
             Self::Epoch(index) => Pb::Epoch(*index),
             Self::Stack(outcomes) => Pb::Stack(Stack { outcomes: outcomes.to_pb() }),
             Self::Tokens(tokens) => Pb::Tokens(tokens.to_pb()),
+            Self::Batch(results) => Pb::Batch(pb::answer::Batch { results: results.to_pb() }),
             Self::Place(networks) => Pb::Place(pb::answer::Place { networks: networks.to_pb() }),
             Self::Payload { id, latest } => Pb::Payload(pb::answer::Payload { id: id.to_pb(), latest: *latest }),
         };
@@ -483,6 +486,7 @@ impl Wire for Answer {
             Pb::Epoch(index) => Self::Epoch(index),
             Pb::Stack(m) => Self::Stack(Wire::from_pb(m.outcomes)?),
             Pb::Tokens(tokens) => Self::Tokens(Wire::from_pb(tokens)?),
+            Pb::Batch(batch) => Self::Batch(Wire::from_pb(batch.results)?),
             Pb::Place(place) => Self::Place(Wire::from_pb(place.networks)?),
             Pb::Payload(m) => Self::Payload { id: Wire::from_pb(m.id)?, latest: m.latest },
         })

@@ -8,6 +8,7 @@ mod forward;
 mod givers;
 mod relay;
 mod replies;
+mod reporter;
 mod session;
 mod streams;
 

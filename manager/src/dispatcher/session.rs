@@ -21,7 +21,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Sessions, delay};
+use super::Sessions;
+use super::reporter::{Report, Reporter};
 use crate::access::{self, Denied};
 use crate::assign::SentTable;
 use crate::consensus::{Consensus, ProposeError};
@@ -146,6 +147,7 @@ async fn admit(
         silence_max: SILENCE_MAX,
         roots: (None, None),
         described,
+        reporter: Reporter::default(),
     })
 }
 
@@ -220,6 +222,7 @@ struct Session {
     roots: (Option<(u64, bool)>, Option<Roots>),
     /// The node's last description with the feature level at which it was stored. It is stored again at the next level.
     described: Option<(u32, Box<NodeDescription>)>,
+    reporter: Reporter,
 }
 
 impl Session {
@@ -285,6 +288,10 @@ impl Session {
 
     async fn take(&mut self, up: Up, arrival: &Arrival) -> Result<(), Option<End>> {
         self.sessions.heard(self.node, self.epoch);
+        // Other messages must not overtake a report. For example, the session ends soon after `GoingAway`.
+        if !matches!(up, Up::Heartbeat | Up::Applied { .. } | Up::Statuses { .. }) {
+            self.reporter.finish().await;
+        }
         match up {
             Up::Heartbeat => Ok(()),
             Up::Open(_) => Err(Some(End(CloseReason::Stale, "the session is already open".into()))),
@@ -298,19 +305,9 @@ impl Session {
                 Ok(())
             }
             Up::Statuses { number, statuses } => {
-                let started = delay::started(&self.consensus.local().state, &statuses);
-                let body = Body::Report { node: self.node, epoch: self.epoch, statuses };
-                match self.consensus.propose_own(body).await {
-                    Ok(_) => {
-                        delay::record(&self.consensus.local().state, &started);
-                        send(arrival, Down::Reported { number }).await
-                    }
-                    // The worker sends the report again, so nothing is lost.
-                    Err(error) => {
-                        tracing::warn!(node.id = %self.node, %error, "cannot store a worker's report");
-                        Ok(())
-                    }
-                }
+                let report = Report { node: self.node, epoch: self.epoch, number, statuses };
+                self.reporter.start(self.consensus.clone(), report, arrival.down.clone());
+                Ok(())
             }
             Up::Volumes { number, reports } => match self.store_volumes(reports).await {
                 Some(at) => send(arrival, Down::VolumesReported { number, at }).await,
@@ -358,7 +355,7 @@ impl Session {
     async fn describe(&mut self, description: Box<NodeDescription>) {
         self.described = self.consensus.peek(|snapshot| below_top_level(snapshot, &description));
         let body = Body::DescribeNode { node: self.node, description };
-        if let Err(error) = self.consensus.propose_own(body).await {
+        if let Err(error) = self.consensus.propose_collected(body).await {
             tracing::warn!(node.id = %self.node, %error, "cannot store a node's description");
         }
     }

@@ -126,6 +126,7 @@ impl<'a> Compared<'a> {
             | Body::SetMembership { .. }
             | Body::SetPlace(_)
             | Body::Edge(EdgeChange::RemoveCertificate { .. } | EdgeChange::SetKeys(_))
+            | Body::Batch(_)
             | Body::Report { .. } => return None,
         })
     }

@@ -20,6 +20,7 @@ mod stack_rollback;
 mod task;
 mod volume;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_types::access::AccessChange;
@@ -128,8 +129,8 @@ impl State {
     fn apply_body(&mut self, index: u64, command: &Command, author: Option<&Author>) -> Applied {
         // Commands from reconcilers and agents are never refused as a whole; outdated parts are dropped. They change
         // the state in place, which avoids copying parts of the tables.
-        let never_refused =
-            author.is_none() && matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Tick);
+        let never_refused = author.is_none()
+            && matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Batch(_) | Body::Tick);
         let state = if never_refused { std::mem::take(self) } else { self.clone() };
         let name = author.map(|author| printable(&author.name)).unwrap_or_default();
         let mut draft =
@@ -266,7 +267,22 @@ impl Draft {
                 self.report(*node, *epoch, statuses);
                 Ok(Answer::Done)
             }
+            Body::Batch(bodies) => Ok(Answer::Batch(self.run_batch(bodies))),
         }
+    }
+
+    /// Runs the bodies of a batch on this one draft. That is safe because each of the allowed bodies makes all its
+    /// checks before its first change.
+    ///
+    /// A node gets only one body, because two of its sessions would otherwise have the same epoch.
+    fn run_batch(&mut self, bodies: &[Body]) -> Vec<Result<Answer, Refusal>> {
+        let mut nodes = BTreeSet::new();
+        let run = |body: &Body| match body.batched_node() {
+            Some(node) if nodes.insert(node) => self.run(body),
+            Some(node) => Err(Refusal::Conflict(format!("this log entry already has a command for node {node}"))),
+            None => Err(Refusal::Unsupported("this command cannot share a log entry with others".into())),
+        };
+        bodies.iter().map(run).collect()
     }
 
     /// Returns the metadata of an object that this entry creates.

@@ -93,6 +93,10 @@ impl Canonical for Answer {
                 id.write(out);
                 latest.write(out);
             }
+            Self::Batch(results) => {
+                out.push(9);
+                results.write(out);
+            }
         }
     }
 }

@@ -153,6 +153,7 @@ impl Deployer<'_> {
             | Body::Edge(_)
             | Body::Volume(_)
             | Body::Access(_)
+            | Body::Batch(_)
             | Body::Report { .. } => Err(Refusal::Denied("this change needs the role admin".into())),
         }
     }
