@@ -176,8 +176,7 @@ impl StateMachine for Machine {
         let mut number = [0; 8];
         input.read_exact(&mut number)?;
         let led_by = u64::from_be_bytes(number);
-        let state =
-            State::from_records(records::read(input)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+        let state = records::read(input)?;
         self.current.send_modify(|snapshot| {
             let mut changed = everything(&snapshot.state);
             changed.merge(&everything(&state));

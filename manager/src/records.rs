@@ -58,14 +58,26 @@ pub fn write(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
     out.write_all(&buffer)
 }
 
-/// Reads all records. Tasks share their specs again, as they did when the snapshot was written.
+/// Reads a state, one record at a time. Tasks share their specs again, as they did when the snapshot was written.
 ///
 /// # Errors
 /// Returns the errors of `input`, and `InvalidData` if the snapshot is damaged.
-pub fn read(input: &mut dyn io::Read) -> io::Result<Vec<Record>> {
-    let nothing = ServiceSpec::default().to_pb();
-    let mut specs: Vec<Arc<ServiceSpec>> = Vec::new();
-    let mut records = Vec::new();
+pub fn read(input: &mut dyn io::Read) -> io::Result<State> {
+    let (mut specs, mut failure) = (Vec::new(), None);
+    let state = State::from_records(std::iter::from_fn(|| {
+        read_record(input, &mut specs).unwrap_or_else(|error| {
+            failure = Some(error);
+            None
+        })
+    }));
+    match failure {
+        Some(error) => Err(error),
+        None => state.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error)),
+    }
+}
+
+/// Returns the next record. `specs` collects the specs to which later tasks refer.
+fn read_record(input: &mut dyn io::Read, specs: &mut Vec<Arc<ServiceSpec>>) -> io::Result<Option<Record>> {
     while let Some(mut pb) = read_one(input)? {
         if let Some(pb::record::Record::Level(first)) = &pb.record {
             check_level(first.level, &first.version).map_err(bad)?;
@@ -79,7 +91,7 @@ pub fn read(input: &mut dyn io::Read) -> io::Result<Vec<Record>> {
         });
         let shared = shared.transpose()?;
         if let (Some(_), Some(pb::record::Record::Task(task))) = (&shared, &mut pb.record) {
-            task.spec = Some(nothing.clone());
+            task.spec = Some(ServiceSpec::default().to_pb());
         }
         let mut record = Record::from_pb(pb).map_err(|e| bad(e.to_string()))?;
         if let Record::Task(task) = &mut record {
@@ -88,9 +100,9 @@ pub fn read(input: &mut dyn io::Read) -> io::Result<Vec<Record>> {
                 None => specs.push(Arc::clone(&task.spec)),
             }
         }
-        records.push(record);
+        return Ok(Some(record));
     }
-    Ok(records)
+    Ok(None)
 }
 
 /// Rejects data with a higher feature level than this version supports, because this version would lose what it does
@@ -161,7 +173,7 @@ mod tests {
         let spec = state.services().next().unwrap().spec.to_pb().encoded_len();
         let each = (bytes.len() - 8 * spec) / state.task_count();
         assert!(spec > 1_500 && each < 400, "a spec has {spec} bytes, a task {each}");
-        let restored = State::from_records(read(&mut &bytes[..]).unwrap()).unwrap();
+        let restored = read(&mut &bytes[..]).unwrap();
         assert_eq!(restored.digest(), state.digest());
         for task in restored.tasks() {
             let mate = restored.tasks_of_service(task.service).find(|mate| mate.spec == task.spec).unwrap();
@@ -187,6 +199,8 @@ mod tests {
         let mut bytes = Vec::new();
         write(&state(), &mut bytes).unwrap();
         assert!(read(&mut &bytes[..bytes.len() - 1]).is_err());
+        bytes.push(0x80);
+        assert!(read(&mut &bytes[..]).is_err(), "the damage follows the last record");
         let task = pb::Record { shared_spec: Some(0), ..Record::Task(Box::default()).to_pb() };
         let error = read(&mut &task.encode_length_delimited_to_vec()[..]).unwrap_err();
         assert!(error.to_string().contains("refers to spec 0"), "{error}");

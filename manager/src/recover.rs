@@ -101,8 +101,7 @@ impl Saved {
     /// # Errors
     /// Returns an error if the data is incomplete or was written by a newer version.
     pub fn of_records(mut bytes: &[u8], (term, index): (u64, u64)) -> Result<Self, RecoverError> {
-        let records = records::read(&mut bytes).map_err(RecoverError::Records)?;
-        let state = State::from_records(records).map_err(|e| RecoverError::Records(io::Error::other(e)))?;
+        let state = records::read(&mut bytes).map_err(RecoverError::Records)?;
         if state.cluster().is_none() {
             return Err(RecoverError::NoCluster);
         }
