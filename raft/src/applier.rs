@@ -8,8 +8,10 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use tokio::sync::Notify;
 
 use crate::Runtime;
+use crate::limits::SNAPSHOT_AFTER_BYTES;
 use crate::log::WriterMode;
 use crate::machine::{Halt, SnapshotSource, StateMachine};
 use crate::snapshot::{SnapshotFile, SnapshotStore};
@@ -36,6 +38,9 @@ pub(crate) struct Applier {
     snapshots: Arc<SnapshotStore>,
     mode: WriterMode,
     halted: Halted,
+    /// Size of the commands that were applied since the last snapshot, in bytes.
+    logged_bytes: u64,
+    snapshot_due: Arc<Notify>,
 }
 
 impl Applier {
@@ -47,12 +52,30 @@ impl Applier {
             snapshots,
             mode,
             halted: Halted::default(),
+            logged_bytes: 0,
+            snapshot_due: Arc::default(),
         }
     }
 
     /// Returns a shared value that contains the reason once the state machine has stopped.
     pub fn halted(&self) -> Halted {
         Arc::clone(&self.halted)
+    }
+
+    /// Returns a signal that the log has grown so large that a snapshot should replace it. The engine itself only counts
+    /// entries.
+    pub fn snapshot_due(&self) -> Arc<Notify> {
+        Arc::clone(&self.snapshot_due)
+    }
+
+    /// Counts an applied command. Each one repeats the signal, because the engine ignores it during another snapshot.
+    fn count(&mut self, bytes: usize) {
+        self.logged_bytes += bytes as u64;
+        if self.logged_bytes >= SNAPSHOT_AFTER_BYTES
+            && self.snapshots.current().is_none_or(|file| self.logged_bytes >= file.id.bytes / 2)
+        {
+            self.snapshot_due.notify_one();
+        }
     }
 
     fn machine(&self) -> MutexGuard<'_, Box<dyn StateMachine>> {
@@ -76,6 +99,9 @@ impl Applier {
         })?;
         if let EntryPayload::Membership(changed) = &entry.payload {
             self.membership = StoredMembership::new(Some(entry.log_id), changed.clone());
+        }
+        if let EntryPayload::Normal(command) = &entry.payload {
+            self.count(command.0.len());
         }
         self.applied = Some(entry.log_id);
         Ok(answer)
@@ -126,6 +152,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
+        self.logged_bytes = 0;
         Builder {
             meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
             source: Mutex::new(Some(self.machine().snapshot())),
@@ -148,6 +175,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
             restored.map_err(|error| Halt(format!("cannot restore snapshot {}: {error}", file.name())))
         };
         self.guarded(at, restore)?;
+        self.logged_bytes = 0;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         Ok(())

@@ -34,7 +34,7 @@ pub struct Config {
     pub append_timeout_ms: u64,
     /// Time in which a peer must acknowledge a snapshot chunk before it is sent again, in milliseconds.
     pub snapshot_chunk_timeout_ms: u64,
-    /// Number of log entries between snapshots.
+    /// Number of log entries between snapshots. Large entries cause a snapshot earlier.
     pub snapshot_every: u64,
     /// Number of entries kept in the log after a snapshot, for members that lag behind.
     pub keep_entries: u64,

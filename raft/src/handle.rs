@@ -56,8 +56,8 @@ pub(crate) struct Inner {
     heard: Heard,
     /// The task that installs the latest snapshot from a leader.
     pub installation: Mutex<Option<JoinHandleOf<TypeConfig, ()>>>,
-    /// Background tasks. They stop the engine after a write error and send heartbeats. If the log has no thread of its
-    /// own, they also write its marker groups.
+    /// Background tasks. They stop the engine after a write error, start snapshots of a large log, and send heartbeats.
+    /// If the log has no thread of its own, they also write its marker groups.
     tasks: Mutex<Vec<JoinHandleOf<TypeConfig, ()>>>,
 }
 
@@ -181,16 +181,26 @@ impl Raft {
 
             let config = Arc::new(config);
             let applier = Applier::new(machine, Arc::clone(&snapshots), mode);
-            let halted = applier.halted();
+            let (halted, snapshot_due) = (applier.halted(), applier.snapshot_due());
             let moved = Arc::new(Moved::default());
             let network = Network { config: Arc::clone(&config), transport, moved: Arc::clone(&moved) };
             let engine = Engine::new(config.member.0, settings, network, log.clone(), applier).await;
             let engine = engine.map_err(|error| StartError::Engine(reason(&halted, &log, &error)))?;
 
-            let failed = log.failed();
+            let mut failed = log.failed();
             let stops = engine.clone();
             let mut tasks = vec![Runtime::spawn(async move {
-                if failed.await.is_ok() {
+                let has_failed = loop {
+                    tokio::select! {
+                        biased;
+                        ended = &mut failed => break ended.is_ok(),
+                        () = snapshot_due.notified() => {
+                            // An error means that the engine has stopped.
+                            let _ = stops.trigger().snapshot().await;
+                        }
+                    }
+                };
+                if has_failed {
                     // Without its disk, this member must neither vote nor acknowledge entries. Its peers elect another
                     // leader.
                     let _ = stops.shutdown().await;

@@ -110,6 +110,22 @@ async fn a_dead_leader_is_replaced_and_nothing_acknowledged_is_lost_not_even_by_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_few_large_entries_are_replaced_by_a_snapshot() {
+    let (net, (_folder, disk)) = (Net::new(), folder());
+    let member = Setup { keep_entries: 2, ..Setup::default() }.start(&net, 1, disk).await.unwrap();
+    form(&[&member]).await;
+    let large = "x".repeat(1 << 20);
+    for number in 0..17 {
+        if number == 15 {
+            assert_eq!(member.raft.status().snapshot, None);
+        }
+        write(&[&member], &format!("{number} {large}")).await;
+    }
+    eventually("the log is purged", || member.raft.status().purged.filter(|purged| purged.index > 10)).await;
+    member.raft.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_catches_up_by_a_snapshot_of_several_pieces() {
     let net = Net::new();
     let (_folders, disks): (Vec<_>, Vec<_>) = (0..3).map(|_| folder()).unzip();
