@@ -62,8 +62,8 @@ impl Applier {
         Arc::clone(&self.halted)
     }
 
-    /// Returns a signal that the log has grown so large that a snapshot should replace it. The engine itself only counts
-    /// entries.
+    /// Returns a signal that the log has grown so large that a snapshot should replace it. The engine itself only
+    /// counts entries.
     pub fn snapshot_due(&self) -> Arc<Notify> {
         Arc::clone(&self.snapshot_due)
     }

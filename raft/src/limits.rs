@@ -48,7 +48,7 @@ pub const SLOWEST_BYTES_PER_MS: u64 = 100;
 pub(crate) const CACHE_BYTES: usize = 64 << 20;
 
 /// Size of the entries since the last snapshot at which a member takes the next one, in bytes, however few they are. A
-/// restart applies them again. A large state waits for half of its snapshot's size, so that it is not written too often.
+/// restart applies them again. A large state waits for half of its snapshot's size, because writing it takes longer.
 pub(crate) const SNAPSHOT_AFTER_BYTES: u64 = 16 << 20;
 
 /// Maximum number of concurrent proposals on a member. Further proposals wait.

@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use super::delay;
 use crate::consensus::Consensus;
 
-/// The report of one session that is under way. It is abandoned when this is dropped, and the worker then sends it again
-/// in its next session.
+/// The report of one session that is under way. It is abandoned when this is dropped, and the worker then sends it
+/// again in its next session.
 #[derive(Default)]
 pub struct Reporter(JoinSet<()>);
 
