@@ -84,7 +84,7 @@ impl State {
         if let Some(node) = text.parse().ok().and_then(|id: NodeId| self.node(id)) {
             return Ok(node);
         }
-        let mut named = self.nodes().filter(|n| !text.is_empty() && n.description.hostname == text).peekable();
+        let mut named = self.nodes_named(text).peekable();
         if named.peek().is_some() {
             return one("node", text, named, print);
         }
@@ -127,7 +127,7 @@ impl State {
 }
 
 /// Returns the records whose printed id starts with the text.
-fn by_prefix<'a, K: Ord + Clone, T>(
+pub(crate) fn by_prefix<'a, K: Ord + Clone, T>(
     table: &'a OrdMap<K, Row<T>>,
     text: &str,
     id: fn(u128) -> K,

@@ -15,6 +15,7 @@ use rswarm_types::{
 };
 
 use crate::audit_log::Share;
+use crate::lookups::Lookups;
 
 /// The holder of an address in a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +58,7 @@ pub(crate) struct Indexes {
     pub ingress: Option<NetworkId>,
     /// The group of each managed volume.
     pub volumes: OrdMap<String, GroupId>,
+    pub lookups: Lookups,
     pub node_keys: OrdMap<[u8; 32], NodeId>,
     pub node_numbers: OrdMap<u16, NodeId>,
     pub vnis: OrdMap<u32, NetworkId>,
@@ -95,6 +97,7 @@ pub(crate) struct Indexes {
 
 impl Indexes {
     pub fn replace_node(&mut self, old: Option<&Node>, new: Option<&Node>) {
+        self.lookups.replace_node(old, new);
         let key = |node: &Node| (node.key_hash, node.number, node.ingress);
         if old.map(key) == new.map(key) {
             return;
@@ -151,6 +154,7 @@ impl Indexes {
     }
 
     pub fn replace_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
+        self.lookups.replace_service(old, new);
         new.into_iter().flat_map(specs).for_each(|spec| self.use_files(spec));
         old.into_iter().flat_map(specs).for_each(|spec| self.leave_files(spec));
         let is_held_alike = |(old, new): (&Service, &Service)| {

@@ -6,6 +6,7 @@
 mod state;
 
 mod find;
+mod lookups;
 
 mod basis;
 mod history;
