@@ -6,6 +6,7 @@ pub mod events;
 pub mod expired;
 pub mod grpc;
 pub mod identity;
+pub mod lists;
 pub mod notice;
 pub mod reason;
 pub mod roots;

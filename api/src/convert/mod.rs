@@ -11,4 +11,5 @@ mod payload;
 mod session;
 mod spec;
 mod standalone;
+pub(crate) mod task;
 mod volume;

@@ -11,7 +11,7 @@ use rswarm_types::service::{
     Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, Tally, Trial, UpdateState, UpdateStatus,
     VirtualIp,
 };
-use rswarm_types::task::{Attachment, EndpointState, Slot, Task, TaskStatus};
+use rswarm_types::task::{Attachment, EndpointState, Slot, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use crate::pb;
@@ -93,10 +93,6 @@ wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
-wire_struct!(Task => pb::Task {
-    id, service, node, spec_version, desired, desired_reason, stop_at, attachments, ingress, allocated, start_after,
-    replaces, created, running_since; meta, slot, spec, status
-});
 
 /// Empty addresses are omitted from the message.
 impl Wire for Addresses {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
+use rswarm_domains::probe::Probed;
 use rswarm_raft::in_step;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
@@ -16,14 +17,17 @@ use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::services::{running_and_desired, view};
+use super::services::{Counts, counts};
 use crate::alerts::{Failure, Look, Message, Retries, Watch, Webhook, delivered, is_allowed};
 use crate::consensus::ProposeError;
-use crate::diagnose::{Check, Finding, diagnose};
+use crate::diagnose::{Check, Examined, Finding, diagnose};
+use crate::machine::Snapshot;
 use crate::troubles;
 
 /// Maximum time between two looks at the replicated state.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
+/// Number of nodes, services and tasks that adds a second to that time, because a look reads them all.
+const OBJECTS_PER_S: usize = 5_000;
 /// Minimum delay of the alert about a missing leader. Each manager sends its own, so an election must not cause one.
 const NO_LEADER_DELAY: Duration = Duration::from_secs(30);
 
@@ -109,7 +113,8 @@ impl ControlService {
                 (term, alone, own, period) = (None, Notifier::default(), Alerts::default(), LOOK_PERIOD);
                 continue;
             };
-            period = spec.delay().min(LOOK_PERIOD);
+            let objects = consensus.peek(|at| at.state.object_count());
+            period = spec.delay().min(LOOK_PERIOD) + Duration::from_secs((objects / OBJECTS_PER_S) as u64);
             self.alert_alone(&mut alone, &mut own, &spec, started).await;
             if consensus.leads() && consensus.hears_leader() {
                 let current = consensus.engine().leads_in();
@@ -134,7 +139,13 @@ impl ControlService {
         let consensus = &self.core.consensus;
         let stored = |state: &State| state.alerts().map(|record| record.as_ref().clone()).unwrap_or_default();
         self.save_alerts(&mut notifier.unsaved).await?;
-        let look = self.look(&notifier.watch, started).await;
+        let look = match self.look(&notifier.watch, started).await {
+            Ok(look) => look,
+            Err(status) => {
+                tracing::warn!(error = status.message(), "cannot look for problems; retrying");
+                return Ok(());
+            }
+        };
         let record = consensus.peek(|at| stored(&at.state));
         let alerts = notifier.watch.update(&record.alerts, &look, spec);
         if alerts != record.alerts {
@@ -165,7 +176,7 @@ impl ControlService {
     }
 
     /// Returns the findings of `doctor` and `status`.
-    async fn look(&self, watch: &Watch, started: Instant) -> Look {
+    async fn look(&self, watch: &Watch, started: Instant) -> Result<Look, Status> {
         let consensus = &self.core.consensus;
         let mut measurements = None;
         // If users are running `doctor`, the examination waits for a later look.
@@ -174,8 +185,18 @@ impl ControlService {
         {
             measurements = Some(self.measure(consensus.local(), None).await);
         }
-        let snapshot = consensus.local();
-        let mut known = diagnose(&self.observe(&snapshot, Vec::new(), Vec::new())).findings;
+        let (snapshot, service) = (consensus.local(), self.clone());
+        self.threads.run(snapshot.state.object_count(), move || service.look_at(&snapshot, measurements, started)).await
+    }
+
+    fn look_at(
+        &self,
+        snapshot: &Snapshot,
+        measurements: Option<(Vec<Examined>, Vec<Probed>)>,
+        started: Instant,
+    ) -> Look {
+        let consensus = &self.core.consensus;
+        let mut known = diagnose(&self.observe(snapshot, Vec::new(), Vec::new())).findings;
         known.extend(missing_tasks(&snapshot.state));
         let down = snapshot.state.nodes().filter(|node| node.status.state != NodeState::Ready);
         let silent = down.map(|node| node.display_name()).collect_tree();
@@ -183,7 +204,7 @@ impl ControlService {
         if let Some((examined, probes)) = measurements {
             let unanswered = examined.iter().filter(|one| one.examination.is_err());
             look.silent.extend(unanswered.map(|one| snapshot.state.node_name(one.node)));
-            look.measured = Some(diagnose(&self.observe(&snapshot, examined, probes)).findings);
+            look.measured = Some(diagnose(&self.observe(snapshot, examined, probes)).findings);
         }
         look
     }
@@ -228,9 +249,9 @@ fn no_leader(name: String) -> Finding {
 fn missing_tasks(state: &State) -> Vec<Finding> {
     let mut found = Vec::new();
     for service in state.services().filter(|service| !service.removing) {
-        let (all, desired) = running_and_desired(state, service);
+        let Counts { running: all, desired, completed } = counts(state, service);
         let running = all.saturating_sub(running_canaries(state, service, desired));
-        if running >= desired || !service.spec.lacks_tasks(running, view(state, service).completed, desired) {
+        if running >= desired || !service.spec.lacks_tasks(running, completed, desired) {
             continue;
         }
         let finding = troubles::missing_tasks(service, running, desired);

@@ -10,7 +10,7 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{BackupStatus, Purpose, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
-use super::services::running_and_desired;
+use super::services::{Counts, counts};
 use crate::cluster_backup;
 use crate::core::Core;
 use crate::runs;
@@ -87,7 +87,7 @@ fn count(state: &State) -> Cluster {
     }
     let payloads = |kind| state.payloads().filter(|payload| payload.spec.kind == kind).count();
     let services = state.services().map(|service| {
-        let (running, desired) = running_and_desired(state, service);
+        let Counts { running, desired, .. } = counts(state, service);
         let has_goal = !service.spec.mode.is_job() && !service.removing;
         let runs = runs::of(state, service);
         let desired = desired.saturating_sub(runs.as_ref().map_or(0, |runs| runs.resting));

@@ -1,4 +1,6 @@
-//! `rswarm doctor`: examines all nodes at the same time and evaluates the results.
+//! `rswarm doctor`: examines the nodes and evaluates the results.
+
+use std::net::SocketAddr;
 
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, FuturesUnordered};
@@ -23,9 +25,13 @@ use crate::{alerts, troubles, volumes};
 
 /// Maximum number of messages that wait for the client.
 const QUEUE_LENGTH: usize = 64;
-/// Maximum number of peers that each node probes. With up to 65 nodes, every pair is measured. In larger clusters, each
-/// node probes the next 64 nodes.
-const PEERS_MAX: usize = 64;
+/// Maximum number of nodes that probe each other. Larger clusters are divided into groups.
+const GROUP_NODES_MAX: usize = 65;
+/// Number of groups that are examined at the same time. Each of their nodes connects to every manager.
+const GROUPS_AT_ONCE: usize = 8;
+/// Maximum number of nodes that a check of only the links examines.
+const SAMPLE_NODES_MAX: usize = 16;
+const LINKS: [Check; 5] = [Check::ControlPort, Check::DataPath, Check::PathMtu, Check::Gossip, Check::Tunnels];
 /// Maximum number of domain names to look up, and to look up at the same time.
 const NAMES_MAX: usize = 256;
 const NAMES_AT_ONCE: usize = 64;
@@ -33,21 +39,43 @@ const NAMES_AT_ONCE: usize = 64;
 pub(super) type DiagnoseStream = BoxStream<'static, Result<pb::DiagnoseProgress, Status>>;
 type Reports = mpsc::Sender<Result<pb::DiagnoseProgress, Status>>;
 
-/// Returns the request for each ready node.
-fn requests(nodes: &[&Node], run: u128) -> Vec<ExamineRequest> {
+/// Divides the nodes into groups. Each group takes nodes from the whole list, because neighbours in it have often
+/// joined together and share a rack.
+fn groups<'a>(nodes: &[&'a Node]) -> Vec<Vec<&'a Node>> {
+    let count = nodes.len().div_ceil(GROUP_NODES_MAX);
+    (0..count).map(|first| nodes.iter().copied().skip(first).step_by(count).collect()).collect()
+}
+
+/// Returns a few nodes from all parts of the list. Other values of `random` give other nodes.
+fn sample<'a>(nodes: &[&'a Node], random: u128) -> Vec<&'a Node> {
+    let all = nodes.len();
+    if all <= SAMPLE_NODES_MAX {
+        return nodes.to_vec();
+    }
+    let first = (random % all as u128) as usize;
+    (0..SAMPLE_NODES_MAX).map(|at| nodes[(first + at * all / SAMPLE_NODES_MAX) % all]).collect()
+}
+
+/// Returns the request for each node of a group.
+fn requests(nodes: &[&Node], managers: &[SocketAddr], run: u128) -> Vec<ExamineRequest> {
     let peer = |node: &Node| {
         let address = node.description.data_path_address.or(node.status.address)?;
         Some(ExaminePeer { node: node.id, address, ingress: node.ingress })
     };
-    let managers: Vec<_> =
-        nodes.iter().filter(|n| n.membership.is_voter).filter_map(|n| n.description.control_address).collect();
     let of_node = |(at, node): (usize, &&Node)| ExamineRequest {
         run,
         node: node.id,
-        peers: (1..nodes.len()).take(PEERS_MAX).filter_map(|next| peer(nodes[(at + next) % nodes.len()])).collect(),
-        managers: managers.clone(),
+        peers: (1..nodes.len()).filter_map(|next| peer(nodes[(at + next) % nodes.len()])).collect(),
+        managers: managers.to_vec(),
     };
     nodes.iter().enumerate().map(of_node).collect()
+}
+
+fn ready_nodes(state: &State) -> Vec<&Node> {
+    let mut ready: Vec<&Node> =
+        state.nodes().map(AsRef::as_ref).filter(|n| n.status.state == NodeState::Ready).collect();
+    ready.order_by_cached_key(|n| n.number);
+    ready
 }
 
 /// Checks where the names of the domains lead, from this manager.
@@ -64,7 +92,8 @@ async fn probe_domains(snapshot: &Snapshot) -> Vec<Probed> {
 impl ControlService {
     pub(super) async fn troubles(&self, request: Request<pb::Empty>) -> Result<pb::TroubleList, Status> {
         let permit = self.permit(&request, "ListTroubles")?;
-        Ok(self.troubles_for(&permit, &self.read().await?))
+        let (snapshot, service) = (self.read().await?, self.clone());
+        self.threads.run(snapshot.state.object_count(), move || service.troubles_for(&permit, &snapshot)).await
     }
 
     /// Returns the problems of the services and volumes that the caller sees.
@@ -88,8 +117,12 @@ impl ControlService {
         pb::TroubleList { troubles: troubles.iter().map(finding).collect(), volumes: summary, alerts }
     }
 
-    pub(super) async fn diagnose_cluster(&self, request: Request<pb::Empty>) -> Result<DiagnoseStream, Status> {
+    pub(super) async fn diagnose_cluster(
+        &self,
+        request: Request<pb::DiagnoseRequest>,
+    ) -> Result<DiagnoseStream, Status> {
         let permit = self.permit(&request, "Diagnose")?;
+        let only_links = request.get_ref().only_links;
         let places = self.core.examinations.places.clone();
         let Ok(place) = places.try_acquire_owned() else {
             return Err(Status::resource_exhausted(
@@ -101,58 +134,93 @@ impl ControlService {
         let (service, viewer, stop) = (self.clone(), permit.clone(), self.core.stopping());
         self.core.tasks().spawn(async move {
             let _place = place;
+            let examining = async {
+                let found = match only_links {
+                    true => service.examine_links(snapshot, &sender).await,
+                    false => service.examine_all(viewer, snapshot, &sender).await,
+                };
+                let last = found.map(|found| pb::DiagnoseProgress { progress: Some(Progress::Diagnosis(found)) });
+                // Sending fails if the client is gone. The result is then not needed.
+                let _ = sender.send(last).await;
+            };
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = sender.closed() => {}
-                () = service.examine_all(&viewer, snapshot, &sender) => {}
+                () = examining => {}
             }
         });
         Ok(self.while_permitted(&permit, ReceiverStream::new(receiver).boxed()))
     }
 
-    async fn examine_all(&self, permit: &Permit, snapshot: Snapshot, out: &Reports) {
+    async fn examine_all(&self, permit: Permit, snapshot: Snapshot, out: &Reports) -> Result<pb::Diagnosis, Status> {
         let began = Instant::now();
         let (examined, probes) = self.measure(snapshot, Some(out)).await;
         // Read the state again, because it may have changed during the examination.
-        let latest = self.core.consensus.local();
-        let mut diagnosis = diagnose(&self.observe(&latest, examined, probes));
-        hide_quotes(permit, &latest.state, &mut diagnosis.findings);
-        let diagnosis = to_pb(diagnosis, began);
-        // Sending fails if the client is gone. The result is then not needed.
-        let _ = out.send(Ok(pb::DiagnoseProgress { progress: Some(Progress::Diagnosis(diagnosis)) })).await;
+        let (latest, service) = (self.core.consensus.local(), self.clone());
+        let judged = self.threads.run(latest.state.object_count(), move || {
+            let mut diagnosis = diagnose(&service.observe(&latest, examined, probes));
+            hide_quotes(&permit, &latest.state, &mut diagnosis.findings);
+            to_pb(diagnosis, &Check::ALL, began)
+        });
+        judged.await
+    }
+
+    /// Checks the links between a few nodes. Reads no services and no tasks.
+    async fn examine_links(&self, snapshot: Snapshot, out: &Reports) -> Result<pb::Diagnosis, Status> {
+        let (began, ready) = (Instant::now(), ready_nodes(&snapshot.state));
+        let nodes = sample(&ready, self.core.consensus.environment().random());
+        let examined = self.examine_nodes(&snapshot.state, &nodes, Some(out)).await;
+        let (latest, now, all) = (self.core.consensus.local(), self.core.consensus.wall(), ready.len());
+        let judged = self.threads.run(all, move || {
+            let some = examined.len();
+            let mut diagnosis = diagnose(&Observed { examined, now, ..Observed::of_nodes(&latest) });
+            if let Some(summary) = diagnosis.summaries.get_mut(&Check::DataPath).filter(|_| some < all) {
+                summary.push_str(&format!(", among {some} of {all} nodes; rswarm doctor checks all"));
+            }
+            to_pb(diagnosis, &LINKS, began)
+        });
+        judged.await
     }
 
     /// Examines all ready nodes and the names of the domains. Tells `out` about each node that has answered.
     pub(super) async fn measure(&self, snapshot: Snapshot, out: Option<&Reports>) -> (Vec<Examined>, Vec<Probed>) {
+        let ready = ready_nodes(&snapshot.state);
+        (self.examine_nodes(&snapshot.state, &ready, out).await, probe_domains(&snapshot).await)
+    }
+
+    async fn examine_nodes(&self, state: &State, nodes: &[&Node], out: Option<&Reports>) -> Vec<Examined> {
         let environment = self.core.consensus.environment();
-        let mut ready: Vec<&Node> =
-            snapshot.state.nodes().map(AsRef::as_ref).filter(|n| n.status.state == NodeState::Ready).collect();
-        ready.order_by_key(|n| n.number);
-        let requests = requests(&ready, environment.random());
-        let total = u32::try_from(requests.len()).unwrap_or(u32::MAX);
-        let mut asked: FuturesUnordered<_> = requests
-            .into_iter()
-            .map(|request| async move {
-                let (node, asked) = (request.node, environment.wall());
-                let examination = self.examine(request).await;
-                Examined { node, asked, answered: environment.wall(), examination }
-            })
+        let managers: Vec<SocketAddr> = state
+            .manager_nodes()
+            .filter(|n| n.membership.is_voter && n.status.state == NodeState::Ready)
+            .filter_map(|n| n.description.control_address)
             .collect();
-        let mut examined = Vec::new();
-        while let Some(one) = asked.next().await {
-            examined.push(one);
-            let Some((last, out)) = examined.last().zip(out) else { continue };
-            let progress = Progress::Examined(pb::NodeExamined {
-                node: snapshot.state.node(last.node).map_or_else(|| last.node.short(), |n| n.display_name()),
-                done: u32::try_from(examined.len()).unwrap_or(u32::MAX),
-                total,
-                error: last.examination.as_ref().err().cloned().unwrap_or_default(),
-            });
-            // If the client is gone, the caller drops this future.
-            let _ = out.send(Ok(pb::DiagnoseProgress { progress: Some(progress) })).await;
+        let (run, total) = (environment.random(), u32::try_from(nodes.len()).unwrap_or(u32::MAX));
+        let (groups, mut examined) = (groups(nodes), Vec::new());
+        // Both ends of a path must listen at the same time, so a group always starts together.
+        for wave in groups.chunks(GROUPS_AT_ONCE) {
+            let mut asked = FuturesUnordered::new();
+            for request in wave.iter().flat_map(|group| requests(group, &managers, run)) {
+                asked.push(async move {
+                    let (node, asked) = (request.node, environment.wall());
+                    let examination = self.examine(request).await;
+                    Examined { node, asked, answered: environment.wall(), examination }
+                });
+            }
+            while let Some(one) = asked.next().await {
+                examined.push(one);
+                let Some((last, out)) = examined.last().zip(out) else { continue };
+                let progress = Progress::Examined(pb::NodeExamined {
+                    node: state.node(last.node).map_or_else(|| last.node.short(), |n| n.display_name()),
+                    done: u32::try_from(examined.len()).unwrap_or(u32::MAX),
+                    total,
+                    error: last.examination.as_ref().err().cloned().unwrap_or_default(),
+                });
+                // If the client is gone, the caller drops this future.
+                let _ = out.send(Ok(pb::DiagnoseProgress { progress: Some(progress) })).await;
+            }
         }
-        drop(asked);
-        (examined, probe_domains(&snapshot).await)
+        examined
     }
 
     /// Returns the input of all checks: the replicated state, and the measurements if there are any.
@@ -217,8 +285,9 @@ fn finding(finding: &Finding) -> pb::Finding {
     }
 }
 
-fn to_pb(diagnosis: Diagnosis, began: Instant) -> pb::Diagnosis {
-    let checks = Check::ALL.into_iter().map(|check| {
+/// Returns the results of the `wanted` checks.
+fn to_pb(diagnosis: Diagnosis, wanted: &[Check], began: Instant) -> pb::Diagnosis {
+    let checks = wanted.iter().copied().map(|check| {
         let of_check = |is_fault| {
             let number = diagnosis.findings.iter().filter(|f| f.check == check && f.is_fault == is_fault).count();
             u32::try_from(number).unwrap_or(u32::MAX)
@@ -233,7 +302,7 @@ fn to_pb(diagnosis: Diagnosis, began: Instant) -> pb::Diagnosis {
     });
     pb::Diagnosis {
         checks: checks.collect(),
-        findings: diagnosis.findings.iter().map(finding).collect(),
+        findings: diagnosis.findings.iter().filter(|it| wanted.contains(&it.check)).map(finding).collect(),
         took_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
     }
 }
@@ -258,7 +327,7 @@ mod tests {
     #[test]
     fn every_pair_of_nodes_is_measured_from_both_ends_and_none_with_itself() {
         let nodes = nodes(10);
-        let requests = requests(&nodes.iter().collect::<Vec<_>>(), 1);
+        let requests = requests(&nodes.iter().collect::<Vec<_>>(), &[], 1);
         let pairs: std::collections::BTreeSet<_> =
             requests.iter().flat_map(|r| r.peers.iter().map(|p| (r.node, p.node))).collect();
         assert_eq!(pairs.len(), 90);
@@ -266,12 +335,26 @@ mod tests {
     }
 
     #[test]
-    fn in_a_large_cluster_each_node_probes_a_bounded_and_equal_number_of_paths() {
-        let nodes = nodes(1_000);
-        let requests = requests(&nodes.iter().collect::<Vec<_>>(), 1);
-        assert!(requests.iter().all(|r| r.peers.len() == PEERS_MAX));
-        let to_first = requests.iter().filter(|r| r.peers.iter().any(|p| p.node == NodeId(1))).count();
-        assert_eq!(to_first, PEERS_MAX);
+    fn each_node_of_a_large_cluster_is_in_one_group_of_a_bounded_size() {
+        for (number, count) in [(0, 0), (65, 1), (66, 2), (5_000, 77)] {
+            let nodes = nodes(number);
+            let groups = groups(&nodes.iter().collect::<Vec<_>>());
+            assert_eq!(groups.len(), count);
+            assert!(groups.iter().all(|group| (GROUP_NODES_MAX / 2..=GROUP_NODES_MAX).contains(&group.len())));
+            let mut ids: Vec<u128> = groups.concat().iter().map(|node| node.id.0).collect();
+            ids.order();
+            assert!(ids.into_iter().eq(1..=number));
+        }
+    }
+
+    #[test]
+    fn a_sample_has_all_nodes_of_a_small_cluster_and_changes_in_a_large_one() {
+        let ids = |number: u128, random: u128| -> std::collections::BTreeSet<NodeId> {
+            let nodes = nodes(number);
+            sample(&nodes.iter().collect::<Vec<_>>(), random).iter().map(|node| node.id).collect()
+        };
+        assert_eq!([10, 17, 5_000].map(|number| ids(number, u128::MAX).len()), [10, 16, 16]);
+        assert_ne!(ids(5_000, 1), ids(5_000, 2));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tonic::{Request, Status};
 
 use super::ControlService;
 use super::authorize::Permit;
-use super::services::selected;
+use super::tasks::selected;
 use crate::orchestrate::home::{self, Bond};
 use crate::orchestrate::{depend, drain, restart, volumes};
 use crate::troubles;
@@ -80,10 +80,13 @@ impl ControlService {
         let state = self.read().await?.state;
         let wanted = request.into_inner();
         let scaling = self.explain_scaling(&state, &wanted, &permit).await?;
-        let tasks = selected(&state, &wanted, &permit)?;
         let now = self.core.consensus.now();
-        let explanations = shown(&permit, &state, explanations(&state, &tasks, now));
-        Ok(pb::ExplanationList { explanations, tasks: tasks.len() as u64, scaling })
+        let explained = self.threads.run(state.object_count(), move || -> Result<pb::ExplanationList, Status> {
+            let tasks: Vec<&Arc<Task>> = selected(&state, &wanted, &permit)?.collect();
+            let explanations = shown(&permit, &state, explanations(&state, &tasks, now));
+            Ok(pb::ExplanationList { explanations, tasks: tasks.len() as u64, scaling })
+        });
+        explained.await?
     }
 }
 
@@ -92,8 +95,10 @@ fn shown(permit: &Permit, state: &State, mut all: Vec<pb::Explanation>) -> Vec<p
     for service in state.services().filter(|service| permit.sees_service(service)) {
         let name = service.spec.name.as_str();
         let is_own = |task: &str| task.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        let mut summaries = all.iter_mut().filter(|one| is_own(&one.task)).map(|one| &mut one.summary);
-        permit.hide_quotes(state, service, &mut summaries);
+        let mut summaries = all.iter_mut().filter(|one| is_own(&one.task)).map(|one| &mut one.summary).peekable();
+        if summaries.peek().is_some() {
+            permit.hide_quotes(state, service, &mut summaries);
+        }
     }
     all
 }

@@ -57,12 +57,12 @@ forward! {
     change_root(pb::ChangeRootRequest) -> pb::Empty = change_root;
     test_notify(pb::Empty) -> pb::NotifyTest = send_test_alert;
     get_alerts(pb::Empty) -> pb::Alerts = alert_record;
-    list_nodes(pb::Empty) -> pb::NodeList = nodes;
+    list_nodes(pb::ListNodesRequest) -> pb::NodeList = nodes;
     get_node(pb::Ref) -> pb::NodeView = node;
     update_node(pb::UpdateNodeRequest) -> pb::Empty = change_node, name;
     remove_node(pb::RemoveNodeRequest) -> pb::Empty = drop_node, name;
     create_network(pb::NetworkSpec) -> pb::Ref = make_network, name;
-    list_networks(pb::Empty) -> pb::NetworkList = networks;
+    list_networks(pb::ListNetworksRequest) -> pb::NetworkList = networks;
     get_network(pb::Ref) -> pb::Network = network;
     remove_network(pb::Ref) -> pb::Empty = drop_network, name;
     create_payload(pb::NewPayload) -> pb::Payload = make_payload;
@@ -78,7 +78,7 @@ forward! {
     update_service(pb::UpdateServiceRequest) -> pb::ServiceAnswer = change_service, name;
     promote_service(pb::PromoteServiceRequest) -> pb::ServiceAnswer = promote_canaries, name;
     remove_service(pb::Ref) -> pb::Empty = drop_service, name;
-    list_services(pb::Empty) -> pb::ServiceList = services;
+    list_services(pb::ListServicesRequest) -> pb::ServiceList = services;
     get_service(pb::Ref) -> pb::ServiceView = service, name;
     list_tasks(pb::ListTasksRequest) -> pb::TaskList = tasks;
     get_task(pb::Ref) -> pb::Task = task;
@@ -88,7 +88,7 @@ forward! {
     watch_service(pb::Ref) -> ProgressStream = watch, name;
     logs(pb::LogsRequest) -> LogStream = log_stream, name;
     enter(Streaming<pb::EnterMessage>) -> EnterStream = enter;
-    diagnose(pb::Empty) -> DiagnoseStream = diagnose_cluster;
+    diagnose(pb::DiagnoseRequest) -> DiagnoseStream = diagnose_cluster;
     events(pb::EventsRequest) -> EventStream = event_stream;
     list_cluster_volumes(pb::ListClusterVolumesRequest) -> pb::VolumeViewList = volumes;
     get_cluster_volume(pb::Ref) -> pb::VolumeView = volume;

@@ -10,6 +10,7 @@ mod calls;
 mod census;
 mod claim;
 mod cluster;
+mod compute;
 mod deployer_images;
 mod deployers;
 mod doctor;
@@ -26,6 +27,7 @@ mod named;
 mod networks;
 mod nodes;
 mod notes;
+mod page;
 mod payloads;
 mod plan_service;
 mod port_capacity;
@@ -35,6 +37,7 @@ mod sign_in;
 mod stack_history;
 mod stack_volumes;
 mod stacks;
+mod tasks;
 mod visible;
 mod volumes;
 mod watch;
@@ -63,13 +66,14 @@ pub struct ControlService {
     /// Connections to the other managers, to reach nodes whose sessions are with them.
     peers: GrpcPeers,
     notes: notes::Notes,
+    threads: compute::Threads,
     /// The node on which this manager runs.
     node: NodeId,
 }
 
 impl ControlService {
     pub fn new(core: Core, peers: GrpcPeers, node: NodeId) -> Self {
-        Self { core, peers, notes: notes::Notes::default(), node }
+        Self { core, peers, notes: notes::Notes::default(), threads: compute::Threads::default(), node }
     }
 
     /// Returns the latest state.

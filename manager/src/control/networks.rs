@@ -7,6 +7,7 @@ use rswarm_store::rules;
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::network::overlap;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NetworkSpec, SubnetSpec};
 use rswarm_types::{NetworkId, Refusal, validate};
 use tonic::{Request, Status};
@@ -48,10 +49,19 @@ impl ControlService {
         let _ = tokio::time::timeout(REMOVED_WITHIN, current.wait_for(is_free)).await;
     }
 
-    pub(super) async fn networks(&self, request: Request<pb::Empty>) -> Result<pb::NetworkList, Status> {
+    pub(super) async fn networks(&self, request: Request<pb::ListNetworksRequest>) -> Result<pb::NetworkList, Status> {
         let permit = self.permit(&request, "ListNetworks")?;
-        let state = self.read().await?.state;
-        let networks = state.networks().filter(|network| !network.removing && permit.sees_network(&state, network));
+        let (state, wanted) = (self.read().await?.state, request.into_inner());
+        let mut ids: Vec<NetworkId> = Wire::from_pb(wanted.ids).map_err(status::from_wire)?;
+        if wanted.ingress {
+            ids.extend(state.ingress_network().map(|network| network.id));
+        } else if ids.is_empty() {
+            ids.extend(state.networks().map(|network| network.id));
+        }
+        ids.order();
+        ids.dedup();
+        let networks = ids.into_iter().filter_map(|id| state.network(id));
+        let networks = networks.filter(|network| !network.removing && permit.sees_network(&state, network));
         Ok(pb::NetworkList { networks: networks.map(|network| network.to_pb()).collect() })
     }
 

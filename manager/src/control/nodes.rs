@@ -1,16 +1,19 @@
 //! API calls for nodes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb, roots, status};
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::node::{Node, NodeState, Roots};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Role;
-use rswarm_types::{NodeId, Refusal, validate};
+use rswarm_types::{NodeId, Refusal, level, validate};
 use tonic::{Request, Status};
 
 use super::authorize::{Ask, Permit};
+use super::page::page;
 use super::{ControlService, node_named, refuse};
 use crate::machine::Snapshot;
 use crate::standings::{self, Standing};
@@ -50,12 +53,24 @@ impl ControlService {
         }
     }
 
-    pub(super) async fn nodes(&self, request: Request<pb::Empty>) -> Result<pb::NodeList, Status> {
+    pub(super) async fn nodes(&self, request: Request<pb::ListNodesRequest>) -> Result<pb::NodeList, Status> {
         let permit = self.permit(&request, "ListNodes")?;
-        let snapshot = self.read().await?;
-        let roots = snapshot.state.cluster().and_then(|cluster| roots::wanted(cluster));
-        let nodes = snapshot.state.nodes().map(|n| self.node_view(&permit, &snapshot, n, roots.as_ref())).collect();
-        Ok(pb::NodeList { nodes })
+        let (snapshot, wanted, service) = (self.read().await?, request.into_inner(), self.clone());
+        let nodes = selected(&snapshot.state, &wanted, permit.node);
+        let listed = self.threads.run(nodes.len(), move || -> Result<pb::NodeList, Status> {
+            let roots = snapshot.state.cluster().and_then(|cluster| roots::wanted(cluster));
+            let view = |node: Arc<Node>| {
+                let mut view = service.node_view(&permit, &snapshot, &node, roots.as_ref());
+                let description = view.node.as_mut().and_then(|node| node.description.as_mut());
+                if let Some(description) = description.filter(|_| wanted.without_images) {
+                    description.images = Vec::new();
+                }
+                view
+            };
+            let (nodes, next) = page(nodes.into_iter().map(|node| (node.id.0, node)), wanted.from.clone(), view)?;
+            Ok(pb::NodeList { nodes, next })
+        });
+        listed.await?
     }
 
     pub(super) async fn node(&self, request: Request<pb::Ref>) -> Result<pb::NodeView, Status> {
@@ -107,5 +122,49 @@ impl ControlService {
         if self.read().await.is_ok() {
             let _ = tokio::time::timeout(DEMOTED_WITHIN, self.core.consensus.watch().wait_for(has_left)).await;
         }
+    }
+}
+
+/// Returns the nodes that a request selects, ordered by id. `this` is the caller's node.
+fn selected(state: &State, wanted: &pb::ListNodesRequest, this: NodeId) -> Vec<Arc<Node>> {
+    if wanted.names.is_empty() && !wanted.managers && wanted.older_than == 0 && !wanted.with_port_problems {
+        return state.nodes().cloned().collect();
+    }
+    let mut nodes: Vec<&Arc<Node>> = Vec::new();
+    for name in &wanted.names {
+        let id = if name == "self" { Some(this) } else { name.parse().ok() };
+        nodes.extend(id.and_then(|id| state.node(id)).into_iter().chain(state.nodes_named(name)));
+    }
+    if wanted.managers {
+        nodes.extend(state.manager_nodes());
+    }
+    // All nodes support the cluster's level.
+    if wanted.older_than > state.level() {
+        nodes.extend(state.nodes().filter(|node| level::is_older(node, wanted.older_than)));
+    }
+    if wanted.with_port_problems {
+        nodes.extend(state.nodes_with_port_problems());
+    }
+    nodes.order_by_cached_key(|node| node.id);
+    nodes.dedup_by_key(|node| node.id);
+    nodes.into_iter().cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::orchestrate::harness::{Lab, MANAGER};
+
+    #[test]
+    fn a_request_selects_the_nodes_that_meet_one_of_its_conditions() {
+        let (lab, none) = (Lab::new(4), pb::ListNodesRequest::default);
+        let ids = |wanted: pb::ListNodesRequest| {
+            selected(&lab.state, &wanted, NodeId(5)).iter().map(|node| node.id.0).collect::<Vec<_>>()
+        };
+        let hostname = lab.node(NodeId(2)).description.hostname.clone();
+        let names = vec!["self".into(), NodeId(3).to_string(), hostname, NodeId(2).to_string(), "gone".into()];
+        assert_eq!(ids(pb::ListNodesRequest { names, managers: true, ..none() }), [MANAGER.0, 2, 3, 5]);
+        assert!(ids(pb::ListNodesRequest { with_port_problems: true, ..none() }).is_empty());
+        assert_eq!(ids(none()).len(), 5);
     }
 }

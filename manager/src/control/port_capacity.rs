@@ -2,7 +2,6 @@
 
 use rswarm_store::State;
 use rswarm_types::Refusal;
-use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{PublishMode, ServiceSpec};
 
@@ -19,13 +18,15 @@ pub(super) fn check<'a>(
     if wanted == 0 {
         return Ok(());
     }
-    let (mut replaced, mut others) = (0, 0);
-    for service in state.services().filter(|service| !service.removing) {
-        *(if is_replaced(service) { &mut replaced } else { &mut others }) += mesh_ports(&service.spec);
+    let Some(node) = state.node_with_fewest_ports() else { return Ok(()) };
+    let (present, most) = (state.mesh_port_count(), node.description.ports_max);
+    // Only a request near the limit needs a look at all services.
+    if present + wanted <= most as usize {
+        return Ok(());
     }
-    let known = state.nodes().filter(|node| node.status.state == NodeState::Ready && node.description.ports_max > 0);
-    let Some(node) = known.min_by_key(|node| node.description.ports_max) else { return Ok(()) };
-    let (total, most) = (wanted + others, node.description.ports_max);
+    let replaced = state.services().filter(|service| !service.removing && is_replaced(service));
+    let replaced: usize = replaced.map(|service| mesh_ports(&service.spec)).sum();
+    let total = (present + wanted).saturating_sub(replaced);
     if wanted <= replaced || total <= most as usize {
         return Ok(());
     }
@@ -43,7 +44,7 @@ fn mesh_ports(spec: &ServiceSpec) -> usize {
 #[cfg(test)]
 mod tests {
     use rswarm_types::command::Body;
-    use rswarm_types::node::NodeDescription;
+    use rswarm_types::node::{NodeDescription, NodeState};
     use rswarm_types::spec::PortConfig;
 
     use super::*;

@@ -1,28 +1,30 @@
-//! API calls for services and tasks.
+//! API calls for services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rswarm_api::lists::has_label;
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, NewPayload};
+use rswarm_types::constraint::Constraint;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::node::Node;
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{Availability, FileRef, STACK_LABEL, ServiceMode, ServiceSpec};
+use rswarm_types::spec::{Availability, FileRef, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{PayloadId, Refusal, ServiceId, TimestampMs, level, validate};
+use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, level, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Permit;
 use super::deployers::lock_warnings;
 use super::edge::domain_violations;
 use super::named::with_nearest;
-use super::{ControlService, node_named, refuse, unexpected};
-use crate::orchestrate::{depend, home, restart};
+use super::page::page;
+use super::{ControlService, refuse, unexpected};
 use crate::schedule;
 
 /// Checks a service's spec, and replaces the names of networks with their ids.
@@ -119,60 +121,68 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
 
 /// Returns the service with its task counts, and without its registry password.
 pub(super) fn view(state: &State, service: &Service) -> pb::ServiceView {
-    let (running, desired) = running_and_desired(state, service);
-    // Only tasks of the current version count as completed, so that a job that runs again starts at 0. Services that
-    // restart completed tasks count those of all versions.
-    let goes_on = service.spec.is_restarted_after(TaskState::Complete);
-    let is_present = |task: &Task| task.spec_version == service.spec_version || goes_on;
-    let tasks = state.tasks_of_service(service.id);
-    let complete = tasks.filter(|task| task.status.state == TaskState::Complete && is_present(task));
-    // If a slot's node was offline, the slot may have two completed tasks. Count it once.
-    let completed = complete.map(|task| task.slot).collect_tree::<BTreeSet<_>>().len();
+    let Counts { running, desired, completed } = counts(state, service);
     let mut shown = service.to_pb();
     shown.registry_auth.clear();
-    pb::ServiceView { service: Some(shown), running, desired, completed: count(completed) }
+    pb::ServiceView { service: Some(shown), running, desired, completed }
 }
 
-/// Returns how many of the service's tasks are running, and how many should be.
-pub(super) fn running_and_desired(state: &State, service: &Service) -> (u64, u64) {
-    let tasks = state.tasks_of_service(service.id);
+/// Like [`view`], without the service's earlier specs, for lists and for frequent messages.
+pub(super) fn brief(state: &State, service: &Service) -> pb::ServiceView {
+    match service.revisions.is_empty() {
+        true => view(state, service),
+        false => view(state, &Service { revisions: Vec::new(), ..service.clone() }),
+    }
+}
+
+/// How many of a service's tasks are running, should be, and have completed.
+pub(super) struct Counts {
+    pub running: u64,
+    pub desired: u64,
+    pub completed: u64,
+}
+
+/// Counts a service's tasks. Reads each of them once.
+pub(super) fn counts(state: &State, service: &Service) -> Counts {
+    // Only tasks of the current version count as completed, so that a job that runs again starts at 0. Services that
+    // restart completed tasks count those of all versions.
+    let (mode, goes_on) = (service.spec.mode, service.spec.is_restarted_after(TaskState::Complete));
     let is_there = |task: &Task| task.node.and_then(|id| state.node(id)).is_some_and(|node| !node.is_lost());
-    let is_wanted = |task: &Task| task.status.state == TaskState::Running && task.desired <= DesiredState::Running;
-    let running = tasks.filter(|task| is_wanted(task) && is_there(task)).count();
-    let desired = match service.spec.mode {
+    let (mut running, mut completed, mut occupied) = (0, BTreeSet::new(), BTreeSet::<NodeId>::new());
+    for task in state.tasks_of_service(service.id) {
+        match task.status.state {
+            TaskState::Running if task.desired <= DesiredState::Running && is_there(task) => running += 1,
+            // If a slot's node was offline, the slot may have two completed tasks. Count it once.
+            TaskState::Complete if goes_on || task.spec_version == service.spec_version => {
+                completed.insert(task.slot);
+            }
+            _ => {}
+        }
+        if mode.is_global() && task.is_live() {
+            occupied.extend(task.node);
+        }
+    }
+    let desired = match mode {
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::ReplicatedJob { completions, max_concurrent: 0 } => completions,
         ServiceMode::ReplicatedJob { completions, max_concurrent } => completions.min(max_concurrent),
-        ServiceMode::Global => count(state.nodes().filter(|n| takes_global(state, service, n)).count()),
-        // Count the nodes on which the job has not completed yet.
-        ServiceMode::GlobalJob => {
-            count(state.nodes().filter(|n| takes_global(state, service, n) && !is_done_on(state, service, n)).count())
-        }
+        ServiceMode::Global | ServiceMode::GlobalJob => global_nodes(state, service, &occupied),
     };
-    (count(running), desired)
+    Counts { running, desired, completed: completed.len() as u64 }
 }
 
-/// Removes the service's earlier specs, for lists and for frequent messages.
-pub(super) fn brief(mut view: pb::ServiceView) -> pb::ServiceView {
-    if let Some(service) = &mut view.service {
-        service.revisions.clear();
-    }
-    view
-}
-
-/// Returns whether a global service has a task on the node, or should have one.
-fn takes_global(state: &State, service: &Service, node: &Node) -> bool {
-    let has = state.tasks_of_service(service.id).any(|t| t.node == Some(node.id) && t.is_live());
-    (has && !node.is_lost())
-        || (node.is_schedulable()
-            && node.spec.availability == Availability::Active
-            && service
-                .spec
-                .task
-                .placement
-                .constraints
-                .iter()
-                .all(|text| rswarm_types::constraint::Constraint::parse(text).is_ok_and(|c| c.matches(node))))
+/// Counts the nodes on which a global service has a task or should have one, and on which a job has not completed yet.
+fn global_nodes(state: &State, service: &Service, occupied: &BTreeSet<NodeId>) -> u64 {
+    let constraints: Vec<_> =
+        service.spec.task.placement.constraints.iter().map(|text| Constraint::parse(text)).collect();
+    let takes = |node: &Node| {
+        (occupied.contains(&node.id) && !node.is_lost())
+            || (node.is_schedulable()
+                && node.spec.availability == Availability::Active
+                && constraints.iter().all(|parsed| parsed.as_ref().is_ok_and(|it| it.matches(node))))
+    };
+    let is_done = |node: &Node| service.spec.mode.is_job() && is_done_on(state, service, node);
+    state.nodes().filter(|node| takes(node) && !is_done(node)).count() as u64
 }
 
 /// Returns whether a global job has completed on the node.
@@ -180,10 +190,6 @@ fn is_done_on(state: &State, service: &Service, node: &Node) -> bool {
     state
         .tasks_of_slot(service.id, Slot::Node(node.id))
         .any(|task| task.status.state == TaskState::Complete && task.spec_version == service.spec_version)
-}
-
-fn count(n: usize) -> u64 {
-    n as u64
 }
 
 impl ControlService {
@@ -253,12 +259,10 @@ impl ControlService {
         Ok(pb::Empty {})
     }
 
-    pub(super) async fn services(&self, request: Request<pb::Empty>) -> Result<pb::ServiceList, Status> {
+    pub(super) async fn services(&self, request: Request<pb::ListServicesRequest>) -> Result<pb::ServiceList, Status> {
         let permit = self.permit(&request, "ListServices")?;
-        let snapshot = self.read().await?;
-        let state = &snapshot.state;
-        let services = state.services().filter(|service| !service.removing && permit.sees_service(service));
-        Ok(pb::ServiceList { services: services.map(|service| brief(view(state, &permit.shown(service)))).collect() })
+        let (state, wanted) = (self.read().await?.state, request.into_inner());
+        self.threads.run(state.object_count(), move || list(&state, wanted, &permit)).await?
     }
 
     pub(super) async fn service(&self, request: Request<pb::Ref>) -> Result<pb::ServiceView, Status> {
@@ -267,63 +271,50 @@ impl ControlService {
         let service = permit.service(&snapshot.state, &request.into_inner().name)?;
         Ok(view(&snapshot.state, &permit.shown(service)))
     }
-
-    pub(super) async fn tasks(&self, request: Request<pb::ListTasksRequest>) -> Result<pb::TaskList, Status> {
-        let permit = self.permit(&request, "ListTasks")?;
-        let snapshot = self.read().await?;
-        let state = &snapshot.state;
-        let tasks = selected(state, &request.into_inner(), &permit)?;
-        let now = self.core.consensus.now();
-        Ok(pb::TaskList {
-            tasks: tasks.into_iter().map(|task| told(state, &permit.shown_task(state, task), now)).collect(),
-        })
-    }
-
-    pub(super) async fn task(&self, request: Request<pb::Ref>) -> Result<pb::Task, Status> {
-        let permit = self.permit(&request, "GetTask")?;
-        let snapshot = self.read().await?;
-        let task = permit.task(&snapshot.state, &request.into_inner().name)?;
-        Ok(told(&snapshot.state, &permit.shown_task(&snapshot.state, task), self.core.consensus.now()))
-    }
 }
 
-/// Returns the tasks that match the client's filter, and that the caller sees.
-pub(super) fn selected<'a>(
-    state: &'a State,
-    wanted: &pb::ListTasksRequest,
-    permit: &Permit,
-) -> Result<Vec<&'a Arc<Task>>, Status> {
-    let mut tasks: Vec<&Arc<Task>> = if !wanted.attachments_of.is_empty() {
-        let network = permit.network(state, &wanted.attachments_of)?.id;
-        let places = state.tasks_of_service(ServiceId::NONE);
-        places.filter(|task| task.attachments.iter().any(|place| place.network == network)).collect()
-    } else if !wanted.service.is_empty() {
-        state.tasks_of_service(permit.service(state, &wanted.service)?.id).collect()
-    } else if !wanted.node.is_empty() {
-        state.tasks_on_node(node_named(state, &wanted.node, permit.node)?.id).collect()
-    } else if !wanted.stack.is_empty() {
-        state
-            .services()
-            .filter(|s| s.spec.labels.get(STACK_LABEL) == Some(&wanted.stack))
-            .flat_map(|s| state.tasks_of_service(s.id))
-            .collect()
+/// Returns the services that match the client's request, and that the caller sees.
+fn list(state: &State, wanted: pb::ListServicesRequest, permit: &Permit) -> Result<pb::ServiceList, Status> {
+    let pb::ListServicesRequest { id_prefixes, name_prefixes, labels, from } = wanted;
+    let mut found: Vec<&Arc<Service>> = Vec::new();
+    if id_prefixes.is_empty() || id_prefixes.iter().any(String::is_empty) {
+        found.extend(state.services());
     } else {
-        state.tasks().collect()
-    };
-    // Standalone containers are stored as tasks without a service. Only include them if the client asked for a
-    // network's attachments.
-    tasks.retain(|task| !wanted.attachments_of.is_empty() || !task.is_attachment());
-    tasks.retain(|task| permit.sees_task(state, task));
-    Ok(tasks)
+        let by_id = id_prefixes.iter().flat_map(|prefix| state.services_with_id_prefix(prefix));
+        found.extend(by_id.map(|service| (service.id, service)).collect_tree::<BTreeMap<_, _>>().into_values());
+    }
+    let matching = found.into_iter().filter(|service| {
+        let is_named = |prefix: &String| service.spec.name.starts_with(prefix.as_str());
+        !service.removing
+            && (name_prefixes.is_empty() || name_prefixes.iter().any(is_named))
+            && permit.sees_service(service)
+            // A filter on the real labels would let a viewer guess their hidden values.
+            && labels.iter().all(|text| has_label(text, &permit.shown(service).spec.labels))
+    });
+    let by_id = matching.map(|service| (service.id.0, service));
+    let (services, next) = page(by_id, from, |service| brief(state, &permit.shown(service)))?;
+    Ok(pb::ServiceList { services, next })
 }
 
-/// Returns a task. If there is something to explain, such as why it runs on this node or will not be restarted,
-/// `desired_reason` contains it.
-pub(super) fn told(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
-    let mut told = task.to_pb();
-    let remark = depend::remark(state, task).or_else(|| home::remark(state, task, now));
-    if let Some(remark) = remark.or_else(|| restart::remark(state, task)) {
-        told.desired_reason = remark;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::visible::tests::two_stacks;
+
+    #[test]
+    fn a_list_has_only_the_services_that_match_and_that_the_caller_sees() {
+        let (lab, none) = (two_stacks(), pb::ListServicesRequest::default);
+        let names = |grant: &str, wanted: pb::ListServicesRequest| {
+            let all = list(&lab.state, wanted, &Permit::with(&[grant])).unwrap().services;
+            all.into_iter().filter_map(|view| Some(view.service?.spec?.name)).collect::<Vec<_>>()
+        };
+        let id_prefixes = [52, 50, 52].map(|id| ServiceId(id).to_string()).to_vec();
+        let by_id = pb::ListServicesRequest { id_prefixes, ..none() };
+        assert_eq!(names("admin", by_id.clone()), ["shop_web", "shop_bare"]);
+        assert_eq!(names("viewer:shop", by_id), ["shop_web"]);
+        let by_name = pb::ListServicesRequest { name_prefixes: vec!["shot".into()], ..none() };
+        assert_eq!(names("admin", by_name), ["shot_web"]);
+        let labels = vec![format!("{}=shop", rswarm_types::spec::STACK_LABEL)];
+        assert_eq!(names("viewer", pb::ListServicesRequest { labels, ..none() }), ["shop_web"]);
     }
-    told
 }

@@ -1,12 +1,12 @@
 //! Finds problems in the replicated state: nodes, managers, published ports and services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_types::level;
 use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::node::{Node, NodeState};
-use rswarm_types::sort::SortExt;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::Role;
 use rswarm_types::task::{HOST_RESTARTED, Task};
 use rswarm_types::task_state::TaskState;
@@ -38,11 +38,12 @@ fn nodes(observed: &Observed, diagnosis: &mut Diagnosis) {
     let answered = observed.examinations().count();
     let summary = format!("{} of {} examined", answered, count(observed.nodes.len(), "node"));
     diagnosis.summaries.insert(Check::Nodes, summary);
+    let ready = observed.nodes.values().filter(|n| n.status.state == NodeState::Ready);
+    let ready: BTreeSet<String> = ready.map(|n| n.display_name()).collect_tree();
     for node in observed.nodes.values().filter(|n| n.status.state != NodeState::Ready) {
         let name = node.display_name();
         let said = if node.status.message.is_empty() { String::new() } else { format!(": {}", node.status.message) };
-        let is_next = |other: &&Node| other.status.state == NodeState::Ready && other.display_name() == name;
-        let advice = match observed.nodes.values().map(AsRef::as_ref).find(is_next) {
+        let advice = match ready.get(&name) {
             Some(_) if node.membership.role == Role::Manager => {
                 format!(
                     "the machine has joined again as a new node; remove the old one: rswarm node demote {0}; rswarm node rm {0}",

@@ -170,14 +170,22 @@ impl Observed {
     pub fn of(snapshot: &Snapshot) -> Self {
         let state = &snapshot.state;
         Self {
-            nodes: state.nodes().map(|node| (node.id, Arc::clone(node))).collect(),
             services: state.services().cloned().collect(),
             tasks: state.tasks().cloned().collect(),
+            images: shortages(state),
+            volumes: crate::volumes::troubles::summary(state),
+            ..Self::of_nodes(snapshot)
+        }
+    }
+
+    /// Like [`Self::of`], with only the data about nodes and networks.
+    pub fn of_nodes(snapshot: &Snapshot) -> Self {
+        let state = &snapshot.state;
+        Self {
+            nodes: state.nodes().map(|node| (node.id, Arc::clone(node))).collect(),
             networks: state.networks().filter(|network| !network.removing).cloned().collect(),
             voters: snapshot.membership.voters.keys().map(|member| MemberId(member.0)).collect(),
             feature_level: state.level(),
-            images: shortages(state),
-            volumes: crate::volumes::troubles::summary(state),
             has_autolock: state.cluster().is_some_and(|cluster| cluster.spec.autolock),
             data_path_port: state.cluster().map_or(0, |cluster| cluster.spec.data_path_port),
             encrypted_port: state.cluster().map_or(0, |cluster| cluster.spec.encrypted_port),

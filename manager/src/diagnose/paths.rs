@@ -1,7 +1,7 @@
 //! Finds problems on the paths between nodes: the managers' control port, the data path and its MTU, gossip, and
 //! encrypted tunnels.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use rswarm_types::NodeId;
@@ -15,39 +15,58 @@ use super::{Check, Diagnosis, Finding, Observed, count};
 
 /// The minimum MTU of IPv6 links, which every path should support.
 const SMALL_MTU: u32 = 1_280;
+/// Number of findings after which further pairs are only counted. One firewall rule can affect all pairs of a large
+/// cluster.
+const FINDINGS_MAX: usize = 10_000;
 
 pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     control_port(observed, diagnosis);
     let nodes: BTreeMap<NodeId, &Examination> =
         observed.examinations().map(|(e, found)| (e.node, found)).collect_tree();
     let (mut pairs, mut gossips, mut tunnels) = (0, 0, 0);
-    for (one, found) in &nodes {
-        for (other, there) in nodes.range((std::ops::Bound::Excluded(*one), std::ops::Bound::Unbounded)) {
-            let (way, back) = (probe(found, *other), probe(there, *one));
-            if way.is_none() && back.is_none() {
-                continue;
-            }
-            pairs += 1;
-            let pair = Pair {
-                one: observed.name(*one),
-                other: observed.name(*other),
-                way: way.unwrap_or_default(),
-                back: back.unwrap_or_default(),
-                overlay_bytes: found.sizes.overlay.min(there.sizes.overlay),
-                underlay_bytes: found.sizes.underlay.max(there.sizes.underlay),
-                port: observed.data_path_port,
-                encrypted_port: observed.encrypted_port,
-            };
-            let mut findings = pair.judge();
-            let lacks_port = |e: &Examination| e.kernel.iter().any(|difference| lacks_vxlan_port(&difference.refused));
-            if lacks_port(found) || lacks_port(there) {
-                // Another program uses the VXLAN port on one of the nodes. Do not blame a firewall for this.
-                findings.retain(|finding| finding.code != "vxlan-blocked");
-            }
-            gossips += usize::from(pair.way.gossip.is_some() || pair.back.gossip.is_some());
-            tunnels += usize::from(pair.way.tunnel.is_some() || pair.back.tunnel.is_some());
-            diagnosis.findings.extend(findings);
+    let (mut measured, mut unlisted) = (BTreeSet::new(), 0);
+    for (&one, found) in &nodes {
+        let others = found.paths.iter().map(|path| path.node).filter(|other| *other != one);
+        measured.extend(others.map(|other| (one.min(other), one.max(other))));
+    }
+    for (one, other) in &measured {
+        let Some((found, there)) = nodes.get(one).zip(nodes.get(other)) else { continue };
+        let (way, back) = (probe(found, *other), probe(there, *one));
+        pairs += 1;
+        let pair = Pair {
+            one: observed.name(*one),
+            other: observed.name(*other),
+            way: way.unwrap_or_default(),
+            back: back.unwrap_or_default(),
+            overlay_bytes: found.sizes.overlay.min(there.sizes.overlay),
+            underlay_bytes: found.sizes.underlay.max(there.sizes.underlay),
+            port: observed.data_path_port,
+            encrypted_port: observed.encrypted_port,
+        };
+        let mut findings = pair.judge();
+        let lacks_port = |e: &Examination| e.kernel.iter().any(|difference| lacks_vxlan_port(&difference.refused));
+        if lacks_port(found) || lacks_port(there) {
+            // Another program uses the VXLAN port on one of the nodes. Do not blame a firewall for this.
+            findings.retain(|finding| finding.code != "vxlan-blocked");
         }
+        gossips += usize::from(pair.way.gossip.is_some() || pair.back.gossip.is_some());
+        tunnels += usize::from(pair.way.tunnel.is_some() || pair.back.tunnel.is_some());
+        if diagnosis.findings.len() < FINDINGS_MAX {
+            diagnosis.findings.extend(findings);
+        } else {
+            unlisted += usize::from(!findings.is_empty());
+        }
+    }
+    if unlisted > 0 {
+        diagnosis.findings.push(Finding {
+            code: "paths-unlisted",
+            check: Check::DataPath,
+            object: "cluster".into(),
+            is_fault: true,
+            nodes: Vec::new(),
+            problem: format!("the problems of {} of nodes are not listed", count(unlisted, "further pair")),
+            advice: "solve the listed problems, and run rswarm doctor again".into(),
+        });
     }
     diagnosis.summaries.insert(Check::Gossip, format!("{}, both ways", count(gossips, "pair")));
     let tunnels = match tunnels {
@@ -67,6 +86,12 @@ fn probe(from: &Examination, to: NodeId) -> Option<PathProbe> {
 
 /// Reports nodes whose gossip does not run, and nodes that gossip wrongly considers dead.
 fn silence(observed: &Observed, nodes: &BTreeMap<NodeId, &Examination>, diagnosis: &mut Diagnosis) {
+    let mut accusers: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+    for (other, there) in nodes {
+        for dead in there.gossip.iter().flat_map(|gossip| &gossip.dead) {
+            accusers.entry(*dead).or_default().insert(*other);
+        }
+    }
     for (node, found) in nodes {
         let name = observed.name(*node);
         if found.gossip.as_ref().is_some_and(|gossip| !gossip.is_running) {
@@ -83,9 +108,7 @@ fn silence(observed: &Observed, nodes: &BTreeMap<NodeId, &Examination>, diagnosi
             });
             continue;
         }
-        let holds_dead = |there: &Examination| there.gossip.as_ref().is_some_and(|g| g.dead.contains(node));
-        let by: Vec<String> =
-            nodes.iter().filter(|(_, there)| holds_dead(there)).map(|(other, _)| observed.name(*other)).collect();
+        let by: Vec<String> = accusers.get(node).into_iter().flatten().map(|other| observed.name(*other)).collect();
         if !by.is_empty() {
             let who = by.join(", ");
             diagnosis.findings.push(Finding {
@@ -106,13 +129,14 @@ fn silence(observed: &Observed, nodes: &BTreeMap<NodeId, &Examination>, diagnosi
 }
 
 fn control_port(observed: &Observed, diagnosis: &mut Diagnosis) {
-    let is_up = |address: SocketAddr| {
-        // Nodes that are down and managers that do not run are reported elsewhere.
-        let mut nodes = observed.nodes.values();
-        nodes
-            .find(|n| n.description.control_address == Some(address))
-            .is_none_or(|n| n.status.state == NodeState::Ready && n.description.manager_trouble.is_empty())
-    };
+    // Nodes that are down and managers that do not run are reported elsewhere.
+    let mut runs: BTreeMap<SocketAddr, bool> = BTreeMap::new();
+    for node in observed.nodes.values() {
+        let Some(address) = node.description.control_address else { continue };
+        let is_running = node.status.state == NodeState::Ready && node.description.manager_trouble.is_empty();
+        runs.entry(address).or_insert(is_running);
+    }
+    let is_up = |address: SocketAddr| runs.get(&address) != Some(&false);
     let mut refused: BTreeMap<SocketAddr, (Vec<String>, String)> = BTreeMap::new();
     let mut tried = 0;
     for (examined, found) in observed.examinations() {

@@ -1,6 +1,7 @@
 //! Problems of services that their numbers of tasks do not show. `status`, `doctor` and `--explain` all report them from
 //! here. Pure.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,7 +194,8 @@ fn failed_run(state: &State, service: &Service) -> Option<Finding> {
 /// Reports a slot that stays empty, because the restart policy does not replace its failed task.
 fn given_up(state: &State, service: &Service) -> Option<Finding> {
     let name = &service.spec.name;
-    let open = runs::slots(state, service);
+    // Most services have no failed task.
+    let open = LazyCell::new(|| runs::slots(state, service));
     let is_failed = |task: &&Arc<Task>| {
         let is_empty = || !state.tasks_of_slot(service.id, task.slot).any(|other| other.is_live());
         task.ended_by_itself() && task.status.state != TaskState::Complete && open.contains(&task.slot) && is_empty()

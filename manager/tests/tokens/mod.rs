@@ -67,13 +67,19 @@ async fn a_token_reaches_only_its_stack_and_its_refusals_are_in_the_audit_log() 
     let mut team = team().await;
     let client = &mut team.client;
     for (token, has_values) in [("viewer", false), ("deployer", true)] {
-        let listed = format!("{:?}", client.list_services(by(token, pb::Empty {})).await.unwrap().into_inner());
+        let listed = format!(
+            "{:?}",
+            client.list_services(by(token, pb::ListServicesRequest::default())).await.unwrap().into_inner()
+        );
         assert!(listed.contains("shop_web") && !listed.contains("blog"), "{listed}");
         assert_eq!(listed.contains("planted"), has_values, "{listed}");
     }
     assert_eq!(client.remove_service(by("deployer", named("blog_web"))).await.unwrap_err().code(), Code::NotFound);
     assert_eq!(client.remove_stack(by("deployer", named("blog"))).await.unwrap_err().code(), Code::NotFound);
-    assert_eq!(client.list_services(by("wrong", pb::Empty {})).await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(
+        client.list_services(by("wrong", pb::ListServicesRequest::default())).await.unwrap_err().code(),
+        Code::Unauthenticated
+    );
     let refused = client.remove_service(by("viewer", named("shop_web"))).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
     client.get_tokens(by("admin", pb::Empty {})).await.unwrap();
@@ -99,11 +105,23 @@ async fn a_limited_call_gets_no_right_of_the_node_that_forwards_it() {
     let worker = join(&team.manager, &team.join_tokens).await;
     let (node, consensus) = (worker.identity().node, &team.manager.core().consensus);
     let mut client = ControlApiClient::new(worker.channel(team.address));
-    assert_eq!(client.list_services(by("admin", pb::Empty {})).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(
+        client.list_services(by("admin", pb::ListServicesRequest::default())).await.unwrap_err().code(),
+        Code::PermissionDenied
+    );
     let version = consensus.local().state.node(node).unwrap().meta.version;
     let spec = NodeSpec { control: Control::Read, ..NodeSpec::default() };
     consensus.propose_own(Body::UpdateNode { node, version, spec }).await.unwrap();
-    assert_eq!(client.list_services(by("viewer", pb::Empty {})).await.unwrap().into_inner().services.len(), 1);
+    assert_eq!(
+        client
+            .list_services(by("viewer", pb::ListServicesRequest::default()))
+            .await
+            .unwrap()
+            .into_inner()
+            .services
+            .len(),
+        1
+    );
     assert_eq!(client.remove_stack(by("admin", named("shop"))).await.unwrap_err().code(), Code::PermissionDenied);
 
     let itself = pb::RemoveNodeRequest { name: node.to_string(), force: true };

@@ -76,6 +76,12 @@ fn hidden_service(service: &Service, hides_labels: bool) -> Service {
     shown
 }
 
+/// Returns whether [`task`] and [`task_except_labels`] leave everything of this task as it is, except its spec.
+pub fn changes_only_spec(task: &Task) -> bool {
+    task.status.error.is_empty()
+}
+
+/// [`changes_only_spec`] must know each field that this function changes.
 fn hidden_task(task: &Task, hides_labels: bool) -> Task {
     let mut shown = task.clone();
     #[rustfmt::skip]

@@ -4,17 +4,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use prost::Message as _;
 use rswarm_api::{Wire as _, pb};
 use rswarm_store::{Changed, State, makes_same_tasks};
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::table::{Change, Row};
 use rswarm_types::task::Task;
-use rswarm_types::{MemberId, NetworkId, NodeId, PayloadId, ServiceId, Table, TaskId, TimestampMs};
+use rswarm_types::{NetworkId, NodeId, PayloadId, ServiceId, Table, TaskId, TimestampMs};
 
 use crate::control::authorize::Permit;
-use crate::control::{payloads, services};
+use crate::control::{payloads, services, tasks};
 use crate::feed::everything;
+
+/// Maximum number of rows in one message.
+const PART_ROWS: usize = 4_096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
@@ -35,7 +39,8 @@ enum Content {
     Domains(pb::DomainList),
     Node(Box<pb::NodeRow>),
     Service(Box<pb::ServiceView>),
-    Task(Box<pb::TaskRow>),
+    /// An encoded `TaskRow`, which is a tenth of the size of a decoded one.
+    Task(Vec<u8>),
     Network(Box<pb::Network>),
     Payload(Box<pb::Payload>),
 }
@@ -89,8 +94,7 @@ impl Rows {
             None => changed = everything(state),
         }
         // The leader and the contact between managers are not in the state.
-        let managers = state.nodes().filter(|node| node.membership.member != MemberId(0)).map(|node| node.id);
-        changed.nodes.extend(managers);
+        changed.nodes.extend(state.manager_nodes().map(|node| node.id));
         for &id in changed.nodes.union(&changed.task_nodes) {
             let row = state.node(id).map(|node| {
                 let reserved = state.load(id);
@@ -100,7 +104,7 @@ impl Rows {
             self.set(Key::Node(id), row);
         }
         for &id in changed.services.union(&changed.task_services) {
-            let view = seen(permit, state, id).map(|it| services::brief(services::view(state, &permit.shown(it))));
+            let view = seen(permit, state, id).map(|it| services::brief(state, &permit.shown(it)));
             self.set(Key::Service(id), view.map(|view| Content::Service(Box::new(view))));
         }
         for &id in &changed.tasks {
@@ -144,13 +148,13 @@ impl Rows {
     fn renew_task(&mut self, permit: &Permit, state: &State, id: TaskId, now: TimestampMs) {
         let found = state.task(id).and_then(|task| Some((task, seen(permit, state, task.service)?)));
         let Some((task, service)) = found else { return self.set(Key::Task(id), None) };
-        let told = pb::Task { spec: None, ..services::told(state, &permit.shown_task(state, task), now) };
+        let told = tasks::told_without_spec(permit, state, task, now);
         if task.is_live() && !(told.desired_reason.is_empty() && (service.spec.depends_on.is_empty() || task.has_run()))
         {
             self.remarked.insert(id);
         }
         let row = pb::TaskRow { task: Some(told), name: task.short_name(), revision: revision(service, task) };
-        self.set(Key::Task(id), Some(Content::Task(Box::new(row))));
+        self.set(Key::Task(id), Some(Content::Task(row.encode_to_vec())));
     }
 
     fn set(&mut self, key: Key, content: Option<Content>) {
@@ -204,10 +208,14 @@ fn revision(service: &Service, task: &Task) -> u64 {
         .map_or(0, |it| it.number)
 }
 
-/// Returns the message that turns the old rows into the new ones.
-pub fn between(old: &Table<Entry>, new: &Table<Entry>) -> pb::ClusterRows {
+/// Returns one of the messages that turn the old rows into the new ones. The first one has the number 0.
+pub fn part(old: &Table<Entry>, new: &Table<Entry>, number: usize) -> pb::ClusterRows {
     let mut rows = pb::ClusterRows::default();
-    for change in new.changes(old) {
+    for (at, change) in new.changes(old).skip(number * PART_ROWS).enumerate() {
+        if at == PART_ROWS {
+            rows.has_more = true;
+            break;
+        }
         match change {
             Change::New(entry) | Change::Changed { new: entry, .. } => match &entry.content {
                 Content::Cluster(cluster) => rows.cluster = Some((**cluster).clone()),
@@ -215,7 +223,8 @@ pub fn between(old: &Table<Entry>, new: &Table<Entry>) -> pb::ClusterRows {
                 Content::Domains(domains) => rows.domains = Some(domains.clone()),
                 Content::Node(node) => rows.nodes.push((**node).clone()),
                 Content::Service(service) => rows.services.push((**service).clone()),
-                Content::Task(task) => rows.tasks.push((**task).clone()),
+                // Decoding cannot fail, because `renew_task` has encoded the row.
+                Content::Task(task) => rows.tasks.extend(pb::TaskRow::decode(task.as_slice()).ok()),
                 Content::Network(network) => rows.networks.push((**network).clone()),
                 Content::Payload(payload) => rows.payloads.push((**payload).clone()),
             },
@@ -254,7 +263,7 @@ mod tests {
         let (old, permit) = (rows.table.clone(), Permit::with(&[grant]));
         rows.follow(&permit, state, changed.clone(), state.now(), &node_view);
         rows.renew_remarks(&permit, state, state.now());
-        between(&old, &rows.table)
+        part(&old, &rows.table, 0)
     }
 
     fn whole(grant: &str, state: &State) -> pb::ClusterRows {
@@ -269,7 +278,7 @@ mod tests {
             let counted = Rc::clone(&entries);
             lab.watcher = Some(Box::new(move |state: &State, changed: &Changed| {
                 follow(&mut rows, grant, state, changed);
-                assert_eq!(between(&Table::default(), &rows.table), whole(grant, state), "{changed:?}");
+                assert_eq!(part(&Table::default(), &rows.table, 0), whole(grant, state), "{changed:?}");
                 counted.set(counted.get() + 1);
             }));
             let steps: [fn(&mut Lab); 8] = [
@@ -319,6 +328,16 @@ mod tests {
         lab.settle();
         let message = follow(&mut rows, "admin", &lab.state, &changes.take());
         assert_eq!((message.services.len(), message.tasks.len(), message.removed.len()), (1, 1, 0));
+    }
+
+    #[test]
+    fn many_rows_come_in_parts_of_which_only_the_last_has_no_more() {
+        let mut rows = Rows::default();
+        for id in 0..=PART_ROWS as u128 {
+            rows.set(Key::Task(TaskId(id)), Some(Content::Task(Vec::new())));
+        }
+        let parts = [0, 1].map(|number| part(&Table::default(), &rows.table, number));
+        assert_eq!(parts.map(|part| (part.tasks.len(), part.has_more)), [(PART_ROWS, true), (1, false)]);
     }
 
     #[test]
