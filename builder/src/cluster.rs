@@ -108,7 +108,7 @@ impl Cluster {
 
     /// Returns all nodes, or none if no manager answers in time.
     async fn nodes(&self) -> Vec<Node> {
-        match timeout(CLUSTER_TIMEOUT, self.0.control().list_nodes(pb::Empty {})).await {
+        match timeout(CLUSTER_TIMEOUT, self.0.control().list_nodes(pb::ListNodesRequest::default())).await {
             Ok(Ok(list)) => list.into_inner().nodes.into_iter().filter_map(Node::of).collect(),
             _ => Vec::new(),
         }

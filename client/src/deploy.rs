@@ -81,7 +81,8 @@ impl Daemon {
         if !problems.is_empty() || levels == [1; 3] {
             return problems;
         }
-        let nodes = match self.nodes().await {
+        let older_than = levels.into_iter().max().unwrap_or(1);
+        let nodes = match self.nodes(pb::ListNodesRequest { older_than, ..Default::default() }).await {
             Ok(nodes) => nodes,
             Err(error) => return vec![error],
         };

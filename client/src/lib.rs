@@ -21,6 +21,7 @@ pub mod drain;
 pub mod history;
 pub mod human;
 pub mod left_data;
+pub mod lists;
 pub mod plan;
 pub mod resolve;
 pub mod service;

@@ -5,13 +5,14 @@ use rswarm_types::network::Network;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceMode;
+use rswarm_types::task::Task;
 use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, reference, unreadable};
 use crate::diff::NetworkNames;
 use crate::retry::STALE_TRIES;
-use crate::shell;
 use crate::view::{NodeView, ServiceView};
+use crate::{lists, shell};
 
 /// A change of a service that needs no new spec from the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,17 +137,23 @@ impl Daemon {
     /// # Errors
     /// If the managers do not answer.
     pub async fn services(&self) -> Result<Vec<ServiceView>, Status> {
-        let list = self.read(pb::Empty {}, |mut c, r| async move { c.list_services(r).await }).await?;
-        list.services.into_iter().map(|view| ServiceView::read(view).map_err(unreadable)).collect()
+        self.read(pb::ListServicesRequest::default(), lists::services).await
     }
 
-    /// Returns all nodes.
+    /// Returns the nodes that a request selects, without their images. Older managers return all nodes.
     ///
     /// # Errors
     /// If the managers do not answer.
-    pub async fn nodes(&self) -> Result<Vec<NodeView>, Status> {
-        let list = self.read(pb::Empty {}, |mut c, r| async move { c.list_nodes(r).await }).await?;
-        list.nodes.into_iter().map(|view| NodeView::read(view).map_err(unreadable)).collect()
+    pub async fn nodes(&self, request: pb::ListNodesRequest) -> Result<Vec<NodeView>, Status> {
+        self.read(request, lists::nodes).await
+    }
+
+    /// Returns the tasks that a request selects. Older managers ignore its `filter`.
+    ///
+    /// # Errors
+    /// If the request names an object that does not exist, or the managers do not answer.
+    pub async fn tasks(&self, request: pb::ListTasksRequest) -> Result<Vec<Task>, Status> {
+        self.read(request, lists::tasks).await
     }
 
     /// Returns the names of the networks that the caller may see.
@@ -154,7 +161,8 @@ impl Daemon {
     /// # Errors
     /// If the managers do not answer.
     pub async fn network_names(&self) -> Result<NetworkNames, Status> {
-        let list = self.read(pb::Empty {}, |mut c, r| async move { c.list_networks(r).await }).await?;
+        let list =
+            self.read(pb::ListNetworksRequest::default(), |mut c, r| async move { c.list_networks(r).await }).await?;
         let networks: Vec<Network> = Wire::from_pb(list.networks).map_err(unreadable)?;
         Ok(networks.into_iter().map(|network| (network.id.to_string(), network.spec.name)).collect_tree())
     }

@@ -32,7 +32,7 @@ impl Daemon {
     }
 
     async fn hosts_of_cluster(&self) -> Vec<(String, HostNetwork)> {
-        let list = self.control().list_nodes(pb::Empty {}).await;
+        let list = self.control().list_nodes(pb::ListNodesRequest { without_images: true, ..Default::default() }).await;
         let host = |view: pb::NodeView| {
             let description = view.node?.description?;
             Some((description.hostname, Wire::from_pb(description.network).ok()?))

@@ -183,6 +183,11 @@ pub fn json(code: StatusCode, value: &impl Serialize) -> Response {
     // Serializing strings and numbers to memory cannot fail.
     let mut bytes = serde_json::to_vec(value).unwrap_or_default();
     bytes.push(b'\n');
+    written_json(code, bytes.into())
+}
+
+/// Creates a response with JSON that is already written.
+pub fn written_json(code: StatusCode, bytes: Bytes) -> Response {
     let mut answer = with_body(code, Full::from(bytes).map_err(|never| match never {}).boxed_unsync());
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer

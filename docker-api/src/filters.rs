@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_api::lists::has_label;
+use rswarm_api::pb;
 use serde_json::Value;
 
 use crate::answer::ApiError;
@@ -64,6 +66,11 @@ impl Filters {
         self.0.get(key).into_iter().flatten().map(String::as_str)
     }
 
+    /// Returns a copy of the values of a key.
+    pub fn owned(&self, key: &str) -> Vec<String> {
+        self.0.get(key).cloned().unwrap_or_default()
+    }
+
     /// Returns whether the key has no values, or `holds` is true for one of them.
     pub fn any(&self, key: &str, holds: impl Fn(&str) -> bool) -> bool {
         self.0.get(key).is_none_or(|values| values.iter().any(|value| holds(value)))
@@ -89,13 +96,19 @@ impl Filters {
         self.values(key).all(|text| !has_label(text, labels))
     }
 
+    /// Returns the request that lets the manager leave out most services that [`Self::service`] rejects.
+    pub fn service_request(&self) -> pb::ListServicesRequest {
+        let (id_prefixes, name_prefixes, labels) = (self.owned("id"), self.owned("name"), self.owned("label"));
+        pb::ListServicesRequest { id_prefixes, name_prefixes, labels, from: None }
+    }
+
     /// Returns whether a service matches the filters.
     pub fn service(&self, view: &ServiceView) -> bool {
         let service = &view.service;
-        self.prefix("id", &service.id.to_string())
+        self.any("id", |text| service.id.to_string().starts_with(text))
             && self.prefix("name", &service.spec.name)
             && self.labels("label", &service.spec.labels)
-            && self.equals("mode", &service.spec.mode.to_string())
+            && self.any("mode", |text| service.spec.mode.to_string().eq_ignore_ascii_case(text))
             && self.equals("runtime", "container")
     }
 
@@ -111,13 +124,6 @@ impl Filters {
             Some("false" | "0" | "f" | "False") => Ok(Some(false)),
             Some(other) => Err(ApiError::invalid(format!("invalid filter '{key}={other}'"))),
         }
-    }
-}
-
-fn has_label(text: &str, labels: &BTreeMap<String, String>) -> bool {
-    match text.split_once('=') {
-        Some((name, value)) => labels.get(name).is_some_and(|v| v == value),
-        None => labels.contains_key(text),
     }
 }
 

@@ -64,8 +64,31 @@ impl Object {
     /// Adds a field.
     #[must_use]
     pub fn with(mut self, key: impl Into<Cow<'static, str>>, value: impl Into<Json>) -> Self {
-        self.0.push(Field::new(key, value.into()));
+        self.push(Field::new(key, value.into()));
         self
+    }
+
+    fn push(&mut self, field: Field) {
+        if self.0.is_empty() {
+            self.0.reserve_exact(USUAL_FIELDS_MAX);
+        }
+        self.0.push(field);
+    }
+
+    fn write(&self, out: &mut Vec<u8>, replaced: Option<(&str, &[u8])>) {
+        out.push(b'{');
+        for (at, field) in self.0.iter().filter(|field| field.is_printed()).enumerate() {
+            if at > 0 {
+                out.push(b',');
+            }
+            write_text(&field.key, out);
+            out.push(b':');
+            match replaced {
+                Some((key, written)) if field.key == key => out.extend_from_slice(written),
+                _ => field.value.write(out),
+            }
+        }
+        out.push(b'}');
     }
 
     /// Adds a field, unless the value is empty (Go's `omitempty`).
@@ -86,7 +109,7 @@ impl Object {
     /// Adds a field that is never printed. Templates prefer it to an earlier field with the same name.
     #[must_use]
     pub fn with_silent(mut self, key: impl Into<Cow<'static, str>>, value: impl Into<Json>) -> Self {
-        self.0.push(Field { is_silent: true, ..Field::new(key, value.into()) });
+        self.push(Field { is_silent: true, ..Field::new(key, value.into()) });
         self
     }
 
@@ -153,6 +176,20 @@ impl Object {
         }
         fields
     }
+}
+
+/// Number of fields for which a new object has room. Most objects have no more, and so never grow.
+const USUAL_FIELDS_MAX: usize = 8;
+
+fn write_text(text: &str, out: &mut Vec<u8>) {
+    if text.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+        // Serializing a string to memory cannot fail.
+        let _ = serde_json::to_writer(out, text);
+        return;
+    }
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
+    out.push(b'"');
 }
 
 /// Hidden key in the values for templates. It contains the names of fields that are not part of the JSON output.
@@ -237,6 +274,52 @@ impl Json {
     /// Returns the value as one line of JSON.
     pub fn compact(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// Appends the same text as [`Self::compact`]. Long lists use this, because it avoids serde's calls for each field.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Text(text) => write_text(text, out),
+            Self::Object(object) => object.write(out, None),
+            Self::List(values) => {
+                out.push(b'[');
+                for (at, value) in values.iter().enumerate() {
+                    if at > 0 {
+                        out.push(b',');
+                    }
+                    value.write(out);
+                }
+                out.push(b']');
+            }
+            // Serializing numbers to memory cannot fail.
+            plain => drop(serde_json::to_writer(out, plain)),
+        }
+    }
+
+    /// Like [`Self::write`], but the field `key` of this object gets a value that is already written.
+    pub fn write_with(&self, key: &str, written: &[u8], out: &mut Vec<u8>) {
+        match self {
+            Self::Object(object) => object.write(out, Some((key, written))),
+            other => other.write(out),
+        }
+    }
+
+    /// Returns whether the printed form of this value equals the other one.
+    pub fn is_printed_as(&self, other: &serde_json::Value) -> bool {
+        use serde_json::Value as Other;
+        match (self, other) {
+            (Self::Text(text), Other::String(other)) => text == other,
+            (Self::List(values), Other::Array(others)) => {
+                values.len() == others.len() && values.iter().zip(others).all(|(one, other)| one.is_printed_as(other))
+            }
+            (Self::Object(object), Other::Object(others)) => {
+                let fields = || object.0.iter().filter(|field| field.is_printed());
+                let is_there = |field: &Field| others.get(&*field.key).is_some_and(|it| field.value.is_printed_as(it));
+                fields().count() == others.len() && fields().all(is_there)
+            }
+            (Self::Text(_) | Self::List(_) | Self::Object(_), _) => false,
+            (plain, other) => serde_json::to_value(plain).is_ok_and(|value| value == *other),
+        }
     }
 
     /// Returns the value with an indentation of four spaces, as printed by `docker inspect`.
@@ -380,6 +463,23 @@ mod tests {
         let object = Object::new().with("b", 1u64).with("a", "x").with("_labels", "secret").with_some("c", "");
         assert_eq!(Json::from(object.clone()).compact(), r#"{"b":1,"a":"x"}"#);
         assert_eq!(Json::from(object).pretty(), "{\n    \"b\": 1,\n    \"a\": \"x\"\n}");
+    }
+
+    #[test]
+    fn writing_and_comparing_agree_with_serde() {
+        let texts = list(["", "a\"b", "a\\b", "a\n\u{1f}", "é\u{7f}/<"], |text| text);
+        let plain =
+            vec![Json::Null, true.into(), 7u64.into(), (-7i64).into(), Json::Decimal(0.5), Object::new().into()];
+        let object = Object::new().with_some("none", "").with("k\"", texts).with("_hidden", 1u64).with("plain", plain);
+        let (json, mut out) = (Json::from(object), Vec::new());
+        json.write(&mut out);
+        assert_eq!(String::from_utf8(out).unwrap(), json.compact());
+        let value = serde_json::to_value(&json).unwrap();
+        assert!(json.is_printed_as(&value));
+        let (mut changed, mut longer) = (value.clone(), value);
+        changed["plain"][2] = 8.into();
+        longer["none"] = "".into();
+        assert!(!json.is_printed_as(&changed) && !json.is_printed_as(&longer));
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod handlers;
 mod hijack;
 pub mod json;
 pub mod node_info;
+mod pages;
 mod request;
 mod route;
 mod server;

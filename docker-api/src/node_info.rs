@@ -23,7 +23,8 @@ pub async fn whole_info(daemon: &Daemon) -> Result<Json, Status> {
     let info = daemon.info().await?;
     let of_cluster = async {
         let cluster = daemon.control().get_cluster(pb::Empty {}).await.ok()?.into_inner();
-        let nodes = daemon.control().list_nodes(pb::Empty {}).await.ok()?.into_inner().nodes;
+        let managers = pb::ListNodesRequest { managers: true, without_images: true, ..Default::default() };
+        let nodes = daemon.control().list_nodes(managers).await.ok()?.into_inner().nodes;
         let cluster: Cluster = Wire::from_pb(cluster).ok()?;
         let managers = nodes.into_iter().filter_map(|view| {
             let node = view.node?;

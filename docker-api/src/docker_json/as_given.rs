@@ -111,7 +111,8 @@ pub fn as_given(given: &GivenSpec, spec: &ServiceSpec) -> String {
 /// shown.
 pub(super) fn restored(mut shown: Object, as_given: &str, defaults: Defaults) -> Object {
     for (path, usual, given) in parts(as_given) {
-        if printed(&shown, &path) == usual && (defaults == Defaults::LeftOut || !given.is_null()) {
+        let is_wanted = defaults == Defaults::LeftOut || !given.is_null();
+        if is_wanted && shown.printed(&path).unwrap_or(&Json::Null).is_printed_as(&usual) {
             shown.replace(&path, Some(given).filter(|given| !given.is_null()).map(Json::from));
         }
     }
@@ -174,6 +175,10 @@ pub(super) struct PortNames(Vec<(String, u16, u16, String)>);
 
 impl PortNames {
     pub fn of(spec: &ServiceSpec) -> Self {
+        // Lists call this for each task, and few specs have names.
+        if !spec.as_given.contains(PORT_NAMES) {
+            return Self::default();
+        }
         let part = parts(&spec.as_given).into_iter().find(|(path, ..)| path == PORT_NAMES);
         Self(part.and_then(|(.., names)| serde_json::from_value(names).ok()).unwrap_or_default())
     }
@@ -188,7 +193,7 @@ impl PortNames {
 
 /// Returns whether the client has left out `EndpointSpec`.
 pub(super) fn lacks_endpoint(shown: &Object) -> bool {
-    printed(shown, ENDPOINT).is_null()
+    matches!(shown.printed(ENDPOINT), None | Some(Json::Null))
 }
 
 fn printed(shown: &Object, path: &str) -> Value {

@@ -36,9 +36,9 @@ pub use mount_point::MountPoint;
 pub use network::{Attached, OnNetwork, local_network, network, scope};
 pub use node::{architecture, node};
 pub use payload::payload;
-pub use service::{Defaults, Networks, service, service_with};
+pub use service::{Defaults, Networks, service, service_with, task_template};
 pub use standalone::standalone;
-pub use task::task;
+pub use task::{ingress_of, task, task_with};
 pub use volume::volume;
 
 /// Returns a container's id in the form of Docker's API, see [`TaskId::container_id`].

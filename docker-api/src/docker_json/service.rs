@@ -1,5 +1,6 @@
 //! Docker's `Service` object.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -143,17 +144,17 @@ pub(super) fn spec(spec: &ServiceSpec, defaults: Defaults) -> Object {
 }
 
 /// Returns the spec of a service's tasks.
-pub(super) fn task_template(spec: &ServiceSpec) -> Json {
+pub fn task_template(spec: &ServiceSpec) -> Json {
     let shown = Object::new().with("TaskTemplate", task_spec(&spec.task, Defaults::Shown));
     let shown = restored(shown, &spec.as_given, Defaults::Shown);
     shown.get("TaskTemplate").cloned().unwrap_or(Json::Null)
 }
 
 fn task_spec(task: &TaskSpec, defaults: Defaults) -> Object {
-    let mut shown = task.container.clone();
+    let mut shown = Cow::Borrowed(&task.container);
     let is_restart_shown = defaults == Defaults::Shown || task.restart != RestartPolicy::default();
-    if defaults == Defaults::Shown {
-        shown.stop_grace = shown.stop_grace.or(Some(Duration::from_millis(STOP_GRACE_MS)));
+    if defaults == Defaults::Shown && shown.stop_grace.is_none() {
+        shown.to_mut().stop_grace = Some(Duration::from_millis(STOP_GRACE_MS));
     }
     Object::new()
         .with("ContainerSpec", container(&shown, defaults))

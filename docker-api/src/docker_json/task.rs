@@ -14,19 +14,29 @@ use crate::time::rfc3339;
 
 /// Returns a task. `networks` provides names and prefix lengths.
 pub fn task(task: &Task, networks: &Networks) -> Json {
+    task_with(task, task_template(&task.spec), networks, ingress_of(networks))
+}
+
+/// Returns the id of the ingress network, if it is among these.
+pub fn ingress_of(networks: &Networks) -> Option<NetworkId> {
+    networks.values().find(|network| network.spec.ingress).map(|network| network.id)
+}
+
+/// Like [`task`], with the parts that the tasks of a list share.
+pub fn task_with(task: &Task, spec: Json, networks: &Networks, ingress: Option<NetworkId>) -> Json {
     let slot = match task.slot {
         Slot::Number(slot) => slot,
         Slot::Node(_) => 0,
     };
     object(&task.id.to_string(), &task.meta)
         .with("Labels", Object::new())
-        .with("Spec", task_template(&task.spec))
+        .with("Spec", spec)
         .with("ServiceID", task.service.to_string())
         .with_some("Slot", slot)
         .with_some("NodeID", task.node.map(|node: NodeId| node.to_string()))
         .with("Status", status(task))
         .with("DesiredState", task.wanted())
-        .with_some("NetworksAttachments", attachments(task, networks))
+        .with_some("NetworksAttachments", attachments(task, networks, ingress))
         .into()
 }
 
@@ -41,18 +51,19 @@ fn status(task: &Task) -> Object {
             .with("ExitCode", Json::Signed(status.exit_code.unwrap_or(0).into()))
     });
     let host: Vec<_> = status.host_ports.iter().filter(|port| port.mode == PublishMode::Host).copied().collect();
+    let names = if host.is_empty() { PortNames::default() } else { PortNames::of(&task.spec) };
     Object::new()
         .with("Timestamp", rfc3339(status.at))
         .with("State", status.state.to_string())
         .with("Message", &status.message)
         .with_some("Err", &status.error)
         .with_some("ContainerStatus", container)
-        .with("PortStatus", Object::new().with_some("Ports", ports(&host, &PortNames::of(&task.spec))))
+        .with("PortStatus", Object::new().with_some("Ports", ports(&host, &names)))
 }
 
 /// Returns the network attachments, with the ingress network first as in Docker.
-fn attachments(task: &Task, networks: &Networks) -> Json {
-    let mesh = networks.values().find(|network| network.spec.ingress).map(|network| (network.id, task.ingress));
+fn attachments(task: &Task, networks: &Networks, ingress: Option<NetworkId>) -> Json {
+    let mesh = ingress.map(|id| (id, task.ingress));
     let others = task.attachments.iter().map(|attachment| (attachment.network, attachment.addresses));
     let all: Vec<(NetworkId, Addresses)> =
         mesh.into_iter().chain(others).filter(|(_, addresses)| !addresses.is_empty()).collect();

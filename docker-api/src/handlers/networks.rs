@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bollard_stubs::models::EndpointSettings;
 use http::StatusCode;
 use rswarm_api::{Reason, Wire, pb, status};
-use rswarm_client::reference;
+use rswarm_client::{lists, reference};
 use rswarm_types::conflict::{NameInUse, NetworkInUse};
 use rswarm_types::network::{DEFAULT_BRIDGE, LocalNetwork, Network, without_cluster};
 use rswarm_types::parse::fits_name;
@@ -17,7 +17,6 @@ use serde_json::Value;
 use tonic::{Code, Status};
 
 use super::containers::details;
-use super::nodes;
 use super::services::all as services;
 use crate::answer::{ApiError, Response, empty, json, ok};
 use crate::docker_json::{self, Attached, OnNetwork};
@@ -46,7 +45,10 @@ async fn local(engine: &Engine) -> Result<Vec<LocalNetwork>, ApiError> {
 /// Returns the networks of the cluster, or the predefined networks if this node is not in a cluster or not allowed to
 /// list them.
 async fn of_cluster(engine: &Engine) -> Result<Vec<Network>, ApiError> {
-    let list = engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.list_networks(r).await }).await;
+    let list = engine
+        .daemon
+        .read(pb::ListNetworksRequest::default(), |mut c, r| async move { c.list_networks(r).await })
+        .await;
     match list.map_err(ApiError::from) {
         Ok(list) => {
             let networks: Vec<Network> = Wire::from_pb(list.networks)?;
@@ -162,10 +164,8 @@ async fn tasks(engine: &Engine, network: &Network) -> Result<Vec<Task>, ApiError
 
 /// Returns the services on a network, for `verbose`.
 async fn attached(engine: &Engine, network: &Network) -> Result<Vec<Attached>, ApiError> {
-    let list =
-        engine.daemon.read(pb::ListTasksRequest::default(), |mut c, r| async move { c.list_tasks(r).await }).await?;
-    let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
-    let (nodes, services) = (nodes::all(engine).await?, services(engine).await?);
+    let tasks = engine.daemon.tasks(lists::tasks_on(network)).await?;
+    let (nodes, services) = (engine.daemon.nodes(lists::nodes_of(&tasks)).await?, services(engine).await?);
     Ok(Attached::all(network, &services, &tasks, &nodes))
 }
 

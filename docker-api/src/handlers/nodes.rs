@@ -1,14 +1,16 @@
 //! Handles `/nodes`.
 
 use http::StatusCode;
+use rswarm_api::lists::{first_page, turn_page};
 use rswarm_api::{Wire, pb};
-use rswarm_client::reference;
+use rswarm_client::{Daemon, reference};
 use rswarm_types::spec::{Control, Role};
 
-use crate::answer::{ApiError, Response, empty, json, ok};
+use crate::answer::{ApiError, Response, empty, ok};
 use crate::docker_json::node;
 use crate::filters::Filters;
 use crate::json::Json;
+use crate::pages::{List, Pages, respond};
 use crate::request::Request;
 use crate::server::Engine;
 use crate::specs::node_spec;
@@ -17,11 +19,6 @@ use crate::view::NodeView;
 
 const FILTERS: [&str; 6] = ["id", "name", "label", "node.label", "role", "membership"];
 const LAST_MANAGER: &str = "attempting to demote the last manager of the swarm";
-
-pub async fn all(engine: &Engine) -> Result<Vec<NodeView>, ApiError> {
-    let list = engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.list_nodes(r).await }).await?;
-    Ok(list.nodes.into_iter().map(NodeView::read).collect::<Result<_, _>>()?)
-}
 
 /// Returns the root certificates of the cluster, or `None` on an error, because nodes can be shown without them.
 async fn trusts(engine: &Engine) -> Option<Trusts> {
@@ -43,20 +40,41 @@ async fn named(engine: &Engine, name: &str) -> Result<NodeView, ApiError> {
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &FILTERS)?;
-    let trusts = trusts(engine).await;
-    let passes = |view: &NodeView| {
-        let node = &view.node;
-        filters.prefix("id", &node.id.to_string())
-            && filters.prefix("name", &node.description.hostname)
-            && filters.labels("label", &node.description.engine_labels)
-            && filters.labels("node.label", &node.spec.labels)
-            && filters.equals("role", &node.spec.role.to_string())
-            // All known nodes have been accepted.
-            && filters.equals("membership", "accepted")
-    };
-    let nodes = all(engine).await?;
-    let shown: Vec<Json> = nodes.iter().filter(|view| passes(view)).map(|view| shown(view, trusts.as_ref())).collect();
-    Ok(json(StatusCode::OK, &Json::List(shown)))
+    let request = pb::ListNodesRequest { without_images: true, from: first_page(), ..Default::default() };
+    respond(Listing { daemon: engine.daemon.clone(), trusts: trusts(engine).await, filters, request }).await
+}
+
+struct Listing {
+    daemon: Daemon,
+    trusts: Option<Trusts>,
+    filters: Filters,
+    request: pb::ListNodesRequest,
+}
+
+impl Pages for Listing {
+    async fn write_page(&mut self, list: &mut List) -> Result<bool, ApiError> {
+        let page = self.daemon.read(self.request.clone(), |mut c, r| async move { c.list_nodes(r).await }).await?;
+        let has_more = turn_page(&mut self.request.from, page.next)?;
+        for view in page.nodes {
+            let view = NodeView::read(view)?;
+            if passes(&self.filters, &view) {
+                let out = list.item().await;
+                shown(&view, self.trusts.as_ref()).write(out);
+            }
+        }
+        Ok(has_more)
+    }
+}
+
+fn passes(filters: &Filters, view: &NodeView) -> bool {
+    let node = &view.node;
+    filters.prefix("id", &node.id.to_string())
+        && filters.prefix("name", &node.description.hostname)
+        && filters.labels("label", &node.description.engine_labels)
+        && filters.labels("node.label", &node.spec.labels)
+        && filters.equals("role", &node.spec.role.to_string())
+        // All known nodes have been accepted.
+        && filters.equals("membership", "accepted")
 }
 
 pub async fn inspect(engine: &Engine, name: &str) -> Result<Response, ApiError> {

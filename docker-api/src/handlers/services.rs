@@ -1,8 +1,10 @@
 //! Handles `/services`.
 
 use http::StatusCode;
+use rswarm_api::lists::{first_page, turn_page};
 use rswarm_api::{Wire, pb};
-use rswarm_client::{new_service_name, reference};
+use rswarm_client::lists::networks_of;
+use rswarm_client::{Daemon, new_service_name, reference};
 use rswarm_types::Bytes;
 use rswarm_types::network::Network;
 use rswarm_types::spec::{PublishMode, Resources, ServiceSpec};
@@ -12,14 +14,14 @@ use crate::answer::{ApiError, Response, empty, json, ok, violates};
 use crate::docker_json::{Defaults, Networks, service_with};
 use crate::filters::Filters;
 use crate::json::{Json, Object};
+use crate::pages::{List, Pages, respond};
 use crate::request::Request;
 use crate::server::Engine;
 use crate::specs::service_spec;
 use crate::view::ServiceView;
 
 pub async fn all(engine: &Engine) -> Result<Vec<ServiceView>, ApiError> {
-    let list = engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.list_services(r).await }).await?;
-    Ok(list.services.into_iter().map(ServiceView::read).collect::<Result<_, _>>()?)
+    Ok(engine.daemon.services().await?)
 }
 
 pub async fn named(engine: &Engine, name: &str) -> Result<ServiceView, ApiError> {
@@ -27,9 +29,10 @@ pub async fn named(engine: &Engine, name: &str) -> Result<ServiceView, ApiError>
     Ok(ServiceView::read(view)?)
 }
 
-/// Returns the networks of the cluster by id.
-pub async fn networks(engine: &Engine) -> Result<Networks, ApiError> {
-    let list = engine.daemon.read(pb::Empty {}, |mut c, r| async move { c.list_networks(r).await }).await?;
+/// Returns the networks that a request selects, by id. Returns none without a request.
+pub async fn networks(daemon: &Daemon, request: Option<pb::ListNetworksRequest>) -> Result<Networks, ApiError> {
+    let Some(request) = request else { return Ok(Networks::new()) };
+    let list = daemon.read(request, |mut c, r| async move { c.list_networks(r).await }).await?;
     let networks: Vec<Network> = Wire::from_pb(list.networks)?;
     Ok(networks.into_iter().map(|network| (network.id, network)).collect())
 }
@@ -40,24 +43,46 @@ fn defaults(asked: &Request) -> Defaults {
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &ServiceView::FILTERS)?;
-    let (services, networks) = (all(engine).await?, networks(engine).await?);
-    let shown = services.iter().filter(|view| filters.service(view)).map(|view| {
-        let shown = service_with(&view.service, &networks, defaults(asked));
-        if !asked.is("status") {
-            return shown;
+    let request = pb::ListServicesRequest { from: first_page(), ..filters.service_request() };
+    let (daemon, defaults, has_status) = (engine.daemon.clone(), defaults(asked), asked.is("status"));
+    respond(Listing { daemon, filters, request, defaults, has_status }).await
+}
+
+struct Listing {
+    daemon: Daemon,
+    filters: Filters,
+    request: pb::ListServicesRequest,
+    defaults: Defaults,
+    has_status: bool,
+}
+
+impl Pages for Listing {
+    async fn write_page(&mut self, list: &mut List) -> Result<bool, ApiError> {
+        let page = self.daemon.read(self.request.clone(), |mut c, r| async move { c.list_services(r).await }).await?;
+        let has_more = turn_page(&mut self.request.from, page.next)?;
+        let mut views = page.services.into_iter().map(ServiceView::read).collect::<Result<Vec<_>, _>>()?;
+        views.retain(|view| self.filters.service(view));
+        let networks = networks(&self.daemon, networks_of(&views, &[])).await?;
+        for view in views {
+            let out = list.item().await;
+            let mut shown = service_with(&view.service, &networks, self.defaults);
+            if self.has_status {
+                let status = Object::new()
+                    .with("RunningTasks", view.running)
+                    .with("DesiredTasks", view.desired)
+                    .with("CompletedTasks", view.completed);
+                shown = shown.and(Object::new().with("ServiceStatus", status).into());
+            }
+            shown.write(out);
         }
-        let status = Object::new()
-            .with("RunningTasks", view.running)
-            .with("DesiredTasks", view.desired)
-            .with("CompletedTasks", view.completed);
-        shown.and(Object::new().with("ServiceStatus", status).into())
-    });
-    Ok(json(StatusCode::OK, &Json::List(shown.collect())))
+        Ok(has_more)
+    }
 }
 
 pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
     let view = named(engine, name).await?;
-    Ok(ok(service_with(&view.service, &networks(engine).await?, defaults(asked))))
+    let networks = networks(&engine.daemon, networks_of(std::slice::from_ref(&view), &[])).await?;
+    Ok(ok(service_with(&view.service, &networks, defaults(asked))))
 }
 
 /// Replaces errors that clients look for with Docker's messages.
@@ -73,7 +98,8 @@ fn not_stored(status: Status, resources: &Resources) -> ApiError {
 /// Refuses ports on the routing mesh if the cluster has no ingress network, because the tasks could not start.
 async fn check_ingress(engine: &Engine, spec: &ServiceSpec) -> Result<(), ApiError> {
     let publishes = spec.endpoint.ports.iter().any(|port| port.mode == PublishMode::Ingress);
-    if !publishes || networks(engine).await?.values().any(|network| network.spec.ingress) {
+    let ingress = pb::ListNetworksRequest { ids: Vec::new(), ingress: true };
+    if !publishes || networks(&engine.daemon, Some(ingress)).await?.values().any(|network| network.spec.ingress) {
         return Ok(());
     }
     Err(ApiError::invalid(

@@ -14,7 +14,6 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::nodes;
 use crate::answer::{ApiError, Response, empty, json, ok, violates};
 use crate::docker_json;
 use crate::folded::field;
@@ -196,7 +195,8 @@ async fn check_leaves(engine: &Engine) -> Result<(), ApiError> {
         return Ok(());
     }
     // Without an answer, all other managers count as unreachable.
-    let nodes = timeout(PATIENCE, nodes::all(engine)).await.ok().and_then(Result::ok).unwrap_or_default();
+    let asked = engine.daemon.nodes(pb::ListNodesRequest { managers: true, ..Default::default() });
+    let nodes = timeout(PATIENCE, asked).await.ok().and_then(Result::ok).unwrap_or_default();
     let managers = nodes.iter().filter(|view| view.node.membership.role == Role::Manager);
     let (reachable, unreachable): (Vec<_>, Vec<_>) = managers.partition(|view| view.is_reachable);
     Err(unavailable(manager_leaves(reachable.len(), unreachable.len())))

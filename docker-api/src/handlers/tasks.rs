@@ -1,104 +1,185 @@
 //! Handles `/tasks`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use http::StatusCode;
+use rswarm_api::lists::{Specs, first_page, turn_page};
 use rswarm_api::{Wire, pb};
-use rswarm_client::reference;
-use rswarm_types::ServiceId;
+use rswarm_client::{Daemon, lists, reference};
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::ServiceMode;
+use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
+use rswarm_types::{NetworkId, NodeId, ServiceId};
 
-use super::nodes;
-use super::services::{all, named, networks};
-use crate::answer::{ApiError, Response, json, ok};
-use crate::docker_json::{Networks, container_id, task};
+use super::services::{named, networks};
+use crate::answer::{ApiError, Response, ok};
+use crate::docker_json::{Networks, container_id, ingress_of, task_template, task_with};
 use crate::filters::Filters;
 use crate::json::{Json, Object};
+use crate::pages::{List, Pages, respond};
 use crate::request::Request;
 use crate::server::Engine;
 use crate::view::ServiceView;
 
 const FILTERS: [&str; 8] = ["id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date"];
+/// Size of the written specs above which a list forgets them. It is enough for 10,000 ordinary services.
+const TEMPLATES_BYTES_MAX: usize = 8 << 20;
 
-/// Returns a task. A task of a job's current run includes the number of the run.
-fn shown(one: &Task, services: &BTreeMap<ServiceId, Service>, networks: &Networks) -> Json {
-    let run = services.get(&one.service).filter(|service| service.spec.mode.is_job() && is_present(one, service));
-    let run = run.map(|service| Object::new().with("Index", service.revision.max(1) - 1));
-    // Docker numbers the slots of a job from 0, and clients that watch a job rely on it.
-    let shown = match (one.spec.mode, one.slot) {
-        (ServiceMode::ReplicatedJob { .. }, Slot::Number(slot)) => {
-            task(&Task { slot: Slot::Number(slot.saturating_sub(1)), ..one.clone() }, networks)
-        }
-        _ => task(one, networks),
-    };
-    let shown = shown.changing(&["Status", "ContainerStatus", "ContainerID"], container_id);
-    match run {
-        None => shown,
-        Some(run) => shown.and(Object::new().with("JobIteration", run).into()),
+/// The parts of a service that tell whether a task belongs to its current spec or run.
+#[derive(Clone, Copy)]
+struct Version {
+    spec_version: u64,
+    /// Number of a job's current run, from 0.
+    run: Option<u64>,
+}
+
+impl Version {
+    fn of(service: &Service) -> Self {
+        let run = service.spec.mode.is_job().then(|| service.revision.max(1) - 1);
+        Self { spec_version: service.spec_version, run }
+    }
+
+    fn has(&self, task: &Task) -> bool {
+        task.spec_version == self.spec_version
     }
 }
 
-/// Returns whether a task was created from the current spec of its service.
-fn is_present(task: &Task, service: &Service) -> bool {
-    task.spec_version == service.spec_version
+/// Returns a task with this spec. A task of a job's current run includes the number of the run.
+fn shown(one: &Task, spec: Json, version: Option<Version>, networks: &Networks, ingress: Option<NetworkId>) -> Json {
+    // Docker numbers the slots of a job from 0, and clients that watch a job rely on it.
+    let shown = match (one.spec.mode, one.slot) {
+        (ServiceMode::ReplicatedJob { .. }, Slot::Number(slot)) => {
+            task_with(&Task { slot: Slot::Number(slot.saturating_sub(1)), ..one.clone() }, spec, networks, ingress)
+        }
+        _ => task_with(one, spec, networks, ingress),
+    };
+    let shown = shown.changing(&["Status", "ContainerStatus", "ContainerID"], container_id);
+    match version.filter(|version| version.has(one)).and_then(|version| version.run) {
+        None => shown,
+        Some(run) => shown.and(Object::new().with("JobIteration", Object::new().with("Index", run)).into()),
+    }
+}
+
+/// The field `Spec` of the tasks in one list. It is most of a task, and is written only once for each spec.
+#[derive(Default)]
+struct Templates {
+    /// By the address of the spec. The entry holds the spec, so that no other one can get its address.
+    written: BTreeMap<usize, (Arc<ServiceSpec>, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl Templates {
+    fn of(&mut self, spec: &Arc<ServiceSpec>) -> &[u8] {
+        if self.bytes > TEMPLATES_BYTES_MAX {
+            *self = Self::default();
+        }
+        let (_, written) = self.written.entry(Arc::as_ptr(spec).addr()).or_insert_with(|| {
+            let mut written = Vec::new();
+            task_template(spec).write(&mut written);
+            self.bytes += written.len();
+            (Arc::clone(spec), written)
+        });
+        written
+    }
+}
+
+struct Listing {
+    daemon: Daemon,
+    filters: Filters,
+    /// The objects that the filters `service` and `node` name.
+    services: BTreeSet<ServiceId>,
+    nodes: BTreeSet<NodeId>,
+    up_to_date: Option<bool>,
+    request: pb::ListTasksRequest,
+    versions: BTreeMap<ServiceId, Version>,
+    specs: Specs,
+    templates: Templates,
+}
+
+impl Listing {
+    /// Checks all filters except `_up-to-date`. The manager has done so too, unless it has an older version.
+    fn passes(&self, task: &Task) -> bool {
+        let filters = &self.filters;
+        filters.any("id", |text| task.id.to_string().starts_with(text))
+            && filters.any("name", |text| task.name().starts_with(text))
+            && filters.labels("label", &task.spec.labels)
+            && filters.any("service", |_| self.services.contains(&task.service))
+            && filters.any("node", |_| task.node.is_some_and(|node| self.nodes.contains(&node)))
+            && filters.any("desired-state", |state| task.is_wanted(state))
+            && filters.equals("runtime", "container")
+    }
+
+    /// Returns the request for the services whose versions these tasks need and that are not known yet.
+    fn unknown_services(&self, tasks: &[Task]) -> Option<pb::ListServicesRequest> {
+        let needed = tasks.iter().filter(|task| self.up_to_date.is_some() || task.spec.mode.is_job());
+        let ids: BTreeSet<ServiceId> =
+            needed.map(|task| task.service).filter(|id| !self.versions.contains_key(id)).collect_tree();
+        let id_prefixes: Vec<String> = ids.iter().map(ServiceId::to_string).collect();
+        (!ids.is_empty()).then(|| pb::ListServicesRequest { id_prefixes, ..Default::default() })
+    }
+}
+
+impl Pages for Listing {
+    async fn write_page(&mut self, list: &mut List) -> Result<bool, ApiError> {
+        let mut page = self.daemon.read(self.request.clone(), |mut c, r| async move { c.list_tasks(r).await }).await?;
+        let has_more = turn_page(&mut self.request.from, page.next.take())?;
+        let mut tasks = self.specs.tasks(page)?;
+        tasks.retain(|task| self.passes(task));
+        if let Some(request) = self.unknown_services(&tasks) {
+            let views = self.daemon.read(request, lists::services).await?;
+            self.versions.extend(views.iter().map(|view| (view.service.id, Version::of(&view.service))));
+        }
+        if let Some(wanted) = self.up_to_date {
+            tasks.retain(|task| self.versions.get(&task.service).is_some_and(|version| version.has(task)) == wanted);
+        }
+        let networks = networks(&self.daemon, lists::networks_of(&[], &tasks)).await?;
+        let ingress = ingress_of(&networks);
+        for task in tasks {
+            let out = list.item().await;
+            let json = shown(&task, Json::Null, self.versions.get(&task.service).copied(), &networks, ingress);
+            json.write_with("Spec", self.templates.of(&task.spec), out);
+        }
+        Ok(has_more)
+    }
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &FILTERS)?;
-    // Clients that watch one service send several requests per second, so load only the tasks of that service.
-    let only = only_service(engine, &filters).await;
-    let request = pb::ListTasksRequest {
-        service: only.as_ref().map(|view| view.service.id.to_string()).unwrap_or_default(),
-        ..Default::default()
-    };
-    let views = match only {
-        Some(view) => vec![view],
-        None => all(engine).await?,
-    };
-    let services: BTreeMap<ServiceId, Service> =
-        views.into_iter().map(|view| (view.service.id, view.service)).collect_tree();
-    let list = engine.daemon.read(request, |mut c, r| async move { c.list_tasks(r).await }).await?;
-    let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
-    // The filters for services and nodes accept names as well as ids.
-    let mut wanted = Vec::new();
-    for name in filters.values("service") {
-        match services.values().find(|service| service.id.to_string() == name || service.spec.name == name) {
-            Some(service) => wanted.push(service.id),
-            // A service that is being removed may be missing from the list, but still have tasks. Accept its id.
-            None => wanted.extend(name.parse::<ServiceId>().ok()),
-        }
-    }
-    let mut places = Vec::new();
-    if filters.values("node").next().is_some() {
-        let nodes = nodes::all(engine).await?;
-        places = filters
-            .values("node")
-            .filter_map(|name| {
-                let is_it =
-                    |n: &&crate::view::NodeView| n.node.id.to_string() == name || n.node.description.hostname == name;
-                Some(nodes.iter().find(is_it)?.node.id)
-            })
-            .collect();
-    }
     let up_to_date = filters.is("_up-to-date")?;
-    let passes = |task: &&Task| {
-        filters.prefix("id", &task.id.to_string())
-            && filters.prefix("name", &task.name())
-            && filters.labels("label", &task.spec.labels)
-            && filters.any("service", |_| wanted.contains(&task.service))
-            && filters.any("node", |_| task.node.is_some_and(|node| places.contains(&node)))
-            && filters.any("desired-state", |state| task.is_wanted(state))
-            && filters.equals("runtime", "container")
-            && up_to_date.is_none_or(|wanted| {
-                services.get(&task.service).is_some_and(|service| is_present(task, service)) == wanted
-            })
+    // Clients that watch one service send several requests per second. Older managers can also select these tasks.
+    let only = only_service(engine, &filters).await.map(|view| (view.service.id, Version::of(&view.service)));
+    let services = match only {
+        Some((id, _)) => BTreeSet::from([id]),
+        None => service_ids(&engine.daemon, filters.owned("service")).await?,
     };
-    let networks = networks(engine).await?;
-    let shown = tasks.iter().filter(passes).map(|task| shown(task, &services, &networks)).collect();
-    Ok(json(StatusCode::OK, &Json::List(shown)))
+    let nodes = node_ids(&engine.daemon, filters.owned("node")).await?;
+    // The manager would take an empty list of ids as no condition.
+    if (filters.has("service") && services.is_empty()) || (filters.has("node") && nodes.is_empty()) {
+        return Ok(ok(Json::List(Vec::new())));
+    }
+    let filter = pb::TaskFilter {
+        id_prefixes: filters.owned("id"),
+        name_prefixes: filters.owned("name"),
+        labels: filters.owned("label"),
+        desired_states: filters.owned("desired-state"),
+        services: services.iter().map(ServiceId::to_pb).collect(),
+        nodes: nodes.iter().map(NodeId::to_pb).collect(),
+        networks: Vec::new(),
+    };
+    let service = only.map(|(id, _)| id.to_string()).unwrap_or_default();
+    let listing = Listing {
+        daemon: engine.daemon.clone(),
+        filters,
+        services,
+        nodes,
+        up_to_date,
+        request: pb::ListTasksRequest { service, filter: Some(filter), from: first_page(), ..Default::default() },
+        versions: only.into_iter().collect_tree(),
+        specs: Specs::default(),
+        templates: Templates::default(),
+    };
+    respond(listing).await
 }
 
 /// Returns the service in the filters, if there is exactly one and it exists.
@@ -110,6 +191,35 @@ async fn only_service(engine: &Engine, filters: &Filters) -> Option<ServiceView>
     (view.service.spec.name == name || view.service.id.to_string() == name).then_some(view)
 }
 
+/// Returns the ids of the services with these names or whole ids.
+async fn service_ids(daemon: &Daemon, names: Vec<String>) -> Result<BTreeSet<ServiceId>, ApiError> {
+    if names.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let request = pb::ListServicesRequest { name_prefixes: names.clone(), ..Default::default() };
+    let views = daemon.read(request, lists::services).await?;
+    let id_of = |name: &String| {
+        let named = views.iter().find(|view| view.service.spec.name == *name);
+        // An id needs no lookup. Its service may be in the middle of its removal, and still have tasks.
+        named.map(|view| view.service.id).or_else(|| name.parse().ok())
+    };
+    Ok(names.iter().filter_map(id_of).collect_tree())
+}
+
+/// Returns the ids of the nodes with these hostnames or whole ids.
+async fn node_ids(daemon: &Daemon, names: Vec<String>) -> Result<BTreeSet<NodeId>, ApiError> {
+    if names.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let views = daemon.nodes(pb::ListNodesRequest { names: names.clone(), ..Default::default() }).await?;
+    let id_of = |name: &String| {
+        let id = name.parse::<NodeId>().ok();
+        let found = views.iter().find(|view| Some(view.node.id) == id || view.node.description.hostname == *name);
+        found.map(|view| view.node.id)
+    };
+    Ok(names.iter().filter_map(id_of).collect_tree())
+}
+
 pub async fn inspect(engine: &Engine, name: &str) -> Result<Response, ApiError> {
     Ok(ok(whole(engine, name).await?))
 }
@@ -118,7 +228,33 @@ pub async fn inspect(engine: &Engine, name: &str) -> Result<Response, ApiError> 
 pub async fn whole(engine: &Engine, name: &str) -> Result<Json, ApiError> {
     let found = engine.daemon.read(reference(name), |mut c, r| async move { c.get_task(r).await }).await?;
     let task: Task = Wire::from_pb(found)?;
-    // A task can outlive its service.
-    let service = named(engine, &task.service.to_string()).await.ok().map(|view| (view.service.id, view.service));
-    Ok(shown(&task, &service.into_iter().collect(), &networks(engine).await?))
+    let version = match task.spec.mode.is_job() {
+        // A task can outlive its service.
+        true => named(engine, &task.service.to_string()).await.ok().map(|view| Version::of(&view.service)),
+        false => None,
+    };
+    let networks = networks(&engine.daemon, lists::networks_of(&[], std::slice::from_ref(&task))).await?;
+    Ok(shown(&task, task_template(&task.spec), version, &networks, ingress_of(&networks)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_in_a_list_has_the_same_text_as_on_its_own_and_its_spec_is_written_once() {
+        let spec = |image: &str| {
+            let mut spec = ServiceSpec::default();
+            spec.task.container.image = image.into();
+            Arc::new(spec)
+        };
+        let (web, db, mut templates) = (spec("nginx"), spec("postgres"), Templates::default());
+        for spec in [&web, &db, &web] {
+            let (task, mut out) = (Task { spec: Arc::clone(spec), ..Task::default() }, Vec::new());
+            let json = |spec: Json| shown(&task, spec, None, &Networks::new(), None);
+            json(Json::Null).write_with("Spec", templates.of(spec), &mut out);
+            assert_eq!(String::from_utf8(out).unwrap(), json(task_template(spec)).compact());
+        }
+        assert_eq!(templates.written.len(), 2);
+    }
 }

@@ -438,13 +438,14 @@ pub fn replies(call: &str) -> Vec<Vec<u8>> {
             encoded(&pb::ServiceAnswer { id: ServiceId(1).to_pb(), ..Default::default() })
         }
         "ControlApi/GetService" => encoded(&view()),
-        "ControlApi/ListServices" => encoded(&pb::ServiceList { services: vec![view()] }),
+        "ControlApi/ListServices" => encoded(&pb::ServiceList { services: vec![view()], next: None }),
         "ControlApi/GetTask" => encoded(&Task { id: TaskId(1), spec: spec(), ..Task::default() }.to_pb()),
         "ControlApi/ListTasks" => encoded(&pb::TaskList {
             tasks: vec![Task { id: TaskId(1), service: ServiceId(1), spec: spec(), ..Task::default() }.to_pb()],
+            ..Default::default()
         }),
         "ControlApi/GetNode" => encoded(&node()),
-        "ControlApi/ListNodes" => encoded(&pb::NodeList { nodes: vec![node()] }),
+        "ControlApi/ListNodes" => encoded(&pb::NodeList { nodes: vec![node()], next: None }),
         "ControlApi/GetPayload" | "ControlApi/CreatePayload" | "ControlApi/UpdatePayload" => {
             encoded(&payload().to_pb())
         }

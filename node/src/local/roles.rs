@@ -53,7 +53,8 @@ impl Roles {
     async fn learn(&mut self, services: Vec<String>) -> Result<(), Status> {
         let is_known = services.iter().all(|id| self.stacks.contains_key(id));
         let Some(team) = self.team.clone().filter(|_| !is_known) else { return Ok(()) };
-        let list = team.read(pb::Empty {}, |mut c, r| async move { c.list_services(r).await }).await?;
+        let request = pb::ListServicesRequest { id_prefixes: services.clone(), ..Default::default() };
+        let list = team.read(request, |mut c, r| async move { c.list_services(r).await }).await?;
         for id in services {
             self.stacks.entry(id).or_default();
         }

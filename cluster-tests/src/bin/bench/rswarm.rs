@@ -83,7 +83,7 @@ impl Rswarm {
 
     fn nodes(&self, asked: &str) -> Result<Vec<pb::NodeView>> {
         let mut control = control(self.channel(asked)?);
-        let answer = self.runtime.block_on(async move { control.list_nodes(pb::Empty {}).await })?;
+        let answer = self.runtime.block_on(async move { control.list_nodes(pb::ListNodesRequest::default()).await })?;
         Ok(answer.into_inner().nodes)
     }
 }
