@@ -220,14 +220,16 @@ impl Kind {
                 list.images.into_iter().flat_map(|image| image.tags).collect()
             }
             Self::Network => {
-                let ours = client.read(pb::Empty {}, async |mut c, r| c.list_networks(r).await).await;
+                let ours =
+                    client.read(pb::ListNetworksRequest::default(), async |mut c, r| c.list_networks(r).await).await;
                 let of_node = client.node(pb::Empty {}, async |mut node, r| node.list_networks(r).await).await?;
                 let of_node = of_node.networks.into_iter().filter_map(|network| network.network);
                 let all = ours.map(|list| list.networks).unwrap_or_default().into_iter().chain(of_node);
                 all.filter_map(|network| Some(network.spec?.name)).collect()
             }
             Self::Node => {
-                let list = client.read(pb::Empty {}, async |mut c, r| c.list_nodes(r).await).await?;
+                let request = pb::ListNodesRequest { without_images: true, ..Default::default() };
+                let list = client.read(request, async |mut c, r| c.list_nodes(r).await).await?;
                 let nodes = list.nodes.into_iter().filter_map(|view| view.node?.description);
                 nodes.map(|description| description.hostname).collect()
             }
@@ -268,7 +270,7 @@ fn host_in(typed: impl IntoIterator<Item = OsString>) -> Result<Host> {
 }
 
 async fn services(client: &Client) -> Result<Vec<pb::ServiceSpec>> {
-    let list = client.read(pb::Empty {}, async |mut c, r| c.list_services(r).await).await?;
+    let list = client.read(pb::ListServicesRequest::default(), async |mut c, r| c.list_services(r).await).await?;
     Ok(list.services.into_iter().filter_map(|view| view.service?.spec).collect())
 }
 

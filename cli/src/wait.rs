@@ -8,21 +8,21 @@ use futures::StreamExt;
 use futures::future::Either;
 use futures::stream::{self, BoxStream};
 use rswarm_api::pb;
-use rswarm_types::TimestampMs;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::PublishMode;
+use rswarm_types::{NodeId, TimestampMs};
 use tokio::time::Instant;
 
 use crate::args::service_flags::WaitFlags;
 use crate::client::Client;
-use crate::commands::nodes;
+use crate::commands::some_nodes;
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{draw, note};
 use crate::patience::{SILENCE_MAX, hush, waits_for};
 use crate::progress::{Frame, Outcome, Patience, Plain, Screen, Tracker, Verdict, weigh};
-use crate::view::{NodeNames, NodeView, Progress};
+use crate::view::{NodeNames, NodeView, Progress, node_names};
 use crate::visible::one_line;
 
 /// A service that the command waits for.
@@ -49,6 +49,8 @@ const SERVICES_TOLD: usize = 5;
 const PORTS_TOLD: usize = 10;
 /// Maximum time to ask the managers for advice or for warnings about ports.
 const HELP_WITHIN: Duration = Duration::from_secs(1);
+/// Maximum time to ask the managers for the names of nodes.
+const NAMES_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum number of lines of advice.
 const HELP_LINES: usize = 3;
 /// Default width of a terminal that does not report its width.
@@ -93,20 +95,15 @@ fn messages(client: Client, index: usize, id: String) -> BoxStream<'static, (usi
 ///
 /// # Errors
 /// Returns an error if a service pauses, is removed, cannot converge, or does not converge within `--timeout`.
-pub async fn converge(client: &Client, services: &[Awaited], nodes: &NodeNames, flags: &WaitFlags) -> Result<()> {
-    converge_tasks(client, services, nodes, flags).await.map(drop)
+pub async fn converge(client: &Client, services: &[Awaited], flags: &WaitFlags) -> Result<()> {
+    converge_tasks(client, services, flags).await.map(drop)
 }
 
 /// Like [`converge`], but returns `false` after Ctrl-C.
 ///
 /// # Errors
 /// See [`converge`].
-pub async fn converge_tasks(
-    client: &Client,
-    services: &[Awaited],
-    nodes: &NodeNames,
-    flags: &WaitFlags,
-) -> Result<bool> {
+pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitFlags) -> Result<bool> {
     if services.is_empty() {
         return Ok(true);
     }
@@ -117,13 +114,13 @@ pub async fn converge_tasks(
     // The command's services come first, then the dependencies that they wait for.
     let mut watched: Vec<String> = services.iter().map(|service| service.name.clone()).collect();
     let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
-    let mut patience = Patience::default();
+    let (mut patience, mut nodes) = (Patience::default(), NodeNames::new());
     let began = Instant::now();
     let end = flags.timeout.map(|timeout| began + timeout);
     loop {
         let (mut frames, mut verdicts): (Vec<Frame>, Vec<Verdict>) = trackers
             .iter_mut()
-            .map(|tracker| tracker.as_mut().map_or((Frame::default(), Verdict::Wait(None)), |t| t.look(nodes, now())))
+            .map(|tracker| tracker.as_mut().map_or((Frame::default(), Verdict::Wait(None)), |t| t.look(&nodes, now())))
             .unzip();
         for name in weigh(&watched, &trackers, services.len(), &mut verdicts) {
             incoming.push(messages(client.clone(), watched.len(), name.clone()));
@@ -155,6 +152,7 @@ pub async fn converge_tasks(
             message = incoming.next() => match message {
                 Some((index, progress)) => {
                     let progress = progress?;
+                    learn_names(client, &progress, &mut nodes).await;
                     if let Some(tracker) = trackers.get_mut(index) {
                         let version = services.get(index).and_then(|service| service.version);
                         tracker.get_or_insert_with(|| Tracker::after(version)).take(progress);
@@ -172,6 +170,22 @@ pub async fn converge_tasks(
                 return Ok(false);
             }
         }
+    }
+}
+
+/// Adds the missing names of a global service's nodes, because its progress shows them.
+async fn learn_names(client: &Client, progress: &Progress, known: &mut NodeNames) {
+    let global = progress.tasks.iter().filter(|task| task.spec.mode.is_global());
+    let missing: Vec<NodeId> = global.filter_map(|task| task.node).filter(|id| !known.contains_key(id)).collect();
+    if missing.is_empty() {
+        return;
+    }
+    // The progress shows the ids of nodes that no longer exist, or whose names do not arrive in time.
+    known.extend(missing.iter().map(|id| (*id, id.short())));
+    let names = missing.iter().map(NodeId::to_string).collect();
+    let asked = client.daemon().nodes(pb::ListNodesRequest { names, ..Default::default() });
+    if let Ok(Ok(nodes)) = tokio::time::timeout(NAMES_WITHIN, asked).await {
+        known.extend(node_names(&nodes));
     }
 }
 
@@ -263,7 +277,8 @@ async fn warn_of_ports(client: &Client, trackers: &[Option<Tracker>]) {
         return;
     }
     // Ignore errors: without permission to read the nodes, there are no warnings.
-    let Ok(Ok(nodes)) = tokio::time::timeout(HELP_WITHIN, nodes(client)).await else { return };
+    let asked = some_nodes(client, pb::ListNodesRequest { with_port_problems: true, ..Default::default() });
+    let Ok(Ok(nodes)) = tokio::time::timeout(HELP_WITHIN, asked).await else { return };
     let ready = nodes.iter().map(|NodeView { node, .. }| node).filter(|node| node.status.state == NodeState::Ready);
     let mut problems = ready
         .flat_map(|node| node.description.port_problems.iter().map(move |problem| (node, problem)))

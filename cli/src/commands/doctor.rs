@@ -51,7 +51,23 @@ pub async fn run(client: &Client, args: &Doctor) -> Result<()> {
 /// # Errors
 /// Returns an error if the manager does not answer, or if it is already checking the nodes for others.
 pub async fn examine(client: &Client, examined: &dyn Fn(&pb::NodeExamined)) -> Result<pb::Diagnosis> {
-    let mut progress = client.read(pb::Empty {}, async |mut c, r| c.diagnose(r).await).await?;
+    diagnose(client, pb::DiagnoseRequest::default(), examined).await
+}
+
+/// Checks only the links between nodes. In a large cluster, the manager selects a few nodes.
+///
+/// # Errors
+/// See [`examine`].
+pub async fn examine_links(client: &Client) -> Result<pb::Diagnosis> {
+    diagnose(client, pb::DiagnoseRequest { only_links: true }, &|_| {}).await
+}
+
+async fn diagnose(
+    client: &Client,
+    request: pb::DiagnoseRequest,
+    examined: &dyn Fn(&pb::NodeExamined),
+) -> Result<pb::Diagnosis> {
+    let mut progress = client.read(request, async |mut c, r| c.diagnose(r).await).await?;
     let mut diagnosis = None;
     while let Some(message) = progress.message().await.map_err(|status| client.explain(status))? {
         match message.progress {

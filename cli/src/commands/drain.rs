@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Response};
 
 use super::node::node_named;
-use super::{nodes, services};
+use super::{list_tasks, nodes, services};
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::output::{note, out};
@@ -176,9 +176,14 @@ async fn until_replaced(client: &Client, ended: &[Task]) -> Result<()> {
     let moved: BTreeSet<(ServiceId, Slot)> =
         ended.iter().filter(was_moved).map(|task| (task.service, task.slot)).collect_tree();
     let deadline = Instant::now() + REPLACED_WITHIN;
+    if moved.is_empty() {
+        return Ok(());
+    }
+    let services = moved.iter().map(|(service, _)| service.to_pb()).collect();
+    let filter = Some(pb::TaskFilter { services, ..Default::default() });
+    let request = pb::ListTasksRequest { filter, ..Default::default() };
     loop {
-        let list = client.read(pb::ListTasksRequest::default(), async |mut c, r| c.list_tasks(r).await).await?;
-        let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
+        let tasks = list_tasks(client, request.clone()).await?;
         let mut slots: BTreeMap<(ServiceId, Slot), Vec<Task>> = BTreeMap::new();
         for task in tasks.into_iter().filter(|task| moved.contains(&(task.service, task.slot))) {
             slots.entry((task.service, task.slot)).or_default().push(task);

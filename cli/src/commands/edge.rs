@@ -24,7 +24,6 @@ use crate::logs::{moment, tail};
 use crate::output::{line, note, out};
 use crate::patience::{hush, waits_for};
 use crate::render;
-use crate::view::NodeNames;
 use crate::visible::visible;
 use crate::wait::{Awaited, converge_tasks};
 
@@ -126,17 +125,11 @@ async fn change_settings(client: &Client, change: impl Fn(&mut EdgeSpec) -> Resu
 ///
 /// Only rswarm's own domains make the command fail. Routes in Traefik's labels cause warnings, because Traefik itself
 /// may still serve them.
-pub async fn converge(
-    client: &Client,
-    services: &[Awaited],
-    specs: &[ServiceSpec],
-    nodes: &NodeNames,
-    flags: &WaitFlags,
-) -> Result<()> {
+pub async fn converge(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flags: &WaitFlags) -> Result<()> {
     let began = Instant::now();
     let any_labels = EdgeSpec { reads_traefik_labels: true, ..EdgeSpec::default() };
     let routed: Vec<&ServiceSpec> = specs.iter().filter(|s| rswarm_types::edge::has_routes(s, &any_labels)).collect();
-    if !converge_tasks(client, services, nodes, flags).await? || routed.is_empty() {
+    if !converge_tasks(client, services, flags).await? || routed.is_empty() {
         return Ok(());
     }
     let own: Vec<String> = routed.iter().flat_map(|s| domain::of_labels(&s.labels)).map(|d| d.to_string()).collect();

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
+use rswarm_client::lists::networks_of;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::task::Task;
 
 use super::local_networks;
-use super::{container, image_store, network, networks, node, payload, service_named};
+use super::{container, image_store, network, node, payload, service_named, some_networks};
 use crate::args::container::{Inspect, InspectContainers};
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
@@ -135,7 +136,8 @@ async fn one(client: &Client, name: &str, kind: Kind, has_both: bool) -> Result<
         }
         Kind::Service => {
             let view = service_named(client, name).await?;
-            Ok(docker_json::service(&view.service, &networks(client).await?))
+            let networks = some_networks(client, networks_of(std::slice::from_ref(&view), &[])).await?;
+            Ok(docker_json::service(&view.service, &networks))
         }
         Kind::Task => task(client, name).await,
         Kind::Secret => Ok(docker_json::payload(&payload::named(client, PayloadKind::Secret, name).await?)),
@@ -150,7 +152,8 @@ async fn one(client: &Client, name: &str, kind: Kind, has_both: bool) -> Result<
 async fn task(client: &Client, name: &str) -> Result<Json> {
     let task = client.read(reference(name), async |mut c, r| c.get_task(r).await).await?;
     let task: Task = Wire::from_pb(task)?;
-    Ok(docker_json::task(&task, &networks(client).await?))
+    let networks = some_networks(client, networks_of(&[], std::slice::from_ref(&task))).await?;
+    Ok(docker_json::task(&task, &networks))
 }
 
 /// Returns a container of this node. A service's container also gets the fields of its task, which has the same id.

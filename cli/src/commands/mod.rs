@@ -1,9 +1,11 @@
 //! The code of each command, which sends requests to the daemon and prints the answers.
 
 use rswarm_api::{Wire, pb};
+use rswarm_client::lists;
 use rswarm_types::level;
 use rswarm_types::network::Network;
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
+use rswarm_types::task::Task;
 
 use crate::args::backup::Backup;
 use crate::args::cluster::Swarm;
@@ -263,8 +265,20 @@ pub use local_networks::is_in_swarm;
 /// # Errors
 /// Returns an error if the managers do not answer or deny access.
 pub async fn nodes(client: &Client) -> Result<Vec<NodeView>> {
-    let list = client.read(pb::Empty {}, async |mut c, r| c.list_nodes(r).await).await?;
-    list.nodes.into_iter().map(|node| NodeView::read(node).map_err(Into::into)).collect()
+    some_nodes(client, pb::ListNodesRequest::default()).await
+}
+
+/// Returns the nodes that a request selects. Older managers return all nodes.
+///
+/// # Errors
+/// See [`nodes`].
+pub async fn some_nodes(client: &Client, request: pb::ListNodesRequest) -> Result<Vec<NodeView>> {
+    client.read(request, lists::nodes).await
+}
+
+/// Returns the tasks that a request selects. Older managers ignore its `filter`.
+async fn list_tasks(client: &Client, request: pb::ListTasksRequest) -> Result<Vec<Task>> {
+    client.read(request, lists::tasks).await
 }
 
 /// Checks that all nodes support these specs. Otherwise, returns an error that names an older node. Managers of the
@@ -278,7 +292,7 @@ async fn check_nodes(client: &Client, needed: u32) -> Result<()> {
     if needed == 1 {
         return Ok(());
     }
-    let nodes = nodes(client).await?;
+    let nodes = some_nodes(client, pb::ListNodesRequest { older_than: needed, ..Default::default() }).await?;
     let refusal = level::lacking(needed, nodes.iter().map(|view| &view.node));
     refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
 }
@@ -288,16 +302,33 @@ async fn names(client: &Client) -> Result<NodeNames> {
     Ok(node_names(&nodes(client).await?))
 }
 
-/// Returns the display names of the nodes, and the task filters with `self` replaced by the id of this node.
-async fn names_for(client: &Client, filters: &Filters, known: &[&str]) -> Result<(NodeNames, Filters)> {
-    let nodes = nodes(client).await?;
+/// Returns the display names of the nodes that have these tasks.
+async fn names_of(client: &Client, tasks: &[Task]) -> Result<NodeNames> {
+    Ok(node_names(&some_nodes(client, lists::nodes_of(tasks)).await?))
+}
+
+/// Like [`names_of`]. Also returns the task filters with `self` replaced by the id of this node.
+async fn names_for(client: &Client, tasks: &[Task], filters: &Filters, known: &[&str]) -> Result<(NodeNames, Filters)> {
+    let nodes = some_nodes(client, lists::nodes_of(tasks)).await?;
     Ok((node_names(&nodes), filters.at_home(&nodes, known)))
 }
 
 /// Returns all services.
 async fn services(client: &Client) -> Result<Vec<ServiceView>> {
-    let list = client.read(pb::Empty {}, async |mut c, r| c.list_services(r).await).await?;
-    list.services.into_iter().map(|service| ServiceView::read(service).map_err(Into::into)).collect()
+    some_services(client, pb::ListServicesRequest::default()).await
+}
+
+/// Returns the services that a request selects. Older managers return all services.
+async fn some_services(client: &Client, request: pb::ListServicesRequest) -> Result<Vec<ServiceView>> {
+    client.read(request, lists::services).await
+}
+
+/// Returns the services of a stack.
+async fn services_of_stack(client: &Client, stack: &str) -> Result<Vec<ServiceView>> {
+    let labels = vec![format!("{STACK_LABEL}={stack}")];
+    let mut all = some_services(client, pb::ListServicesRequest { labels, ..Default::default() }).await?;
+    all.retain(|view| crate::render::stack::of(view) == Some(stack));
+    Ok(all)
 }
 
 /// Returns the service with this name or id.
@@ -309,7 +340,13 @@ async fn service_named(client: &Client, name: &str) -> Result<ServiceView> {
 
 /// Returns all networks of the cluster.
 async fn networks(client: &Client) -> Result<Networks> {
-    let list = client.read(pb::Empty {}, async |mut c, r| c.list_networks(r).await).await?;
+    some_networks(client, Some(pb::ListNetworksRequest::default())).await
+}
+
+/// Returns the networks that a request selects, or none without a request.
+async fn some_networks(client: &Client, request: Option<pb::ListNetworksRequest>) -> Result<Networks> {
+    let Some(request) = request else { return Ok(Networks::new()) };
+    let list = client.read(request, async |mut c, r| c.list_networks(r).await).await?;
     let networks: Vec<Network> = Wire::from_pb(list.networks)?;
     Ok(networks.into_iter().map(|network| (network.id, network)).collect())
 }

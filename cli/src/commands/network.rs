@@ -1,6 +1,7 @@
 //! The `network` commands.
 
 use rswarm_api::{Wire, pb};
+use rswarm_client::lists;
 use rswarm_types::NetworkId;
 use rswarm_types::conflict::NetworkInUse;
 use rswarm_types::network::{Addresses, Network as NetworkNoun};
@@ -8,7 +9,7 @@ use rswarm_types::standalone::{ADDRESS_OPTION, PRIORITY_OPTION};
 use rswarm_types::task::Task;
 
 use super::local_networks::Found;
-use super::{local_networks, nodes, services};
+use super::{list_tasks, local_networks, services, some_nodes};
 use crate::args::network::{Create, Disconnect, Inspect, Ls, Network, Prune, Rm};
 use crate::client::{Client, is_missing, reference};
 use crate::confirm::is_confirmed;
@@ -126,9 +127,9 @@ async fn places(client: &Client, network: &NetworkNoun) -> Result<Vec<Task>> {
 
 /// Returns the services on a network.
 async fn attached(client: &Client, network: &NetworkNoun) -> Result<Vec<Attached>> {
-    let list = client.read(pb::ListTasksRequest::default(), async |mut c, r| c.list_tasks(r).await).await?;
-    let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
-    Ok(Attached::all(network, &services(client).await?, &tasks, &nodes(client).await?))
+    let tasks = list_tasks(client, lists::tasks_on(network)).await?;
+    let nodes = some_nodes(client, lists::nodes_of(&tasks)).await?;
+    Ok(Attached::all(network, &services(client).await?, &tasks, &nodes))
 }
 
 /// Asks for confirmation before the routing mesh's network is removed. Other networks need none.

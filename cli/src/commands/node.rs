@@ -5,10 +5,9 @@ use std::time::Duration;
 use rswarm_api::{Wire, pb};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NodeSpec, Role};
-use rswarm_types::task::Task;
 use tokio::time::{Instant, sleep};
 
-use super::{drain, names_for, node_add, node_upgrade, nodes, placement};
+use super::{drain, list_tasks, names_for, node_add, node_upgrade, nodes, placement};
 use crate::args::node::{Inspect, Ls, Node, Ps, Rm, Update};
 use crate::client::{Client, reference, retry_stale};
 use crate::docker_json;
@@ -218,17 +217,14 @@ async fn ps(client: &Client, args: Ps) -> Result<()> {
     let (mut tasks, mut missing) = (Vec::new(), Vec::new());
     for node in wanted {
         let request = pb::ListTasksRequest { node, ..Default::default() };
-        match client.read(request, async |mut c, r| c.list_tasks(r).await).await {
-            Ok(list) => {
-                let more: Vec<Task> = Wire::from_pb(list.tasks)?;
-                tasks.extend(more);
-            }
+        match list_tasks(client, request).await {
+            Ok(more) => tasks.extend(more),
             Err(error) => missing.push(error),
         }
     }
     tasks.order_by_key(|task| task.id);
     tasks.dedup_by_key(|task| task.id);
-    let (nodes, filters) = names_for(client, &filters, &render::task::NODE_FILTERS).await?;
+    let (nodes, filters) = names_for(client, &tasks, &filters, &render::task::NODE_FILTERS).await?;
     let shown = render::task::Shown::new(&args.tasks, &nodes);
     out(&render::task::listing(tasks, &filters, shown)?.show(&args.tasks.list)?)?;
     Error::gather(missing)

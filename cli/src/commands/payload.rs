@@ -11,7 +11,7 @@ use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec};
 use rswarm_types::spec::OnUpdate;
 use rswarm_types::{level, validate};
 
-use super::{names, nodes, services};
+use super::{check_nodes, services};
 use crate::args::payload::{Config, Create, Inspect, Ls, Rm, Secret, Update};
 use crate::client::{Client, retry_stale};
 use crate::errors::{Error, Result};
@@ -80,9 +80,7 @@ fn is_template(driver: &str) -> Result<bool> {
 
 /// Checks that all nodes support secrets and configs. Otherwise, returns an error that names an older node.
 pub async fn check_level(client: &Client) -> Result<()> {
-    let nodes = nodes(client).await?;
-    level::lacking(level::PAYLOADS_LEVEL, nodes.iter().map(|view| &view.node))
-        .map_or(Ok(()), |refusal| Err(refusal.into()))
+    check_nodes(client, level::PAYLOADS_LEVEL).await
 }
 
 async fn create(client: &Client, kind: PayloadKind, args: Create) -> Result<()> {
@@ -170,8 +168,7 @@ async fn update(client: &Client, kind: PayloadKind, args: Update) -> Result<()> 
     if following.is_empty() {
         return Ok(());
     }
-    let names = names(client).await?;
-    converge(client, &following, &names, &args.wait).await
+    converge(client, &following, &args.wait).await
 }
 
 /// Returns what to wait for if the service follows new versions of this secret or config, and `None` if it does not.

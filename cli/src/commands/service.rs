@@ -1,10 +1,12 @@
 //! The `service` commands that show or remove services.
 
-use rswarm_api::{Wire, pb};
+use rswarm_api::pb;
+use rswarm_client::lists::networks_of;
 use rswarm_types::sort::SortExt;
-use rswarm_types::task::Task;
 
-use super::{names_for, networks, placement, service_change, service_logs, service_named, services};
+use super::{
+    list_tasks, names_for, placement, service_change, service_logs, service_named, some_networks, some_services,
+};
 use crate::args::service::{Inspect, Ls, Ps, Rm, Service};
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
@@ -32,7 +34,8 @@ pub async fn run(client: &Client, command: Service) -> Result<()> {
 
 async fn ls(client: &Client, args: Ls) -> Result<()> {
     let filters = Filters::parse(&args.filter, &ServiceView::FILTERS)?;
-    out(&render::service::listing(services(client).await?, &filters)?.show(&args.list)?)
+    let services = some_services(client, filters.service_request()).await?;
+    out(&render::service::listing(services, &filters)?.show(&args.list)?)
 }
 
 async fn inspect(client: &Client, args: Inspect) -> Result<()> {
@@ -43,8 +46,7 @@ async fn inspect(client: &Client, args: Inspect) -> Result<()> {
             Err(error) => missing.push(error),
         }
     }
-    // Without services, there are no networks to look up.
-    let networks = if found.is_empty() { Default::default() } else { networks(client).await? };
+    let networks = some_networks(client, networks_of(&found, &[])).await?;
     if args.inspect.pretty {
         let pages: Vec<String> =
             found.iter().map(|view| render::pretty_service::text(view, &networks, now())).collect();
@@ -64,18 +66,15 @@ async fn ps(client: &Client, args: Ps) -> Result<()> {
     let (mut tasks, mut missing) = (Vec::new(), Vec::new());
     for name in &args.services {
         let request = pb::ListTasksRequest { service: name.clone(), ..Default::default() };
-        match client.read(request, async |mut c, r| c.list_tasks(r).await).await {
-            Ok(list) => {
-                let more: Vec<Task> = Wire::from_pb(list.tasks)?;
-                tasks.extend(more);
-            }
+        match list_tasks(client, request).await {
+            Ok(more) => tasks.extend(more),
             Err(error) => missing.push(error),
         }
     }
     tasks.order_by_key(|task| task.id);
     tasks.dedup_by_key(|task| task.id);
     if missing.len() < args.services.len() {
-        let (nodes, filters) = names_for(client, &filters, &render::task::FILTERS).await?;
+        let (nodes, filters) = names_for(client, &tasks, &filters, &render::task::FILTERS).await?;
         let mut shown = render::task::Shown::new(&args.tasks, &nodes);
         // Docker prints full ids with `--quiet`, and scripts pass them to other commands.
         shown.no_trunc |= args.tasks.list.quiet;

@@ -13,7 +13,7 @@ use rswarm_types::parse::parse_network;
 use rswarm_types::spec::{PublishMode, ServiceSpec};
 
 use super::image::credentials;
-use super::{check_level, edge, names, networks, resolve, service_named};
+use super::{check_level, edge, networks, resolve, service_named};
 use crate::args::service::{Create, Scale};
 use crate::args::service_flags::WaitFlags;
 use crate::args::service_update::Update;
@@ -22,7 +22,7 @@ use crate::errors::{Error, Result};
 use crate::files;
 use crate::output::{line, note};
 use crate::specs::{self, Surroundings};
-use crate::view::{NodeNames, ServiceView};
+use crate::view::ServiceView;
 use crate::wait::Awaited;
 
 /// Maximum time to look up a network if the command line already has errors.
@@ -41,17 +41,7 @@ async fn wait(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flag
     if flags.detach {
         return Ok(());
     }
-    let nodes = node_names(client).await?;
-    edge::converge(client, services, specs, &nodes, flags).await
-}
-
-/// Returns node names, which the progress of global tasks shows. Without permission to read them, the command waits
-/// without names.
-async fn node_names(client: &Client) -> Result<NodeNames> {
-    match names(client).await {
-        Err(Error::Denied(_)) => Ok(NodeNames::new()),
-        other => other,
-    }
+    edge::converge(client, services, specs, flags).await
 }
 
 pub async fn create(client: &Client, mut args: Create) -> Result<()> {
@@ -181,7 +171,8 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         }
         return rollback(client, &args.service, None, &args.flags.wait).await;
     }
-    let networks = networks(client).await?;
+    let changes_networks = !args.network_add.is_empty() || !args.network_rm.is_empty();
+    let networks = if changes_networks { networks(client).await? } else { Default::default() };
     let network_id = |name: &str| {
         networks.values().find(|n| n.spec.name == name || n.id.to_string() == name).map(|n| n.id.to_string())
     };

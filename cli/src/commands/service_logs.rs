@@ -8,7 +8,7 @@ use rswarm_types::session::LogLine;
 use rswarm_types::task::Task;
 use rswarm_types::{ServiceId, TaskId};
 
-use super::{names, service_named};
+use super::{list_tasks, names_of, service_named};
 use crate::args::service::Logs;
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
@@ -42,16 +42,18 @@ pub async fn run(client: &Client, args: Logs) -> Result<()> {
         until_ns: None,
         with_details: args.details,
     };
+    let tasks = tasks_of(client, &args.target).await?;
     let mut printer = Printer {
         client,
         style: Style::from(&args),
-        nodes: names(client).await?,
+        nodes: names_of(client, &tasks).await?,
         prefixes: BTreeMap::new(),
         details: BTreeMap::new(),
         problems: BTreeSet::new(),
         removed: BTreeSet::new(),
     };
-    printer.learn(&tasks_of(client, &args.target).await?);
+    printer.learn(&tasks);
+    drop(tasks);
     let mut stream = client.read(request, async |mut c, r| c.logs(r).await).await?;
     hush();
     while let Some(data) = stream.message().await.map_err(|status| client.explain(status))? {
@@ -65,8 +67,7 @@ async fn tasks_of(client: &Client, target: &str) -> Result<Vec<Task>> {
     match service_named(client, target).await {
         Ok(view) => {
             let list = pb::ListTasksRequest { service: view.service.id.to_string(), ..Default::default() };
-            let tasks = client.read(list, async |mut c, r| c.list_tasks(r).await).await?;
-            Ok(Wire::from_pb(tasks.tasks)?)
+            list_tasks(client, list).await
         }
         Err(Error::NotFound(why)) => match task_named(client, target).await {
             Ok(task) => Ok(vec![task]),
@@ -94,7 +95,7 @@ impl Printer<'_> {
         match task_named(self.client, &id.to_string()).await {
             Ok(task) => {
                 if task.node.is_some_and(|node| !self.nodes.contains_key(&node)) {
-                    self.nodes = names(self.client).await?;
+                    self.nodes.extend(names_of(self.client, std::slice::from_ref(&task)).await?);
                 }
                 self.learn(&[task]);
             }

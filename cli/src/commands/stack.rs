@@ -8,6 +8,7 @@ use std::time::Duration;
 use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::{Wire, pb};
 use rswarm_client::deploy::{Lookup, Options};
+use rswarm_client::lists::nodes_of;
 use rswarm_stack::{ComposeFile, Input, StackError};
 use rswarm_types::ServiceId;
 use rswarm_types::command::Fate;
@@ -21,7 +22,9 @@ use tonic::Status;
 use super::image::credentials;
 use super::stack_build::{self, Building};
 use super::stack_history::{self, Watch};
-use super::{access, edge, names, names_for, nodes, placement, services, stack_diff};
+use super::{
+    access, edge, list_tasks, names_for, names_of, placement, services, services_of_stack, some_nodes, stack_diff,
+};
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::builder::Style;
 use crate::client::{Client, reference};
@@ -30,7 +33,7 @@ use crate::filter::Filters;
 use crate::output::{line, note, out};
 use crate::patience::waits_for;
 use crate::render;
-use crate::view::{NodeNames, NodeView, Progress, ServiceView};
+use crate::view::{NodeView, Progress, ServiceView};
 use crate::wait::Awaited;
 
 /// Keys of `stack services --filter`.
@@ -182,10 +185,9 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
     if args.wait.detach {
         return Ok(());
     }
-    let nodes = names(client).await.unwrap_or_else(|_| NodeNames::new());
     match watch {
-        Some(watch) => watch.follow(client, answer.version, &awaited, &specs, &nodes, &args.wait).await,
-        None => edge::converge(client, &awaited, &specs, &nodes, &args.wait).await,
+        Some(watch) => watch.follow(client, answer.version, &awaited, &specs, &args.wait).await,
+        None => edge::converge(client, &awaited, &specs, &args.wait).await,
     }
 }
 
@@ -237,7 +239,7 @@ fn nothing_found(stack: &str) -> Error {
 
 async fn tasks_of(client: &Client, stack: &str) -> Result<Vec<Task>> {
     let request = pb::ListTasksRequest { stack: stack.to_owned(), ..Default::default() };
-    Ok(Wire::from_pb(client.read(request, async |mut c, r| c.list_tasks(r).await).await?.tasks)?)
+    list_tasks(client, request).await
 }
 
 async fn ps(client: &Client, args: Ps) -> Result<()> {
@@ -250,20 +252,20 @@ async fn ps(client: &Client, args: Ps) -> Result<()> {
         let request = pb::ListTasksRequest { stack: args.stack, ..Default::default() };
         return placement::explain(client, [request]).await;
     }
-    let (nodes, filters) = names_for(client, &filters, &render::task::FILTERS).await?;
+    let (nodes, filters) = names_for(client, &tasks, &filters, &render::task::FILTERS).await?;
     let shown = render::task::Shown::new(&args.tasks, &nodes);
     out(&render::task::listing(tasks, &filters, shown)?.show(&args.tasks.list)?)
 }
 
 async fn stack_services(client: &Client, args: Services) -> Result<()> {
     let filters = Filters::parse(&args.filter, &SERVICE_FILTERS)?;
-    let mut all = services(client).await?;
-    all.retain(|view| render::stack::of(view) == Some(args.stack.as_str()));
+    let mut all = services_of_stack(client, &args.stack).await?;
     if all.is_empty() {
         return Err(nothing_found(&args.stack));
     }
     if args.filter.iter().any(|filter| filter.starts_with("node=")) {
-        let (tasks, nodes) = (tasks_of(client, &args.stack).await?, names(client).await?);
+        let tasks = tasks_of(client, &args.stack).await?;
+        let nodes = names_of(client, &tasks).await?;
         all.retain(|view| {
             tasks.iter().filter(|task| task.service == view.service.id && task.is_live()).any(|task| {
                 let id = task.node.map(|id| id.to_string()).unwrap_or_default();
@@ -318,7 +320,8 @@ async fn gone(client: &Client, outcomes: &[pb::StackOutcome]) -> Result<()> {
                     // The manager has stopped or lost its leader. Continue with another one.
                     Ok(_) => break,
                     Err(_) => {
-                        if let Some(away) = only_on_lost_nodes(&tasks, &nodes(client).await.unwrap_or_default()) {
+                        let nodes = some_nodes(client, nodes_of(&tasks)).await.unwrap_or_default();
+                        if let Some(away) = only_on_lost_nodes(&tasks, &nodes) {
                             note(&format!("tasks of {} on {away} will stop when the node is back\n", named.name));
                             break 'watch;
                         }

@@ -9,7 +9,7 @@ use rswarm_types::spec::ServiceSpec;
 use tokio::time::Instant;
 
 use super::stack::tell;
-use super::{edge, names, services, stack_diff};
+use super::{edge, services_of_stack, stack_diff};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{History, Rollback};
 use crate::client::{Client, reference};
@@ -18,7 +18,6 @@ use crate::human::now;
 use crate::output::{line, note, out};
 use crate::patience::waits_for;
 use crate::render;
-use crate::view::NodeNames;
 use crate::visible::one_line;
 use crate::wait::{Awaited, converge, converge_tasks};
 
@@ -53,8 +52,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     if args.wait.detach {
         return Ok(());
     }
-    let nodes = names(client).await.unwrap_or_else(|_| NodeNames::new());
-    edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &nodes, &args.wait).await
+    edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &args.wait).await
 }
 
 async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
@@ -64,8 +62,8 @@ async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
 
 /// Returns the services that a stack has now.
 async fn present(client: &Client, stack: &str) -> Result<(Vec<Awaited>, Vec<ServiceSpec>)> {
-    let all = services(client).await?;
-    let own = all.iter().filter(|view| render::stack::of(view) == Some(stack)).map(|view| &view.service);
+    let all = services_of_stack(client, stack).await?;
+    let own = all.iter().map(|view| &view.service);
     let awaited = own.clone().map(|it| Awaited { id: it.id.to_string(), name: it.spec.name.clone(), version: None });
     Ok((awaited.collect(), own.map(|service| service.spec.as_ref().clone()).collect()))
 }
@@ -100,7 +98,6 @@ impl Watch {
         index: u64,
         awaited: &[Awaited],
         specs: &[ServiceSpec],
-        nodes: &NodeNames,
         flags: &WaitFlags,
     ) -> Result<()> {
         let (stack, end) = (&self.stack, flags.timeout.map(|timeout| Instant::now() + timeout));
@@ -108,17 +105,17 @@ impl Watch {
             || WaitFlags { timeout: end.map(|end| end.saturating_duration_since(Instant::now())), ..flags.clone() };
         let Some(number) = self.own(&deploys(client, stack).await?, index) else {
             note("note: this deploy changes no service, so there is nothing to roll back\n");
-            return edge::converge(client, awaited, specs, nodes, flags).await;
+            return edge::converge(client, awaited, specs, flags).await;
         };
         // `converge_tasks` shows the progress, but only the leader's verdict counts.
-        let problem = match converge_tasks(client, awaited, nodes, flags).await {
+        let problem = match converge_tasks(client, awaited, flags).await {
             Ok(false) => return Ok(()),
             Ok(true) => None,
             Err(error) => Some(error),
         };
         // As without the flag, the command must end, so that its script can try the canaries and promote them.
-        let is_left_open =
-            problem.is_none() && services(client).await?.iter().any(|view| awaits_promotion(&view.service, awaited));
+        let is_left_open = problem.is_none()
+            && services_of_stack(client, stack).await?.iter().any(|view| awaits_promotion(&view.service, awaited));
         let deploy = tokio::select! {
             deploy = self.verdict(client, number, if is_left_open { Some(Instant::now()) } else { end }) => deploy?,
             _ = tokio::signal::ctrl_c() => {
@@ -132,12 +129,12 @@ impl Watch {
             DeployState::Succeeded | DeployState::Unwatched => {
                 // A service may have recovered after this command gave up on it.
                 let again: &[Awaited] = if errors.is_empty() { &[] } else { awaited };
-                return edge::converge(client, again, specs, nodes, &rest()).await;
+                return edge::converge(client, again, specs, &rest()).await;
             }
             DeployState::RolledBack => {
                 note(&format!("Deploy {number} failed; rolling back stack {stack} to deploy {}\n", deploy.restores));
                 errors.clear();
-                errors.extend(converge(client, &present(client, stack).await?.0, nodes, &rest()).await.err());
+                errors.extend(converge(client, &present(client, stack).await?.0, &rest()).await.err());
                 format!(
                     "deploy {number} failed, and stack {stack} was rolled back to deploy {}: {reason}",
                     deploy.restores
@@ -149,7 +146,7 @@ impl Watch {
             }
             DeployState::Watched if is_left_open => {
                 note(&format!("note: deploy {number} waits for a promotion; the cluster rolls it back if it fails\n"));
-                return edge::converge(client, &[], specs, nodes, &rest()).await;
+                return edge::converge(client, &[], specs, &rest()).await;
             }
             DeployState::Watched => {
                 format!("deploy {number} has not finished within --timeout; the cluster rolls it back if it fails")

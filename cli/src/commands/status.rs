@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rswarm_api::{Wire, pb};
+use rswarm_api::pb;
 use rswarm_types::access::AccessRole;
 use rswarm_types::node::NodeState;
-use rswarm_types::task::Task;
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::{access, doctor, nodes, services};
+use super::{access, doctor, list_tasks, nodes, services};
 use crate::client::Client;
 use crate::errors::Result;
 use crate::output::{is_coloured, out};
@@ -28,8 +27,7 @@ pub async fn run(client: &Client) -> Result<()> {
     for view in services.iter().filter(|view| status::is_short(view)).take(EXPLAINED_MAX) {
         let name = &view.service.spec.name;
         let of = pb::ListTasksRequest { service: name.clone(), ..Default::default() };
-        let tasks = client.read(of, async |mut c, r| c.list_tasks(r).await).await?;
-        let tasks: Vec<Task> = Wire::from_pb(tasks.tasks)?;
+        let tasks = list_tasks(client, of).await?;
         reasons.extend(status::reason(&tasks).map(|reason| (name.clone(), reason)));
     }
     let found = match client.daemon().read(pb::Empty {}, |mut c, r| async move { c.list_troubles(r).await }).await {
@@ -58,7 +56,7 @@ pub async fn run(client: &Client) -> Result<()> {
     }
     waits_for("checking the links between the nodes");
     let unchecked = |why: &str| status::section("Links", &format!("not checked: {why}"), Vec::new(), false);
-    out(&match timeout(LINKS_WITHIN, doctor::examine(client, &|_| {})).await {
+    out(&match timeout(LINKS_WITHIN, doctor::examine_links(client)).await {
         Ok(Ok(diagnosis)) => status::links(&diagnosis, is_coloured()),
         Ok(Err(error)) => unchecked(&error.to_string()),
         Err(_) => unchecked("the nodes did not answer in time"),
