@@ -101,7 +101,7 @@ pub const AUDIT: Call<pb::AuditRequest, Vec<pb::AuditEntry>> = Call::new("audit"
 /// of the whole cluster.
 pub const DIAGNOSE: Call<(), pb::Diagnosis> = Call::costly("diagnose", 5 * 60, |daemon, ()| {
     Box::pin(async move {
-        let mut messages = daemon.read(pb::Empty {}, |mut c, r| c.diagnose(r)).await?;
+        let mut messages = daemon.read(pb::DiagnoseRequest::default(), |mut c, r| c.diagnose(r)).await?;
         while let Some(message) = messages.message().await? {
             if let Some(Progress::Diagnosis(diagnosis)) = message.progress {
                 return Ok(diagnosis);

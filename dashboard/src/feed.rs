@@ -10,7 +10,7 @@ use rswarm_types::TimestampMs;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Status};
@@ -19,7 +19,7 @@ use crate::answers::{Answers, Wanted};
 use crate::calls::{Call, explain};
 use crate::limits::{
     ACTIONS_PER_USER_MAX, CALL_RETRY, CALL_TIMEOUT, DAEMON_TIMEOUT, FEED_LINGER, FEEDS_MAX, FEEDS_PER_USER_MAX,
-    RECONNECT_PAUSE, SOCKETS_PER_USER_MAX, VIEW_AGE_MAX,
+    MIRROR_REST_FACTOR, RECONNECT_PAUSE, SOCKETS_PER_USER_MAX, VIEW_AGE_MAX,
 };
 use crate::mirror::Mirror;
 use crate::pages;
@@ -294,10 +294,23 @@ impl Feed {
             Ok::<_, Status>((stream.message().await?, stream))
         };
         let (mut next, mut stream) = timeout(DAEMON_TIMEOUT, first).await.map_err(|_| too_slow())??;
-        let mut mirror = Mirror::default();
+        let (mut mirror, mut rested_at) = (Mirror::default(), Instant::now());
         while let Some(rows) = next {
-            let clock_offset_ms = rows.wall.wrapping_sub(wall_ms()).cast_signed();
+            let (clock_offset_ms, has_more) = (rows.wall.wrapping_sub(wall_ms()).cast_signed(), rows.has_more);
             mirror.apply(rows).map_err(status::from_wire)?;
+            if has_more {
+                next = timeout(DAEMON_TIMEOUT, stream.message()).await.map_err(|_| too_slow())??;
+                continue;
+            }
+            // Indexing and copying take long in a large cluster, so they wait for the messages of a period of rest.
+            if Instant::now() < rested_at
+                && let Ok(message) = timeout_at(rested_at, stream.message()).await
+            {
+                next = message?;
+                continue;
+            }
+            let began = Instant::now();
+            mirror.finish();
             let had_other_rights = self.state.borrow().mirror.as_ref().is_some_and(|old| old.rights != mirror.rights);
             if had_other_rights {
                 self.answers.clear();
@@ -309,6 +322,7 @@ impl Feed {
                 let mirror = Some(Arc::new(mirror.clone()));
                 *state = State { mirror, lost: None, denied: None, clock_offset_ms, generation: state.generation };
             });
+            rested_at = Instant::now() + began.elapsed() * MIRROR_REST_FACTOR;
             next = stream.message().await?;
         }
         Ok(())

@@ -14,6 +14,8 @@ pub const FEEDS_PER_USER_MAX: usize = 8;
 const _: () = assert!(FEEDS_PER_USER_MAX < FEEDS_MAX);
 /// How often the server looks whether a token's copy of the cluster is still in use. The copy outlives a reload.
 pub const FEED_LINGER: Duration = Duration::from_secs(60);
+/// After the server has renewed a copy of the cluster, it rests for this many times as long as that took.
+pub const MIRROR_REST_FACTOR: u32 = 5;
 /// Streams on the socket of one tab.
 pub const STREAMS_MAX: usize = 8;
 

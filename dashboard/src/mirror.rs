@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rswarm_api::lists::with_spec;
 use rswarm_api::{Wire, WireError, pb};
 pub use rswarm_client::view::{NodeView, ServiceView};
 use rswarm_types::access::{AccessRole, Rights, confine};
@@ -33,6 +34,10 @@ pub struct Mirror {
     /// Why the rows may be outdated; empty = there is a leader.
     pub no_leader: String,
     index: Arc<Index>,
+    /// The tasks have changed since `index` was built.
+    is_index_outdated: bool,
+    /// The spec that the tasks of each service share.
+    task_specs: BTreeMap<ServiceId, Arc<ServiceSpec>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -139,7 +144,7 @@ impl Mirror {
         self.rights.grants.iter().any(|grant| grant.role >= AccessRole::Deployer)
     }
 
-    /// Applies a message of `WatchCluster`.
+    /// Applies a message of `WatchCluster`. [`Self::finish`] must follow the last one, before anything is read.
     ///
     /// # Errors
     /// If this version does not understand a row. The mirror is then incomplete.
@@ -164,11 +169,12 @@ impl Mirror {
             self.rights = rswarm_client::token::rights(&caller);
             self.caller = caller;
         }
-        let changes_tasks = !rows.tasks.is_empty() || !rows.removed.is_empty();
+        self.is_index_outdated |= !rows.tasks.is_empty() || !rows.removed.is_empty();
         for id in rows.removed {
             let id = u128::from_pb(id)?;
             self.nodes.remove(&NodeId(id));
             self.services.remove(&ServiceId(id));
+            self.task_specs.remove(&ServiceId(id));
             self.tasks.remove(&TaskId(id));
             self.networks.remove(&NetworkId(id));
             self.payloads.remove(&PayloadId(id));
@@ -190,23 +196,27 @@ impl Mirror {
             let payload = Payload::from_pb(payload)?;
             self.payloads.insert(payload.id, Arc::new(payload));
         }
-        self.add_tasks(rows.tasks)?;
-        if changes_tasks {
+        self.add_tasks(rows.tasks)
+    }
+
+    /// Updates the indexes after one or more messages.
+    pub fn finish(&mut self) {
+        if std::mem::take(&mut self.is_index_outdated) {
             self.index_tasks();
         }
-        Ok(())
     }
 
     fn add_tasks(&mut self, rows: Vec<pb::TaskRow>) -> Result<(), WireError> {
-        let no_spec = ServiceSpec::default().to_pb();
-        let mut specs: BTreeMap<ServiceId, Arc<ServiceSpec>> = BTreeMap::new();
+        let no_spec = Arc::new(ServiceSpec::default());
         for row in rows {
-            let task = row.task.ok_or(WireError::Missing("TaskRow.task"))?;
-            let mut task = Task::from_pb(pb::Task { spec: Some(no_spec.clone()), ..task })?;
+            let mut task = with_spec(row.task.ok_or(WireError::Missing("TaskRow.task"))?, Arc::clone(&no_spec))?;
             if let Some(view) = self.services.get(&task.service) {
                 let spec = &view.service.spec;
-                let short = || Arc::new(ServiceSpec { name: spec.name.clone(), mode: spec.mode, ..Default::default() });
-                task.spec = specs.entry(task.service).or_insert_with(short).clone();
+                let short = self.task_specs.entry(task.service).or_insert_with(|| Arc::clone(&no_spec));
+                if (&short.name, short.mode) != (&spec.name, spec.mode) {
+                    *short = Arc::new(ServiceSpec { name: spec.name.clone(), mode: spec.mode, ..Default::default() });
+                }
+                task.spec = Arc::clone(short);
             }
             self.tasks.insert(task.id, Arc::new(TaskRow { task, name: row.name, revision: row.revision }));
         }
@@ -243,6 +253,7 @@ mod tests {
         let moved = pb::Task { spec: None, node: None, ..first.task.to_pb() };
         let tasks = vec![pb::TaskRow { task: Some(moved), name: first.name.clone(), ..Default::default() }];
         mirror.apply(pb::ClusterRows { tasks, removed: vec![second.task.id.to_pb()], ..Default::default() }).unwrap();
+        mirror.finish();
 
         assert_eq!(mirror.tasks_of(web).len(), count - 1);
         assert!(mirror.tasks_on(w1).iter().all(|row| row.task.id != first.task.id));
