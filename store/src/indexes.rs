@@ -17,6 +17,7 @@ use rswarm_types::{
 
 use crate::audit_log::Share;
 use crate::tags::{Tags, host_subnets};
+use crate::lookups::Lookups;
 
 /// The holder of an address in a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +60,7 @@ pub(crate) struct Indexes {
     pub ingress: Option<NetworkId>,
     /// The group of each managed volume.
     pub volumes: OrdMap<String, GroupId>,
+    pub lookups: Lookups,
     pub node_keys: OrdMap<[u8; 32], NodeId>,
     pub node_numbers: OrdMap<u16, NodeId>,
     /// Numbers of removed nodes, by the cluster time at which they are free again.
@@ -111,6 +113,7 @@ impl Indexes {
                 recount(&mut self.host_subnets, subnet, less);
             }
         }
+        self.lookups.replace_node(old, new);
         let key = |node: &Node| (node.key_hash, node.number, node.ingress);
         if old.map(key) == new.map(key) {
             return;
@@ -167,6 +170,7 @@ impl Indexes {
     }
 
     pub fn replace_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
+        self.lookups.replace_service(old, new);
         new.into_iter().flat_map(specs).for_each(|spec| self.use_files(spec));
         old.into_iter().flat_map(specs).for_each(|spec| self.leave_files(spec));
         self.tags.replace_service(old, new);
