@@ -100,6 +100,9 @@ pub const SYSTEMD_VM: &[Package] =
 /// Additional packages for the benchmark.
 pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
 
+/// Additional packages for `cargo xtask prove`.
+pub const PROVE: &[Package] = &[BUSYBOX, package("e2fsprogs", "mkfs.ext4"), package("strace", "strace")];
+
 /// Packages for the long tests and the benchmark of volumes. Debian has pgbench only in the server's package.
 pub const DATABASE: &[Package] = &[package("postgresql-15", "/usr/lib/postgresql/15/bin/pgbench")];
 

@@ -18,6 +18,7 @@ mod lab;
 mod manifest;
 mod npm;
 mod package;
+mod prove;
 mod rights;
 mod sh;
 mod spdx;
@@ -51,6 +52,10 @@ cargo xtask COMMAND
                       measure the release build [default: all groups of measurements];
                       --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,
                       rsync and restic; the other options set the sizes in the group volumes
+  prove [PART…] [--minutes N] [--seed S]
+                      test under faults that nothing is lost [default: all parts, 10 minutes,
+                      seed 1]; the same command continues an interrupted run; --help lists
+                      the parts and further options
   ci                  run fmt, tidy, deps, check-web, clippy, doc, check-arm64 and
                       accept-stacks, report the program's size, then run all tests
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
@@ -112,6 +117,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["test", "--quick"] => test::run(true),
         ["test", "--long"] => test::run_long(),
         ["bench", rest @ ..] => bench::run(rest),
+        ["prove", rest @ ..] => prove::run(rest),
         ["ci"] => ci::run(),
         ["check-arm64"] => cross::check_arm64(),
         ["check-web"] => npm::check(),

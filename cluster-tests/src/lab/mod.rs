@@ -111,7 +111,7 @@ impl Builder {
         ensure!(nix::unistd::geteuid().is_root(), "the lab makes namespaces, mounts and cgroups: run it as root");
         gc()?;
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = self.name.unwrap_or_else(|| format!("rsl{}x{count}", std::process::id()));
+        let name = self.name.unwrap_or_else(|| format!("{}{count}", own_prefix()));
         check_name("lab", &name)?;
         ensure!(self.hosts.len() < usize::from(CLIENT), "at most {} hosts, not {}", CLIENT - 1, self.hosts.len());
         let numbered = (1_u8..).zip(&self.hosts).map(|(number, name)| (number, name.clone()));
@@ -299,6 +299,16 @@ impl Drop for Lab {
             eprintln!("lab {}: {error:#}", self.name);
         }
     }
+}
+
+/// Returns the names of the labs that this process has created, except those that it keeps.
+#[must_use]
+pub fn own_names() -> Vec<String> {
+    names().into_iter().filter(|name| name.starts_with(&own_prefix())).collect()
+}
+
+fn own_prefix() -> String {
+    format!("rsl{}x", std::process::id())
 }
 
 /// Checks a name. Names become parts of paths, host names and interface names, which have at most 15 bytes.

@@ -1,0 +1,32 @@
+//! The short run of `cargo xtask prove`.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::path::Path;
+use std::process::Command;
+
+use rswarm_cluster_tests::prove::PARTS;
+
+/// Returns whether the run passed, its table, and its lines about single cases.
+fn prove(folder: &Path, args: &[&str]) -> (bool, String, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_prove"));
+    let output = command.args(args).arg("--folder").arg(folder).env_remove("RSWARM_OLD").output().unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    (output.status.success(), text(&output.stdout), text(&output.stderr))
+}
+
+#[test]
+fn the_short_run_passes_and_only_another_seed_starts_it_again() {
+    // The folder stays after a failure, because it has the logs.
+    let folder = tempfile::tempdir().unwrap().keep();
+    let (has_passed, table, cases) = prove(&folder, &["--short"]);
+    assert!(has_passed, "{cases}{table}");
+    for part in PARTS.iter().filter(|part| part.short > 0) {
+        assert!(table.contains(&format!("| {} | passed | {}", part.name, part.short)), "{table}");
+    }
+
+    let (has_passed, same, cases) = prove(&folder, &["--short"]);
+    assert!(has_passed && same == table && !cases.contains(", case "), "{cases}{same}");
+    let (has_passed, table, cases) = prove(&folder, &["simulator", "--minutes", "0", "--seed", "2"]);
+    assert!(has_passed && cases.contains("simulator, case 0: passed"), "{cases}{table}");
+    std::fs::remove_dir_all(folder).unwrap();
+}
