@@ -101,7 +101,8 @@ pub const SYSTEMD_VM: &[Package] =
 pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
 
 /// Additional packages for `cargo xtask prove`.
-pub const PROVE: &[Package] = &[BUSYBOX, package("e2fsprogs", "mkfs.ext4"), package("strace", "strace")];
+pub const PROVE: &[Package] =
+    &[BUSYBOX, package("e2fsprogs", "mkfs.ext4"), package("strace", "strace"), package("xfsprogs", "xfs_io")];
 
 /// Packages for the long tests and the benchmark of volumes. Debian has pgbench only in the server's package.
 pub const DATABASE: &[Package] = &[package("postgresql-15", "/usr/lib/postgresql/15/bin/pgbench")];

@@ -9,6 +9,7 @@ pub mod browser;
 mod cgroup;
 pub mod cluster;
 mod command;
+pub mod disk;
 pub mod docker;
 mod files;
 mod host;
