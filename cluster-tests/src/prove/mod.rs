@@ -8,6 +8,7 @@ mod progress;
 mod report;
 mod run;
 
+mod histories;
 mod simulator;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,8 @@ pub const PARTS: &[Part] = &[
     // Parts that need no rights.
     simulator::PART,
     // Parts with real hosts.
+    histories::PART,
+    histories::UPGRADES,
 ];
 
 /// Sequence of cases that test one promise.

@@ -52,6 +52,13 @@ impl Dice {
         self.below(100) < percent
     }
 
+    /// Puts the elements in a random order.
+    pub fn shuffle<T>(&self, all: &mut [T]) {
+        for last in (1..all.len()).rev() {
+            all.swap(last, self.below(last as u64 + 1) as usize);
+        }
+    }
+
     /// Returns a random element, or `None` if the slice is empty.
     pub fn pick<'a, T>(&self, from: &'a [T]) -> Option<&'a T> {
         let at = if from.is_empty() { 0 } else { self.below(from.len() as u64) };

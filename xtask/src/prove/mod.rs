@@ -15,7 +15,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     let parts = parts(args);
     let is_help = args.iter().any(|arg| ["--help", "-h"].contains(arg));
     let is_chosen = |part: &str| parts.contains(&part) || (parts.is_empty() && !args.contains(&"--short"));
-    let wants_hosts = !is_help && (parts.is_empty() || parts.iter().any(|part| !WITHOUT_HOSTS.contains(part)));
+    let wants_hosts = parts.is_empty() || parts.iter().any(|part| !WITHOUT_HOSTS.contains(part));
     let mut build = sh::command("cargo", &["build", "--workspace", "--bin=prove"]);
     if std::env::var_os("RSWARM_BIN").is_none() {
         build.arg("--bin=rswarm");
