@@ -33,7 +33,7 @@ pub async fn compare(managers: &[Daemon], dice: &Dice, differences: &Path) -> Re
     // Managers that are known to agree have the same number.
     let mut groups: Vec<usize> = (0..managers.len()).collect();
     loop {
-        // Each backup adds an entry to the audit log, so two have the same index only if they run at almost the same time.
+        // Each backup adds an entry to the audit log, so only simultaneous ones have the same index.
         let saved = join_all(managers.iter().map(|manager| save(manager, dice.millis(0, 4)))).await;
         let usable = |(index, backup): (usize, Result<Backup>)| {
             backup.inspect_err(|error| eprintln!("backup: {error:#}")).ok().map(|backup| (index, backup))

@@ -20,7 +20,7 @@ pub const WORKERS: [&str; 2] = ["w1", "w2"];
 const DISK_MEGABYTES: u32 = 512;
 /// Maximum time for a daemon to start or stop.
 const DAEMON: Duration = Duration::from_secs(60);
-/// A manager logs this when it cannot write its log or a snapshot. The errors of other files start with a capital letter.
+/// A manager logs this when it cannot write its log or a snapshot. Other errors start with a capital letter.
 const NO_SPACE: &str = "no space left on device";
 /// Tasks of failed nodes are replaced, so only workers run tasks.
 const ON_WORKERS: &str = "--detach --no-resolve-image --constraint node.role==worker";
