@@ -10,6 +10,8 @@ mod find;
 mod basis;
 mod history;
 
+mod heartbeat;
+
 mod home;
 
 mod volumes;

@@ -48,6 +48,35 @@ fn node_numbers_increase_and_are_reused_only_after_an_hour() {
 }
 
 #[test]
+fn the_heartbeat_period_grows_with_the_cluster_from_level_4() {
+    for (level, setting_ms, nodes, period_ms) in [
+        (4, None, 500, 500),
+        (4, None, 501, 1_000),
+        (4, None, 1_001, 1_500),
+        (4, Some(1_200), 501, 1_200),
+        (4, Some(1_200), 1_001, 1_500),
+        (3, None, 1_001, 500),
+    ] {
+        let heartbeat = setting_ms.map(std::time::Duration::from_millis);
+        let mut init = init_body(ClusterSpec { heartbeat, ..ClusterSpec::default() });
+        let Body::Init { cluster, .. } = &mut init else { panic!("{init:?}") };
+        cluster.feature_level = level;
+        let joins = (2..=nodes).map(|n: u128| {
+            let mut key_hash = [0xff; 32];
+            key_hash[..16].copy_from_slice(&n.to_be_bytes());
+            let availability = Availability::Active;
+            Body::Admit { node: NodeId(n), role: Role::Worker, key_hash, address: None, availability }
+        });
+        let (cell, mut state) = (Cell::new(), State::empty());
+        for body in [init].into_iter().chain(joins) {
+            state.apply(state.index() + 1, &cell.command(body), [0; 32]).result.expect("accepted");
+        }
+        let found = (state.heartbeat_period().as_millis(), state.patience(3_000).as_millis());
+        assert_eq!(found, (period_ms, 6 * period_ms), "level {level}, {nodes} nodes");
+    }
+}
+
+#[test]
 fn running_out_of_node_numbers_is_reported_with_the_reason() {
     let mut cell = Cell::new();
     // Call `apply` directly to use up all numbers: the audit after each `Cell::run` would take too long.

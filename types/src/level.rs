@@ -70,6 +70,10 @@ pub const EDGE_LEVEL: u32 = 3;
 /// Feature level from which nodes end the connections to a node that stays down by themselves.
 pub const SILENCE_LEVEL: u32 = 4;
 
+/// Feature level from which the heartbeat period grows with the cluster, and of nodes that understand answers to their
+/// heartbeats.
+pub const HEARTBEAT_LEVEL: u32 = 4;
+
 /// Feature level from which nodes attach programs with tcx.
 pub const TCX_LEVEL: u32 = 4;
 

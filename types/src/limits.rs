@@ -34,6 +34,9 @@ pub const HOST_PORTS: std::ops::RangeInclusive<u16> = 32_768..=60_999;
 
 /// Time between two heartbeats of a worker, in milliseconds.
 pub const HEARTBEAT_PERIOD_MS: u64 = 500;
+/// Number of nodes for each [`HEARTBEAT_PERIOD_MS`] of the shortest heartbeat period. Together, the managers then get at
+/// most 1,000 heartbeats per second.
+pub const NODES_PER_HEARTBEAT_PERIOD: usize = 500;
 /// How long a node may be silent before its tasks are replaced, in milliseconds, if gossip has no information about it.
 ///
 /// Allows for six missed heartbeats, because a busy host may send them late.
