@@ -1,5 +1,6 @@
 //! The protobuf messages, their conversions to the crate `types`, and the identities of callers.
 
+mod accept;
 pub mod caller;
 mod convert;
 pub mod events;

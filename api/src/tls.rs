@@ -7,11 +7,12 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use rswarm_types::examination::Validity;
-use rswarm_types::limits::{SESSION_PING_PERIOD_MS, SESSION_PING_TIMEOUT_MS};
+use rswarm_types::spec::Role;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::pem::PemObject;
@@ -20,24 +21,24 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_util::io::InspectReader;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::accept::Lane;
 use crate::grpc::{self, Duplex, Opening};
 use crate::identity::{Identity, IdentityError, MANAGER_NAME, validity};
 
+pub use crate::accept::accept;
+
 /// Maximum duration of a TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time to open a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum number of simultaneous handshakes. Further connections wait in the kernel's queue.
-const HANDSHAKES_MAX: usize = 256;
-/// Pause after `accept` failed, for example because the process has no free file descriptor. It keeps the loop from
-/// using a whole CPU.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Time without data after which a client sends a ping, and again the time to wait for the reply.
+const PING_AFTER: Duration = Duration::from_secs(5);
 
 /// Why credentials cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -161,14 +162,14 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    fn client_config(&self) -> Result<Arc<ClientConfig>, CredentialsError> {
+    fn client_config(&self, lane: Lane) -> Result<Arc<ClientConfig>, CredentialsError> {
         let loaded = self.current.load();
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(CredentialsError::Key)?
             .with_root_certificates(roots(&loaded.root)?)
             .with_client_cert_resolver(Arc::new(Resolver(self.clone())));
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.alpn_protocols = lane.protocols();
         config.resumption = rustls::client::Resumption::disabled();
         Ok(Arc::new(config))
     }
@@ -191,21 +192,23 @@ impl Credentials {
     /// use.
     pub fn channel(&self, address: SocketAddr) -> Channel {
         let credentials = self.clone();
-        lazy(self.nearest(address), CALM, move || credentials.client_config())
+        lazy(self.nearest(address), CALM, move || credentials.client_config(Lane::Call))
     }
 
-    /// Returns a channel for a worker's session. It detects a silent manager quickly, so that the node can open a
-    /// session with another manager before the cluster considers it down.
-    pub fn session_channel(&self, address: SocketAddr) -> Channel {
+    /// Returns a channel for a worker's session. It sends no pings, because their timeout cannot change with the
+    /// cluster's size. Instead, it adds the number of bytes that arrive to `received`, and the worker watches that.
+    pub fn session_channel(&self, address: SocketAddr, received: Arc<AtomicU64>) -> Channel {
         let credentials = self.clone();
-        lazy(self.nearest(address), PROMPT, move || credentials.client_config())
+        let lane = if self.identity().role == Role::Manager { Lane::Call } else { Lane::Session };
+        let habits = Habits { received: Some(received), window: WINDOW_BYTES };
+        lazy(self.nearest(address), habits, move || credentials.client_config(lane))
     }
 
     /// Returns a channel for one stream with a lot of data. A slow reader delays no other stream, and the small window
     /// limits the memory for unread data.
     pub fn bulk_channel(&self, address: SocketAddr) -> Channel {
         let credentials = self.clone();
-        lazy(self.nearest(address), BULK, move || credentials.client_config())
+        lazy(self.nearest(address), BULK, move || credentials.client_config(Lane::Bulk))
     }
 }
 
@@ -218,7 +221,7 @@ pub fn anonymous_channel(address: SocketAddr, root_pem: &str) -> Result<Channel,
         .map_err(CredentialsError::Key)?
         .with_root_certificates(roots(&root)?)
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.alpn_protocols = Lane::Bulk.protocols();
     let config = Arc::new(config);
     Ok(lazy(address, CALM, move || Ok(Arc::clone(&config))))
 }
@@ -232,7 +235,7 @@ pub fn unverified_channel(address: SocketAddr) -> Result<Channel, CredentialsErr
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(TrustAnybody))
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.alpn_protocols = Lane::Bulk.protocols();
     let config = Arc::new(config);
     Ok(lazy(address, CALM, move || Ok(Arc::clone(&config))))
 }
@@ -274,24 +277,16 @@ pub async fn cluster_at(address: SocketAddr) -> Option<rswarm_types::ClusterId> 
 }
 
 /// Keep-alive and flow control settings of a connection.
-#[derive(Clone, Copy)]
 struct Habits {
-    /// Time without data after which a ping is sent.
-    ping_period: Duration,
-    /// Maximum time to wait for the reply to a ping.
-    ping_timeout: Duration,
+    /// Counter for the bytes that arrive. The owner of a counter detects a silent server itself, without pings.
+    received: Option<Arc<AtomicU64>>,
     /// Maximum number of unread bytes in one stream. For the whole connection, the limit is twice as high.
     window: u32,
 }
 
-const CALM: Habits =
-    Habits { ping_period: Duration::from_secs(5), ping_timeout: Duration::from_secs(5), window: 4 << 20 };
-const PROMPT: Habits = Habits {
-    ping_period: Duration::from_millis(SESSION_PING_PERIOD_MS),
-    ping_timeout: Duration::from_millis(SESSION_PING_TIMEOUT_MS),
-    ..CALM
-};
-const BULK: Habits = Habits { window: 512 << 10, ..CALM };
+const WINDOW_BYTES: u32 = 4 << 20;
+const CALM: Habits = Habits { received: None, window: WINDOW_BYTES };
+const BULK: Habits = Habits { received: None, window: 512 << 10 };
 
 fn lazy(
     address: SocketAddr,
@@ -299,8 +294,16 @@ fn lazy(
     config: impl Fn() -> Result<Arc<ClientConfig>, CredentialsError> + Send + Sync + 'static,
 ) -> Channel {
     let config = Arc::new(config);
+    let Habits { received, window } = habits;
+    let mut endpoint = Endpoint::from_static("http://manager.rswarm.invalid")
+        .initial_stream_window_size(window)
+        .initial_connection_window_size(2 * window);
+    if received.is_none() {
+        endpoint = endpoint.http2_keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_AFTER);
+    }
+    let received = received.unwrap_or_default();
     let open = move || -> Opening {
-        let config = Arc::clone(&config);
+        let (config, received) = (Arc::clone(&config), Arc::clone(&received));
         Box::pin(async move {
             let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
                 .await
@@ -312,61 +315,13 @@ fn lazy(
                 tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
                     .await
                     .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the TLS handshake timed out"))??;
-            Ok(Box::new(tls) as Box<dyn Duplex>)
+            let count = move |bytes: &[u8]| {
+                received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            };
+            Ok(Box::new(InspectReader::new(tls, count)) as Box<dyn Duplex>)
         })
     };
-    let endpoint = Endpoint::from_static("http://manager.rswarm.invalid")
-        .http2_keep_alive_interval(habits.ping_period)
-        .keep_alive_timeout(habits.ping_timeout)
-        .initial_stream_window_size(habits.window)
-        .initial_connection_window_size(2 * habits.window);
     grpc::channel(&endpoint, Box::new(open))
-}
-
-/// Accepts connections and performs their TLS handshakes, each in its own task. Their number and duration are limited.
-///
-/// The returned receiver yields established connections, as `tonic`'s `serve_with_incoming` expects them. The accept
-/// loop ends when the receiver is dropped.
-pub fn accept(
-    listener: TcpListener,
-    config: Arc<ServerConfig>,
-    tasks: &tokio_util::task::TaskTracker,
-) -> mpsc::Receiver<Result<TlsStream<TcpStream>, std::io::Error>> {
-    let (sender, receiver) = mpsc::channel(HANDSHAKES_MAX);
-    let acceptor = TlsAcceptor::from(config);
-    let slots = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-    let handshakes = tasks.clone();
-    tasks.spawn(async move {
-        loop {
-            let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-            let tcp = tokio::select! {
-                biased;
-                () = sender.closed() => return,
-                tcp = listener.accept() => tcp,
-            };
-            let (tcp, from) = match tcp {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
-            let (acceptor, sender) = (acceptor.clone(), sender.clone());
-            handshakes.spawn(async move {
-                let _slot = slot;
-                let _ = tcp.set_nodelay(true);
-                match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
-                    // Sending fails if the receiver was dropped. The server is then stopping, and the connection is
-                    // closed.
-                    Ok(Ok(tls)) => drop(sender.send(Ok(tls)).await),
-                    Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
-                    Err(_) => tracing::debug!(%from, "TLS handshake timed out"),
-                }
-            });
-        }
-    });
-    receiver
 }
 
 /// Returns the id of the node at the other end, if it presented a certificate.

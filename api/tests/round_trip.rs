@@ -561,8 +561,9 @@ fn sessions_survive() {
         check(&up);
     }
     for down in [
-        Down::Opened { epoch: 1 },
-        Down::Closed { reason: CloseReason::Clone, message: "m".into() },
+        Down::Opened { epoch: 1, size_factor: 2 },
+        Down::Heartbeat { size_factor: 10 },
+        Down::Closed { reason: CloseReason::Clone, message: "m".into(), retry_after: Duration::from_secs(3) },
         Down::Node {
             role: Role::Manager,
             member: MemberId(3),

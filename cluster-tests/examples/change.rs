@@ -169,7 +169,7 @@ impl Line {
         })
         .await
         .unwrap();
-        down.send(Down::Opened { epoch: 1 }.to_pb().encode_to_vec()).unwrap();
+        down.send(Down::Opened { epoch: 1, size_factor: 0 }.to_pb().encode_to_vec()).unwrap();
         down.send(Down::Assignments(Box::new(told.assignments.clone())).to_pb().encode_to_vec()).unwrap();
         while ordered.recv().await.unwrap().1 != first.at.index {}
         let mut times = Vec::new();

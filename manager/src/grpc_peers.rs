@@ -337,6 +337,7 @@ fn fact_to_pb(fact: &SessionFact) -> pb::SessionFacts {
         silent_ms: fact.silent_ms,
         leaving: fact.leaving.to_pb(),
         is_open: fact.is_open,
+        is_waiting: fact.is_waiting,
     }
 }
 
@@ -352,6 +353,7 @@ pub fn fact_from_pb(pb: pb::SessionFacts) -> Result<SessionFact, rswarm_api::Wir
         silent_ms: pb.silent_ms,
         leaving: Wire::from_pb(pb.leaving)?,
         is_open: pb.is_open,
+        is_waiting: pb.is_waiting,
     })
 }
 

@@ -37,6 +37,7 @@ mod log_streams;
 mod lost_peers;
 pub mod machine;
 pub mod manager;
+mod mass_silence;
 pub mod orchestrate;
 mod peer_calls;
 pub mod peers;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rswarm_raft::MemberId;
+use rswarm_store::State;
 use rswarm_types::NodeId;
 use rswarm_types::command::Body;
 use rswarm_types::limits::{
@@ -18,6 +19,7 @@ use rswarm_types::units::TimestampMs;
 use tokio::time::Instant;
 
 use crate::machine::Snapshot;
+use crate::mass_silence::MassSilence;
 use crate::peers::SessionFact;
 
 /// Minimum time between two grace periods for planned restarts of the same node, unless the node came back within
@@ -28,6 +30,13 @@ const SOON_BACK_MS: u64 = RESTART_GRACE_MS / 2;
 
 /// Number of missed heartbeats after which an open session no longer proves that its node is alive.
 pub const HEARTBEATS_MISSED_MAX: u32 = 3;
+
+/// Time after which a node counts towards [`MassSilence`], in milliseconds. It is longer than a heartbeat takes to reach
+/// the leader. It is shorter than every timeout, so that nodes that fail together are counted before the first verdict.
+const SILENT_AFTER_MS: u64 = 1_100;
+const _: () = assert!(2 * HEARTBEAT_PERIOD_MS < SILENT_AFTER_MS && SILENT_AFTER_MS < GOSSIP_DEAD_TIMEOUT_MS);
+/// Time for which the result of [`Liveness::settled`] is reused, for each size factor above 1.
+const SETTLED_KEPT: Duration = Duration::from_millis(50);
 
 /// The state of a node according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,17 +75,44 @@ struct Heard {
 struct LastHeard {
     nodes: BTreeMap<NodeId, Heard>,
     /// The latest session of each node, and when this leader first saw it. A new session is a sign of life, and the
-    /// first report about its heartbeats arrives later.
+    /// first report about its heartbeats arrives later. Waiting for a session is a sign of life too.
     opened: BTreeMap<NodeId, (u64, Instant)>,
     /// When silence started to count: at the election, when this manager regained contact, or when the heartbeat period
     /// changed.
     elected: Instant,
     heartbeat: Duration,
+    size_factor: u32,
+    /// Until when nodes may still follow a larger size factor, whose pauses are longer than the new timeouts.
+    shrinks_until: Instant,
+    mass: MassSilence,
+    settled: Option<(Instant, Settled)>,
 }
 
 impl LastHeard {
     fn new() -> Self {
-        Self { nodes: BTreeMap::new(), opened: BTreeMap::new(), elected: Instant::now(), heartbeat: Duration::ZERO }
+        Self {
+            nodes: BTreeMap::new(),
+            opened: BTreeMap::new(),
+            elected: Instant::now(),
+            heartbeat: Duration::ZERO,
+            size_factor: 1,
+            shrinks_until: Instant::now(),
+            mass: MassSilence::default(),
+            settled: None,
+        }
+    }
+
+    /// Gives the nodes time to learn a new heartbeat period.
+    fn follow_period(&mut self, state: &State) {
+        let (heartbeat, size_factor) = (state.heartbeat_period(), state.size_factor());
+        if std::mem::replace(&mut self.heartbeat, heartbeat) != heartbeat {
+            self.elected = Instant::now();
+        }
+        let former = std::mem::replace(&mut self.size_factor, size_factor);
+        if former > size_factor {
+            let until = Instant::now() + Duration::from_millis(HEARTBEAT_TIMEOUT_MS) * former;
+            self.shrinks_until = self.shrinks_until.max(until);
+        }
     }
 
     /// Returns the time from which the node's silence counts: its last sign of life, or `elected` if that is later.
@@ -86,7 +122,7 @@ impl LastHeard {
             *opened = (node.session_epoch, Instant::now());
         }
         let heard = self.nodes.get(&node.id).filter(|h| h.epoch == node.session_epoch);
-        heard.map_or(opened.1, |h| h.at.max(opened.1)).max(self.elected)
+        heard.map_or(opened.1, |h| h.at.max(opened.1)).max(self.elected).max(self.shrinks_until)
     }
 }
 
@@ -118,7 +154,7 @@ impl Liveness {
     pub fn hears_another(&self, snapshot: &Snapshot, id: NodeId, boot_id: &str) -> bool {
         let Some(node) = snapshot.state.node(id).filter(|node| node.boot_id != boot_id) else { return false };
         let heard = self.lock().nodes.get(&id).copied().filter(|heard| heard.epoch == node.session_epoch);
-        let within = HEARTBEATS_MISSED_MAX * patience(snapshot, HEARTBEAT_PERIOD_MS);
+        let within = HEARTBEATS_MISSED_MAX * snapshot.state.heartbeat_period();
         heard.is_some_and(|heard| heard.leaving.is_none() && heard.at.elapsed() < within)
     }
 
@@ -143,6 +179,12 @@ impl Liveness {
         let mut last_heard = self.lock();
         for fact in facts {
             let at = now.checked_sub(Duration::from_millis(fact.silent_ms)).unwrap_or(now);
+            if fact.is_waiting {
+                // This says nothing about the last session, so it must not make a rebooted host look like a copy.
+                let (_, since) = last_heard.opened.entry(fact.node).or_insert((fact.epoch, at));
+                *since = at.max(*since);
+                continue;
+            }
             let heard = last_heard.nodes.entry(fact.node).or_insert(Heard {
                 epoch: fact.epoch,
                 at,
@@ -164,7 +206,8 @@ impl Liveness {
     ///
     /// For a task in the routing mesh, all ready nodes are relevant. For other tasks, only the nodes on the task's
     /// networks are. Silent nodes are ignored. No index exceeds that of the last task stop: no task waits for a higher
-    /// one, and each change is sent to all nodes.
+    /// one, and each change is sent to all nodes. In a large cluster, the result may be a little old, which only
+    /// delays a stop.
     pub fn settled(&self, snapshot: &Snapshot) -> Settled {
         let state = &snapshot.state;
         let last_stop = state.last_stop();
@@ -172,7 +215,11 @@ impl Liveness {
             return Settled::default();
         }
         let mut last_heard = self.lock();
-        let patience = patience(snapshot, HEARTBEAT_TIMEOUT_MS);
+        let kept = SETTLED_KEPT * (state.size_factor() - 1);
+        if let Some((_, settled)) = last_heard.settled.as_ref().filter(|(at, _)| at.elapsed() < kept) {
+            return settled.clone();
+        }
+        let patience = state.patience(HEARTBEAT_TIMEOUT_MS);
         let mut applied = |node: &Arc<Node>| {
             let is_asked = node.status.state == NodeState::Ready && last_heard.silent_since(node).elapsed() < patience;
             let heard = last_heard.nodes.get(&node.id).filter(|h| h.epoch == node.session_epoch);
@@ -180,9 +227,21 @@ impl Liveness {
         };
         let everywhere = state.nodes().filter_map(&mut applied).min().unwrap_or(last_stop).min(last_stop);
         // This covers the nodes that are on the network in this state, not those that join it later.
-        let mut on = |network| state.nodes_on_network(network).filter_map(&mut applied).min().unwrap_or(last_stop);
-        let networks = state.stopping_networks().map(|id| (id, on(id).min(last_stop))).collect();
-        Settled { everywhere, networks }
+        let mut on = |network| {
+            let mut lowest = last_stop;
+            for node in state.nodes_on_network(network) {
+                // No node is further behind than `everywhere`.
+                if lowest == everywhere {
+                    break;
+                }
+                lowest = applied(node).map_or(lowest, |index| index.clamp(everywhere, lowest));
+            }
+            lowest
+        };
+        let networks = state.stopping_networks().map(|id| (id, on(id))).collect();
+        let settled = Settled { everywhere, networks };
+        last_heard.settled = Some((Instant::now(), settled.clone()));
+        settled
     }
 
     /// Extends the timeouts of all nodes by the time for which this leader was delayed.
@@ -199,66 +258,63 @@ impl Liveness {
     ///
     /// `leader` is this manager's member id. Its own node is never considered silent.
     pub fn verdicts(&self, snapshot: &Snapshot, leader: MemberId, now: TimestampMs) -> Vec<Body> {
-        let mut last_heard = self.lock();
-        last_heard.opened.retain(|id, _| snapshot.state.node(*id).is_some());
-        let heartbeat = patience(snapshot, HEARTBEAT_PERIOD_MS);
-        if std::mem::replace(&mut last_heard.heartbeat, heartbeat) != heartbeat {
-            last_heard.elected = Instant::now();
+        let (state, mut last_heard) = (&snapshot.state, self.lock());
+        last_heard.follow_period(state);
+        let (silent_after, moment) = (state.patience(SILENT_AFTER_MS), Instant::now());
+        let (mut verdicts, mut overdue, mut silent, mut count) = (Vec::new(), Vec::new(), 0, 0);
+        for node in state.nodes() {
+            count += 1;
+            let silence = moment.saturating_duration_since(last_heard.silent_since(node)).min(now.since(node.admitted));
+            if matches!(node.status.state, NodeState::Down | NodeState::Disconnected) {
+                continue;
+            }
+            let heard = last_heard.nodes.get(&node.id).filter(|h| h.epoch == node.session_epoch);
+            if let Some(verdict) = heard.and_then(|heard| after_goodbye(node, heard.leaving?, now)) {
+                verdicts.push(verdict);
+            } else if silence >= silent_after && node.membership.member.0 != leader.0 && now >= node.status.grace_until
+            {
+                silent += 1;
+                let by_gossip = self.gossip_status(node.id);
+                if silence >= state.patience(by_gossip.patience_ms()) {
+                    overdue.push((node, silence, by_gossip));
+                }
+            }
         }
-        let verdict = |node: &Arc<Node>| {
-            let is_leader = node.membership.member.0 == leader.0;
-            let by_gossip = self.gossip_status(node.id);
-            verdict(&mut last_heard, node, is_leader, (by_gossip, patience(snapshot, by_gossip.patience_ms())), now)
-        };
-        snapshot.state.nodes().filter_map(verdict).collect()
+        if last_heard.opened.len().max(last_heard.nodes.len()) > count {
+            last_heard.opened.retain(|id, _| state.node(*id).is_some());
+            last_heard.nodes.retain(|id, _| state.node(*id).is_some());
+        }
+        overdue.truncate(last_heard.mass.allow(moment, silent, overdue.len(), state.heartbeat_period()));
+        verdicts.extend(overdue.into_iter().map(|(node, silence, by_gossip)| after_silence(node, silence, by_gossip)));
+        verdicts
     }
 }
 
-/// Scales a timeout from the default heartbeat period to the cluster's own.
-fn patience(snapshot: &Snapshot, default_ms: u64) -> Duration {
-    snapshot.state.cluster().map_or(Duration::from_millis(default_ms), |cluster| cluster.spec.patience(default_ms))
+fn set_state(node: &Node, state: NodeState, message: String, grace_until: TimestampMs) -> Body {
+    Body::SetNodeState { node: node.id, epoch: node.session_epoch, state, message, grace_until }
 }
 
-fn verdict(
-    last_heard: &mut LastHeard,
-    node: &Node,
-    is_leader: bool,
-    (by_gossip, patience): (GossipStatus, Duration),
-    now: TimestampMs,
-) -> Option<Body> {
-    let silent_since = last_heard.silent_since(node);
-    if matches!(node.status.state, NodeState::Down | NodeState::Disconnected) {
-        return None;
-    }
-    let heard = last_heard.nodes.get(&node.id).filter(|h| h.epoch == node.session_epoch);
-    let set = |state, message: String, grace_until| {
-        Some(Body::SetNodeState { node: node.id, epoch: node.session_epoch, state, message, grace_until })
-    };
-    match heard.and_then(|h| h.leaving) {
-        Some(Leaving::Shutdown) => {
-            return set(NodeState::Down, "it left, or its host shut down".into(), TimestampMs(0));
+fn after_goodbye(node: &Node, leaving: Leaving, now: TimestampMs) -> Option<Body> {
+    match leaving {
+        Leaving::Shutdown => {
+            Some(set_state(node, NodeState::Down, "it left, or its host shut down".into(), TimestampMs(0)))
         }
-        Some(Leaving::Restart) if node.status.state == NodeState::Ready && may_be_excused(node, now) => {
+        Leaving::Restart if node.status.state == NodeState::Ready && may_be_excused(node, now) => {
             let until = now.after(Duration::from_millis(RESTART_GRACE_MS));
-            return set(NodeState::Unknown, "the daemon is restarting".into(), until);
+            Some(set_state(node, NodeState::Unknown, "the daemon is restarting".into(), until))
         }
-        _ => {}
+        Leaving::Restart => None,
     }
-    if is_leader || now < node.status.grace_until {
-        return None;
-    }
-    let admitted_ago = now.since(node.admitted);
-    let silent = silent_since.elapsed().min(admitted_ago);
-    if silent < patience {
-        return None;
-    }
+}
+
+fn after_silence(node: &Node, silence: Duration, by_gossip: GossipStatus) -> Body {
     let also = match by_gossip {
         GossipStatus::Dead => ", and dead according to gossip",
         GossipStatus::Alive => ", but alive according to gossip",
         GossipStatus::Nothing => "",
     };
-    let text = format!("heartbeat failure: no heartbeat for {:.1} s{also}", silent.as_secs_f64());
-    set(NodeState::Down, text, TimestampMs(0))
+    let text = format!("heartbeat failure: no heartbeat for {:.1} s{also}", silence.as_secs_f64());
+    set_state(node, NodeState::Down, text, TimestampMs(0))
 }
 
 fn may_be_excused(node: &Node, now: TimestampMs) -> bool {
@@ -271,7 +327,7 @@ fn may_be_excused(node: &Node, now: TimestampMs) -> bool {
 mod tests {
     use rswarm_types::command::{Caller, Command};
     use rswarm_types::node::{NodeDescription, NodeStatus};
-    use rswarm_types::spec::{ClusterSpec, NetworkSpec};
+    use rswarm_types::spec::{Availability, ClusterSpec, NetworkSpec, Role};
     use rswarm_types::{NetworkId, RequestId};
 
     use super::*;
@@ -313,7 +369,7 @@ mod tests {
     }
 
     fn fact(epoch: u64) -> SessionFact {
-        SessionFact { node: MANAGER, epoch, applied: 0, silent_ms: 0, leaving: None, is_open: true }
+        SessionFact { node: MANAGER, epoch, applied: 0, silent_ms: 0, leaving: None, is_open: true, is_waiting: false }
     }
 
     /// Returns the changes that manager 1 finds as leader. The only node in the state belongs to another manager.
@@ -418,6 +474,55 @@ mod tests {
             liveness.was_late(Duration::from_millis(late));
         }
         assert_eq!(verdicts(&liveness, &snapshot, now).len(), 1, "the rest of the time is the node's");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_waits_for_a_session_is_neither_down_nor_a_copy() {
+        let (liveness, snapshot) = (Liveness::default(), cluster());
+        let now = TimestampMs(HEARTBEAT_TIMEOUT_MS * 100);
+        for _ in 0..10 {
+            liveness.absorb(MemberId(2), &[SessionFact { is_open: false, is_waiting: true, ..fact(3) }]);
+            assert!(!liveness.hears_another(&snapshot, MANAGER, "rebooted"));
+            assert_eq!(verdicts(&liveness, &snapshot, now), []);
+            wait(HEARTBEAT_TIMEOUT_MS - 1).await;
+        }
+        wait(1).await;
+        assert_eq!(verdicts(&liveness, &snapshot, now).len(), 1, "it did not return");
+    }
+
+    /// Returns a state with this many nodes.
+    fn cluster_of(nodes: u64) -> Snapshot {
+        let mut snapshot = cluster();
+        for number in 1..nodes {
+            let mut key_hash = [0xff; 32];
+            key_hash[..8].copy_from_slice(&number.to_be_bytes());
+            let (node, availability) = (NodeId(1_000 + u128::from(number)), Availability::Active);
+            let body = Body::Admit { node, role: Role::Worker, key_hash, address: None, availability };
+            apply(&mut snapshot, 3 + number, TimestampMs(1), body);
+        }
+        snapshot
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_many_silent_nodes_slow_down_the_verdicts() {
+        let many = crate::mass_silence::MANY;
+        for (nodes, down) in [(many - 1, many - 1), (many, 0)] {
+            let (liveness, snapshot, now) = (Liveness::default(), cluster_of(nodes as u64), TimestampMs(1_000_000));
+            assert_eq!(verdicts(&liveness, &snapshot, now), []);
+            wait(HEARTBEAT_TIMEOUT_MS).await;
+            assert_eq!(verdicts(&liveness, &snapshot, now).len(), down);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nodes_get_time_to_learn_that_the_cluster_has_shrunk() {
+        let (liveness, small, now) = (Liveness::default(), cluster(), TimestampMs(1_000_000));
+        assert_eq!(verdicts(&liveness, &cluster_of(501), now), []);
+        assert_eq!(verdicts(&liveness, &small, now), []);
+        wait(3 * HEARTBEAT_TIMEOUT_MS - 1).await;
+        assert_eq!(verdicts(&liveness, &small, now), []);
+        wait(1).await;
+        assert_eq!(verdicts(&liveness, &small, now).len(), 1);
     }
 
     /// Reports that the node has applied the log up to an index.

@@ -44,8 +44,11 @@ const LOOK: Duration = Duration::from_secs(1);
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum size of a gRPC message: a part of a snapshot or a batch of commands, with some reserve.
 const MESSAGE_BYTES_MAX: usize = 4 * SNAPSHOT_CHUNK_BYTES;
-/// Time without data after which a connection is checked, and again the time to wait for the reply.
-const KEEPALIVE: Duration = Duration::from_secs(5);
+/// Time without data after which a connection gets a ping. Heartbeats come more often, even with 5,000 nodes, so that
+/// idle sessions need no pings.
+const PING_AFTER: Duration = Duration::from_secs(7);
+/// Maximum time to wait for the reply. An overloaded manager may read it late.
+const PING_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The settings of a manager.
 pub struct ManagerConfig {
@@ -236,8 +239,8 @@ impl Manager {
         let incoming =
             accepted.map(move |tls| tls.map(|tls| Box::new(core.tie(node_of(&tls), tls)) as Box<dyn Accepted>));
         let server = tonic::transport::Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE))
-            .http2_keepalive_timeout(Some(KEEPALIVE))
+            .http2_keepalive_interval(Some(PING_AFTER))
+            .http2_keepalive_timeout(Some(PING_TIMEOUT))
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20);
         Ok(grpc::serve(server, self.routes(), Box::pin(incoming), stop))

@@ -25,6 +25,8 @@ pub struct SessionFact {
     pub leaving: Option<Leaving>,
     /// Whether the session is still connected.
     pub is_open: bool,
+    /// The node waits for a new session because the manager is busy. `epoch` is that of its last session.
+    pub is_waiting: bool,
 }
 
 /// The leader's reply to a manager that reports its sessions.

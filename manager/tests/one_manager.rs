@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod sessions;
 mod tokens;
 
 use std::net::{IpAddr, SocketAddr};
@@ -143,7 +144,7 @@ async fn a_node_that_was_removed_while_it_was_away_is_told_so_when_it_comes_back
     up.send(Up::Open(Box::new(open)).to_pb()).await.unwrap();
     let mut down = client.session(ReceiverStream::new(receiver)).await.unwrap().into_inner();
     let closed = Down::from_pb(down.message().await.unwrap().unwrap()).unwrap();
-    let Down::Closed { reason, message } = closed else { panic!("{closed:?}") };
+    let Down::Closed { reason, message, .. } = closed else { panic!("{closed:?}") };
     assert_eq!(reason, CloseReason::Removed);
     assert!(message.contains("removed from the cluster"), "{message}");
 
@@ -497,7 +498,7 @@ async fn an_older_node_holds_back_the_feature_level_and_is_refused_after_it_rise
     let description = NodeDescription { feature_range: (1, 1), ..NodeDescription::default() };
     let open = Open { node, boot_id: "boot".into(), description, ..Open::default() };
     up.send(Up::Open(Box::new(open))).await.unwrap();
-    let Down::Closed { reason, message } = next(&mut down).await else { panic!("too old") };
+    let Down::Closed { reason, message, .. } = next(&mut down).await else { panic!("too old") };
     assert_eq!(reason, CloseReason::Stale, "it tries again, and is welcome once it is upgraded");
     assert!(message.contains("install rswarm 0.2.0 or newer"), "{message}");
     manager.stop().await;

@@ -18,6 +18,12 @@ pub static LOAD_SAMPLE: Histogram = Histogram::new();
 pub static RAFT_TRANSACTION: Histogram = Histogram::new();
 /// Time from the creation of a task until it runs.
 pub static SCHEDULING_DELAY: Histogram = Histogram::new();
+/// Number of sessions that this manager has opened.
+pub static SESSIONS_OPENED: AtomicU64 = AtomicU64::new(0);
+/// Number of times that this manager has told a worker to return later.
+pub static SESSIONS_DEFERRED: AtomicU64 = AtomicU64::new(0);
+/// Number of nodes that this leader has not marked as down yet, only because many nodes are silent.
+pub static NODES_SPARED: AtomicU64 = AtomicU64::new(0);
 pub static EVENTS: Events = Events { all: AtomicU64::new(0), readers: AtomicU64::new(0) };
 pub static HEALTH_CHECKS: Checks = Checks { all: AtomicU64::new(0), failed: AtomicU64::new(0) };
 
@@ -89,6 +95,12 @@ pub(crate) fn write_actions(text: &mut Text) {
 pub(crate) fn write_decisions(text: &mut Text) {
     let help = "Time until a majority of the managers has stored a change";
     text.histogram("swarm_raft_transaction_latency_seconds", help, &[(Labels::default(), RAFT_TRANSACTION.counts())]);
+    let help = "Number of sessions that this manager has opened";
+    text.counter("rswarm_sessions_opened_total", help).set(SESSIONS_OPENED.load(Ordering::Relaxed) as f64);
+    let help = "Number of times that this manager has told a worker to return later";
+    text.counter("rswarm_sessions_deferred_total", help).set(SESSIONS_DEFERRED.load(Ordering::Relaxed) as f64);
+    let help = "Number of silent nodes that are not down yet, only because many nodes are silent";
+    text.gauge("rswarm_nodes_spared", help).set(NODES_SPARED.load(Ordering::Relaxed) as f64);
     let help = "Time from the creation of a task until it runs";
     let delay = SCHEDULING_DELAY.counts();
     text.histogram("swarm_dispatcher_scheduling_delay_seconds", help, &[(Labels::default(), delay)]);

@@ -32,7 +32,7 @@ use crate::gateway::Gateway;
 use crate::local::LocalApi;
 
 /// Maximum number of connections to the manager's port that wait to be accepted.
-const BACKLOG: u32 = 1_024;
+const BACKLOG: u32 = 4_096;
 /// Maximum time for running calls when a server stops. Without a limit, a dead peer would delay it until its keepalive
 /// expires.
 const LAST_CALLS: Duration = Duration::from_secs(1);

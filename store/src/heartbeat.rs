@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rswarm_types::level::HEARTBEAT_LEVEL;
-use rswarm_types::limits::{HEARTBEAT_PERIOD_MS, NODES_PER_HEARTBEAT_PERIOD};
+use rswarm_types::limits::HEARTBEAT_PERIOD_MS;
+use rswarm_types::session::size_factor;
 
 use crate::State;
 
@@ -20,10 +20,8 @@ impl State {
         Duration::from_millis(u64::try_from(millis / u128::from(HEARTBEAT_PERIOD_MS)).unwrap_or(u64::MAX))
     }
 
-    /// Returns the factor by which the number of nodes alone lengthens the heartbeat period: 1 for up to 500 nodes, 10
-    /// for 5,000. Older managers would judge nodes by the setting, so the factor is 1 until all are upgraded. O(1).
+    /// Returns the factor by which the number of nodes alone lengthens the heartbeat period; see [`size_factor`]. O(1).
     pub fn size_factor(&self) -> u32 {
-        let nodes = if self.level() >= HEARTBEAT_LEVEL { self.nodes.len() } else { 0 };
-        u32::try_from(nodes.div_ceil(NODES_PER_HEARTBEAT_PERIOD)).unwrap_or(u32::MAX).max(1)
+        size_factor(self.level(), self.nodes.len())
     }
 }

@@ -44,11 +44,9 @@ pub const HEARTBEAT_TIMEOUT_MS: u64 = 3_000;
 const _: () = assert!(6 * HEARTBEAT_PERIOD_MS <= HEARTBEAT_TIMEOUT_MS);
 /// Maximum heartbeat period that users can set, in milliseconds. The minimum is the default.
 pub const HEARTBEAT_PERIOD_MAX_MS: u64 = 3_600 * 1_000;
-/// How long a worker waits for a message from its manager before it sends a ping, in milliseconds.
-pub const SESSION_PING_PERIOD_MS: u64 = 500;
-/// How long a worker waits for the answer to a ping before it switches to another manager, in milliseconds.
-pub const SESSION_PING_TIMEOUT_MS: u64 = 1_000;
-const _: () = assert!(SESSION_PING_PERIOD_MS + SESSION_PING_TIMEOUT_MS < HEARTBEAT_TIMEOUT_MS);
+/// How long a worker waits for the answer to a heartbeat before it switches to another manager, in milliseconds.
+pub const HEARTBEAT_ANSWER_MS: u64 = 1_000;
+const _: () = assert!(HEARTBEAT_PERIOD_MS + HEARTBEAT_ANSWER_MS < HEARTBEAT_TIMEOUT_MS);
 /// How long a manager may be without contact to a leader before it closes its sessions, in milliseconds.
 pub const MANAGER_STALE_MS: u64 = 1_500;
 const _: () = assert!(MANAGER_STALE_MS < HEARTBEAT_TIMEOUT_MS);

@@ -9,12 +9,22 @@ use crate::cluster::GossipKeys;
 use crate::delta::Delta;
 use crate::examination::ExamineRequest;
 use crate::id::{MemberId, NetworkId, NodeId, TaskId};
+use crate::level::HEARTBEAT_LEVEL;
+use crate::limits::NODES_PER_HEARTBEAT_PERIOD;
 use crate::load::LoadQuestion;
 use crate::node::{NodeDescription, Roots};
 use crate::spec::{Control, Role};
 use crate::task::TaskStatus;
 use crate::units::TimestampMs;
 use crate::volume::{Lease, VolumeReport};
+
+/// Returns the factor by which the number of nodes lengthens the heartbeat period and the timeouts of sessions: 1 for up
+/// to 500 nodes, 10 for 5,000. Older managers do not know the factor, so it is 1 until all nodes are upgraded.
+#[must_use]
+pub fn size_factor(level: u32, nodes: usize) -> u32 {
+    let nodes = if level >= HEARTBEAT_LEVEL { nodes } else { 0 };
+    u32::try_from(nodes.div_ceil(NODES_PER_HEARTBEAT_PERIOD)).unwrap_or(u32::MAX).max(1)
+}
 
 /// Message from the worker to the manager.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,6 +84,13 @@ pub enum Down {
     /// The session is open, with this epoch.
     Opened {
         epoch: u64,
+        /// The session's [`size_factor`]; 0 = the manager does not answer heartbeats.
+        size_factor: u32,
+    },
+    /// Answers [`Up::Heartbeat`] with the session's [`size_factor`]. In a large cluster, it also comes before
+    /// [`Down::Opened`], so that the worker waits long enough (feature level 4).
+    Heartbeat {
+        size_factor: u32,
     },
     /// The worker has seen a later log position than this manager. The worker should try another manager.
     Behind {
@@ -83,6 +100,8 @@ pub enum Down {
     Closed {
         reason: CloseReason,
         message: String,
+        /// Pause before the worker's next attempt; 0 = the worker decides. Version 0.3.0 ignores it.
+        retry_after: Duration,
     },
     /// Complete assignments, sent at the start of a session.
     Assignments(Box<Assignments>),
@@ -93,7 +112,7 @@ pub enum Down {
         role: Role,
         member: MemberId,
         control: Control,
-        /// Interval at which the managers expect [`Up::Heartbeat`].
+        /// Interval of [`Up::Heartbeat`] for workers before version 0.4.0. Later ones follow the [`size_factor`].
         heartbeat: Duration,
         /// The managers know that the node's host is shutting down, and move its tasks.
         is_leaving: bool,

@@ -327,7 +327,7 @@ impl Bench {
     pub async fn session(&mut self) -> Session {
         let session = self.arrival().await;
         self.epoch += 1;
-        session.down.send(Down::Opened { epoch: self.epoch }).await.unwrap();
+        session.down.send(Down::Opened { epoch: self.epoch, size_factor: 0 }).await.unwrap();
         session
     }
 

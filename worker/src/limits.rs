@@ -35,12 +35,20 @@ pub const LEAVE_GRACE: Duration = Duration::from_millis(STOP_GRACE_MS);
 /// Maximum time to wait after SIGKILL. If a process exists for longer, it is stuck in the kernel.
 pub const KILL_WAIT: Duration = Duration::from_secs(10);
 
+/// Largest size factor that a worker accepts from a manager. The factor multiplies the heartbeat period, and the
+/// timeouts and pauses of sessions.
+pub const SIZE_FACTOR_MAX: u32 = 200;
+/// Longest pause that a manager can demand before the next attempt.
+pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// If a timer fires later than this, the host was busy, and an answer may still be unread.
+pub const TIMER_LATE: Duration = Duration::from_millis(100);
 /// Timeout for opening a connection to a manager.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Timeout for opening a session. The manager may have to wait for an election.
 pub const OPENED_TIMEOUT: Duration = Duration::from_millis(2_500);
 const _: () = assert!(CONNECT_TIMEOUT.as_millis() < HEARTBEAT_TIMEOUT_MS as u128);
 /// Time after which the next manager is tried in parallel, so that a node reconnects quickly after a network failure.
+/// Nodes of large clusters try one manager at a time.
 pub const NEXT_TRY_AFTER: Duration = Duration::from_millis(250);
 const _: () = assert!(NEXT_TRY_AFTER.as_millis() < CONNECT_TIMEOUT.as_millis());
 /// Pause after all managers were tried once. It doubles with each round.

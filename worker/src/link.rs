@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
@@ -42,6 +43,15 @@ pub trait Link: Send + Sync + 'static {
 
     /// Opens a stream for a session.
     async fn connect(&self, manager: SocketAddr) -> Result<Connection, String>;
+
+    /// Returns the number of bytes that have arrived on the connections of sessions. While it grows, a manager is not
+    /// silent, even if a large message takes long. `None`: the link only knows whole messages.
+    fn bytes_received(&self) -> Option<u64> {
+        None
+    }
+
+    /// Makes a manager that does not answer heartbeats send some bytes on the session's connection.
+    async fn ping(&self, _manager: SocketAddr) {}
 
     /// Sends the log lines that a manager has requested on a separate connection, until they end or the reader
     /// disconnects.
@@ -165,13 +175,14 @@ impl Link for ShutOut {
 /// Connects with gRPC and this node's certificate.
 pub struct GrpcLink {
     credentials: Credentials,
+    received: Arc<AtomicU64>,
     /// The latest connection to each manager. Small calls share the connection of the session.
     channels: Mutex<BTreeMap<SocketAddr, Channel>>,
 }
 
 impl GrpcLink {
     pub fn new(credentials: Credentials) -> Self {
-        Self { credentials, channels: Mutex::default() }
+        Self { credentials, received: Arc::default(), channels: Mutex::default() }
     }
 
     fn remember(&self, manager: SocketAddr, channel: Channel) {
@@ -206,7 +217,7 @@ fn words(status: &tonic::Status) -> String {
 impl Link for GrpcLink {
     async fn connect(&self, manager: SocketAddr) -> Result<Connection, String> {
         // Create a new channel for each session, so that a renewed certificate is used.
-        let channel = self.credentials.session_channel(manager);
+        let channel = self.credentials.session_channel(manager, Arc::clone(&self.received));
         let mut client = pb::dispatcher_client::DispatcherClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -219,6 +230,15 @@ impl Link for GrpcLink {
             Err(status) => Err(words(&status)),
         });
         Ok(Connection { up, down: down.boxed() })
+    }
+
+    fn bytes_received(&self) -> Option<u64> {
+        Some(self.received.load(Ordering::Relaxed))
+    }
+
+    async fn ping(&self, manager: SocketAddr) {
+        // Every version answers this call from memory. A refusal is a sign of life too.
+        let _ = pb::ca_client::CaClient::new(self.channel(manager)).get_root_ca(pb::GetRootCaRequest {}).await;
     }
 
     async fn stream(

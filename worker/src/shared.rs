@@ -41,6 +41,8 @@ pub struct Shared {
     pub networks: watch::Sender<Vec<(String, Vec<IpNet>)>>,
     /// Feature level of the cluster in the latest orders; written by the agent.
     pub level: AtomicU32,
+    /// See [`rswarm_types::session::size_factor`]; written by the session, and at the start from the ledger.
+    pub size_factor: AtomicU32,
     /// Written by the session.
     pub news: watch::Sender<News>,
     /// Written by the agent. Callers that wait for a container set marks.
@@ -73,6 +75,7 @@ impl Shared {
             managers: watch::Sender::new(managers),
             networks: watch::Sender::default(),
             level: AtomicU32::new(0),
+            size_factor: AtomicU32::new(1),
             news: watch::Sender::new(News::default()),
             board: Arc::default(),
             checks: Checks::default(),

@@ -162,12 +162,17 @@ impl Wire for Down {
     type Pb = pb::DownMessage;
     fn to_pb(&self) -> pb::DownMessage {
         use pb::down_message::{
-            AskLoad, Behind, Closed, Down as Pb, Leases, NodeChange, Opened, Reported, VolumesReported,
+            AskLoad, Behind, Closed, Down as Pb, Heartbeat, Leases, NodeChange, Opened, Reported, VolumesReported,
         };
         let down = match self {
-            Self::Opened { epoch } => Pb::Opened(Opened { epoch: *epoch }),
+            Self::Opened { epoch, size_factor } => Pb::Opened(Opened { epoch: *epoch, size_factor: *size_factor }),
+            Self::Heartbeat { size_factor } => Pb::Heartbeat(Heartbeat { size_factor: *size_factor }),
             Self::Behind { at } => Pb::Behind(Behind { at: Some(at.to_pb()) }),
-            Self::Closed { reason, message } => Pb::Closed(Closed { reason: reason.to_pb(), message: message.clone() }),
+            Self::Closed { reason, message, retry_after } => Pb::Closed(Closed {
+                reason: reason.to_pb(),
+                message: message.clone(),
+                retry_after: retry_after.to_pb(),
+            }),
             Self::Assignments(assignments) => Pb::Assignments(assignments.to_pb()),
             Self::Changes(delta) => Pb::Changes(delta.to_pb()),
             Self::Node { role, member, control, heartbeat, is_leaving, roots } => Pb::Node(NodeChange {
@@ -196,9 +201,14 @@ impl Wire for Down {
     fn from_pb(pb: pb::DownMessage) -> Result<Self, WireError> {
         use pb::down_message::Down as Pb;
         Ok(match pb.down.ok_or(WireError::Missing("DownMessage.down"))? {
-            Pb::Opened(opened) => Self::Opened { epoch: opened.epoch },
+            Pb::Opened(opened) => Self::Opened { epoch: opened.epoch, size_factor: opened.size_factor },
+            Pb::Heartbeat(answer) => Self::Heartbeat { size_factor: answer.size_factor },
             Pb::Behind(behind) => Self::Behind { at: required(behind.at, "Behind.at")? },
-            Pb::Closed(closed) => Self::Closed { reason: Wire::from_pb(closed.reason)?, message: closed.message },
+            Pb::Closed(closed) => Self::Closed {
+                reason: Wire::from_pb(closed.reason)?,
+                message: closed.message,
+                retry_after: Wire::from_pb(closed.retry_after)?,
+            },
             Pb::Assignments(assignments) => Self::Assignments(Wire::from_pb(assignments)?),
             Pb::Changes(delta) => Self::Changes(Wire::from_pb(delta)?),
             Pb::Node(node) => Self::Node {

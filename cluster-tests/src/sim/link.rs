@@ -51,7 +51,7 @@ pub struct SimLink {
 /// Returns a short session that delivers these orders, and ignores the worker's messages.
 fn old_session(orders: Assignments) -> Connection {
     let (up, unread) = mpsc::channel(WINDOW);
-    let messages = [Down::Opened { epoch: 0 }, Down::Assignments(Box::new(orders))];
+    let messages = [Down::Opened { epoch: 0, size_factor: 0 }, Down::Assignments(Box::new(orders))];
     let end = stream::once(async move {
         sleep(OLD_SESSION).await;
         drop(unread);
@@ -259,6 +259,7 @@ fn name_of_up(up: &Up) -> &'static str {
 fn name_of_down(down: &Down) -> &'static str {
     match down {
         Down::Opened { .. } => "opened",
+        Down::Heartbeat { .. } => "heartbeat-answer",
         Down::Behind { .. } => "behind",
         Down::Closed { .. } => "closed",
         Down::Assignments(_) => "assignments",

@@ -2,14 +2,18 @@
 
 mod call;
 mod delay;
+mod door;
 mod entries;
 mod examinations;
 mod forward;
 mod givers;
+mod listener;
 mod relay;
 mod replies;
 mod session;
+mod shared_read;
 mod streams;
+mod supervise;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,6 +25,9 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::peers::SessionFact;
+use door::Door;
+use shared_read::SharedRead;
+use supervise::{Contact, Dismissal};
 
 pub use call::call;
 pub use entries::{Entries, Entry};
@@ -31,6 +38,7 @@ pub use relay::relay;
 pub use replies::{NoReply, Replies};
 pub use session::{Arrival, copied, serve};
 pub use streams::{Expected, Streams};
+pub use supervise::supervise;
 
 /// Maximum number of messages that wait to be sent to a worker.
 pub const DOWN_QUEUE: usize = 64;
@@ -42,6 +50,7 @@ struct Kept {
     epoch: u64,
     boot_id: String,
     heard: Instant,
+    dismissal: watch::Sender<Option<Dismissal>>,
     applied: u64,
     leaving: Option<Leaving>,
     /// Sends messages to the worker. `None` after the session has ended: as long as a sender exists, the worker does
@@ -55,6 +64,13 @@ pub struct Sessions {
     table: Arc<Mutex<BTreeMap<NodeId, Kept>>>,
     /// Notified when the leader must learn about a change before the next regular report.
     urgent: Arc<Notify>,
+    door: Door,
+    /// The owners of volumes with leases do not wait behind the other workers, because their tasks would be stopped.
+    owners_door: Door,
+    read: SharedRead,
+    contact: watch::Sender<Contact>,
+    /// The cluster's feature level.
+    level: watch::Sender<u32>,
     settled: watch::Sender<Settled>,
 }
 
@@ -64,8 +80,13 @@ impl Sessions {
     }
 
     fn insert(&self, node: NodeId, epoch: u64, boot_id: String, applied: u64, down: mpsc::Sender<Down>) {
-        let entry = Kept { epoch, boot_id, heard: Instant::now(), applied, leaving: None, down: Some(down) };
-        self.lock().insert(node, entry);
+        let dismissal = watch::Sender::default();
+        let entry = Kept { epoch, boot_id, heard: Instant::now(), dismissal, applied, leaving: None, down: Some(down) };
+        let mut table = self.lock();
+        // The answers to two attempts of a node may arrive in any order.
+        if table.get(&node).is_none_or(|kept| kept.epoch <= epoch) {
+            table.insert(node, entry);
+        }
         self.urgent.notify_one();
     }
 
@@ -121,6 +142,7 @@ impl Sessions {
                 silent_ms: u64::try_from(e.heard.elapsed().as_millis()).unwrap_or(u64::MAX),
                 leaving: e.leaving,
                 is_open: e.down.is_some(),
+                is_waiting: false,
             })
             .collect()
     }

@@ -2,18 +2,19 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rswarm_api::identity::Identity;
 use rswarm_api::roots;
-use rswarm_raft::in_step;
+use rswarm_metrics::recorded::{SESSIONS_DEFERRED, SESSIONS_OPENED};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::delta::Delta;
-use rswarm_types::level::VOLUMES_LEVEL;
-use rswarm_types::limits::MANAGER_STALE_MS;
+use rswarm_types::level::{HEARTBEAT_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::node::{Node, NodeDescription, NodeState, Roots};
 use rswarm_types::session::{CloseReason, Down, Open, Up};
+use rswarm_types::spec::Role;
 use rswarm_types::validate::node_hostname;
 use rswarm_types::volume::{VolumeChange, VolumeReport};
 use rswarm_types::{MemberId, NodeId, Refusal, TimestampMs};
@@ -21,7 +22,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Sessions, delay};
+use super::door::{Pass, Visitor};
+use super::listener::{Listener, size_factor};
+use super::{PASS_TIMEOUT, Sessions, delay};
 use crate::access::{self, Denied};
 use crate::assign::SentTable;
 use crate::consensus::{Consensus, ProposeError};
@@ -29,11 +32,6 @@ use crate::feed::Inbox;
 use crate::liveness::{HEARTBEATS_MISSED_MAX, Liveness};
 use crate::machine::Snapshot;
 use crate::volumes::steps;
-
-/// Time without a message after which a session is closed. The leader decides separately whether the node is down.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Time between two checks whether this manager still has contact with the leader.
-const CHECK_PERIOD: Duration = Duration::from_millis(500);
 
 /// A worker that has connected.
 pub struct Arrival {
@@ -45,7 +43,16 @@ pub struct Arrival {
 }
 
 /// Why a session ended. The worker receives it if it is still connected.
-struct End(CloseReason, String);
+pub(super) struct End(pub CloseReason, pub String);
+
+/// The permission to open a session.
+#[derive(Default)]
+struct Turn {
+    /// `None` for managers, which never wait behind workers, and for unknown nodes, which are refused.
+    pass: Option<Pass>,
+    /// See [`Listener::is_favoured`].
+    is_favoured: bool,
+}
 
 /// Serves a worker until one of the two sides ends the session.
 pub async fn serve(
@@ -57,10 +64,32 @@ pub async fn serve(
 ) {
     let Some(Up::Open(open)) = arrival.up.recv().await else { return };
     let node = open.node;
-    let end = match admit(&consensus, &sessions, &liveness, &arrival, *open).await {
-        Ok(session) => {
+    let wants_answers = open.description.feature_range.1 >= HEARTBEAT_LEVEL;
+    let opening = async {
+        let turn = line_up(&consensus, &sessions, &liveness, &arrival, &open).await?;
+        admit(&consensus, &sessions, &liveness, &arrival, *open).await.map(|session| (session, turn))
+    };
+    let opened = tokio::select! {
+        biased;
+        () = stop.cancelled() => Err(Some(shutting_down())),
+        // The worker has given up. An entry that was already proposed does no harm: the next session replaces it.
+        () = arrival.down.closed() => Err(None),
+        opened = opening => opened,
+    };
+    let end = match opened {
+        Ok((session, Turn { pass, is_favoured })) => {
             let epoch = session.epoch;
-            let end = session.run(&mut arrival, stop).await;
+            let size_factor = if wants_answers { consensus.peek(|at| size_factor(&at.state, is_favoured)) } else { 0 };
+            let (rest, receiver) = mpsc::channel(arrival.up.max_capacity());
+            let up = std::mem::replace(&mut arrival.up, receiver);
+            let (is_favoured, down) = (AtomicBool::new(is_favoured), arrival.down.clone());
+            let listener =
+                Listener { consensus: &consensus, sessions: &sessions, node, epoch, wants_answers, is_favoured, down };
+            let end = tokio::select! {
+                biased;
+                end = listener.run(up, rest) => end,
+                end = session.run(&mut arrival, size_factor, pass, stop) => end,
+            };
             sessions.close(node, epoch);
             end
         }
@@ -68,11 +97,60 @@ pub async fn serve(
     };
     if let Some(End(reason, message)) = end {
         tracing::info!(node.id = %node, ?reason, message, "session ended");
+        let closed = Down::Closed { reason, message, retry_after: Duration::ZERO };
         // Sending fails if the worker is gone.
-        let _ = arrival.down.send(Down::Closed { reason, message }).await;
+        let _ = arrival.down.send_timeout(closed, PASS_TIMEOUT).await;
     }
 }
 
+/// Waits until this manager has the latest state, and time for another session.
+async fn line_up(
+    consensus: &Consensus,
+    sessions: &Sessions,
+    liveness: &Liveness,
+    arrival: &Arrival,
+    open: &Open,
+) -> Result<Turn, Option<End>> {
+    let stale = |text: String| Some(End(CloseReason::Stale, text));
+    let (node, arrived) = (open.node, Instant::now());
+    if arrival.identity.node != node {
+        let text = format!("the certificate belongs to node {}, but the session to node {node}", arrival.identity.node);
+        return Err(stale(text));
+    }
+    seek(consensus, sessions, liveness, open);
+    let is_new = open.description.feature_range.1 >= HEARTBEAT_LEVEL;
+    let (is_manager, is_favoured, size_factor) = {
+        let state = consensus.local().state;
+        let is_manager = state.node(node).is_some_and(|known| known.membership.role == Role::Manager);
+        let is_favoured = is_manager || !steps::leases(&state, node).is_empty();
+        (is_manager, is_favoured, if is_new { size_factor(&state, is_favoured) } else { 1 })
+    };
+    if size_factor > 1 {
+        send(arrival, Down::Heartbeat { size_factor }).await?;
+    }
+    // This manager's state may be old after a restart, so read the latest one.
+    let epoch = {
+        let state = sessions.read.latest(consensus).await.map_err(|e| stale(e.to_string()))?.state;
+        let Some(known) = state.node(node) else { return Ok(Turn::default()) };
+        // An older leader takes the report for a heartbeat of the last session, and a rebooted host for a copy.
+        (state.level() >= HEARTBEAT_LEVEL || known.boot_id == open.boot_id).then_some(known.session_epoch)
+    };
+    if is_manager {
+        return Ok(Turn { pass: None, is_favoured });
+    }
+    let door = if is_favoured { &sessions.owners_door } else { &sessions.door };
+    match door.enter(Visitor { node, epoch, arrived, size_factor, random: consensus.environment().random() }).await {
+        Ok(pass) => Ok(Turn { pass: Some(pass), is_favoured }),
+        Err(retry_after) => {
+            SESSIONS_DEFERRED.fetch_add(1, Ordering::Relaxed);
+            let message = "this manager is busy with other new sessions".to_owned();
+            send(arrival, Down::Closed { reason: CloseReason::Stale, message, retry_after }).await?;
+            Err(None)
+        }
+    }
+}
+
+/// Opens the session in the replicated state. The worker must have passed [`line_up`].
 async fn admit(
     consensus: &Consensus,
     sessions: &Sessions,
@@ -82,13 +160,7 @@ async fn admit(
 ) -> Result<Session, Option<End>> {
     let stale = |text: String| Some(End(CloseReason::Stale, text));
     let node = open.node;
-    if arrival.identity.node != node {
-        let text = format!("the certificate belongs to node {}, but the session to node {node}", arrival.identity.node);
-        return Err(stale(text));
-    }
-    seek(consensus, sessions, liveness, &open);
-    // This manager's state may be old after a restart, so read the latest one.
-    let snapshot = consensus.read().await.map_err(|e| stale(e.to_string()))?;
+    let snapshot = consensus.local();
     if snapshot.state.cluster().is_none() {
         return Err(stale("this manager does not have the cluster's state yet".into()));
     }
@@ -120,7 +192,7 @@ async fn admit(
         raft_lost: open.raft_lost,
         sandboxes: open.sandboxes,
     };
-    let epoch = match consensus.propose_own(body).await {
+    let epoch = match consensus.propose_collected(body).await {
         Ok((_, Answer::Epoch(epoch))) => epoch,
         Ok((index, _)) => index,
         Err(ProposeError::Refused(Refusal::NotFound { .. })) => return Err(Some(removed(node))),
@@ -133,6 +205,8 @@ async fn admit(
         Err(error) => return Err(stale(error.to_string())),
     };
     sessions.insert(node, epoch, open.boot_id, applied, arrival.down.clone());
+    sessions.note_contact();
+    SESSIONS_OPENED.fetch_add(1, Ordering::Relaxed);
     tracing::info!(node.id = %node, epoch, "session opened");
     Ok(Session {
         consensus: consensus.clone(),
@@ -143,7 +217,6 @@ async fn admit(
         inbox: consensus.subscribe(),
         acked: 0,
         keys: GossipKeys::default(),
-        silence_max: SILENCE_MAX,
         roots: (None, None),
         described,
     })
@@ -170,7 +243,7 @@ fn keep_plain_name(description: &mut NodeDescription, known: &Node) {
 /// Returns whether another daemon with the same node identity is sending heartbeats.
 fn is_clone(consensus: &Consensus, sessions: &Sessions, liveness: &Liveness, open: &Open) -> bool {
     let snapshot = consensus.local();
-    let window = HEARTBEATS_MISSED_MAX * heartbeat(&snapshot);
+    let window = HEARTBEATS_MISSED_MAX * snapshot.state.heartbeat_period();
     sessions.is_alive_elsewhere(open.node, &open.boot_id, window.as_millis())
         || consensus.leads() && liveness.hears_another(&snapshot, open.node, &open.boot_id)
 }
@@ -198,6 +271,10 @@ fn heartbeat(snapshot: &Snapshot) -> Duration {
     snapshot.state.cluster().map(|cluster| cluster.spec.heartbeat_period()).unwrap_or_default()
 }
 
+fn shutting_down() -> End {
+    End(CloseReason::Stale, "this manager is shutting down".into())
+}
+
 fn removed(node: NodeId) -> End {
     End(CloseReason::Removed, format!("node {node} was removed from the cluster"))
 }
@@ -214,8 +291,6 @@ struct Session {
     acked: u64,
     /// The gossip keys that the worker has.
     keys: GossipKeys,
-    /// Maximum time without a message from the worker.
-    silence_max: Duration,
     /// The root certificates that the node should use, and the root change for which they were computed.
     roots: (Option<(u64, bool)>, Option<Roots>),
     /// The node's last description with the feature level at which it was stored. It is stored again at the next level.
@@ -223,56 +298,43 @@ struct Session {
 }
 
 impl Session {
-    async fn run(mut self, arrival: &mut Arrival, stop: CancellationToken) -> Option<End> {
+    async fn run(
+        mut self,
+        arrival: &mut Arrival,
+        size_factor: u32,
+        pass: Option<Pass>,
+        stop: CancellationToken,
+    ) -> Option<End> {
         let mut settled = self.sessions.settled();
-        let mut check_at = Instant::now();
-        let mut heard = Instant::now();
-        let mut contact = Instant::now();
+        let mut level = self.sessions.level.subscribe();
+        level.mark_changed();
         let mut told = None;
-        if arrival.down.send(Down::Opened { epoch: self.epoch }).await.is_err() {
+        if arrival.down.send(Down::Opened { epoch: self.epoch, size_factor }).await.is_err() {
             return None;
         }
         if let Err(end) = self.push(arrival, &mut told).await {
             return end;
         }
+        if let Some(pass) = pass {
+            pass.hand_over(&arrival.down).await;
+        }
         loop {
             let step = tokio::select! {
                 biased;
-                () = stop.cancelled() => return Some(End(CloseReason::Stale, "this manager is shutting down".into())),
+                () = stop.cancelled() => return Some(shutting_down()),
                 up = arrival.up.recv() => match up {
                     None => return None,
-                    Some(up) => {
-                        heard = Instant::now();
-                        // Some messages need the leader. Stop handling this one if this manager has lost contact with
-                        // the leader.
-                        let deaf = until_deaf(self.consensus.clone());
-                        tokio::select! {
-                            taken = self.take(up, arrival) => taken,
-                            () = deaf => Err(Some(End(CloseReason::Stale, "this manager has no contact with a leader".into()))),
-                        }
-                    }
+                    Some(up) => self.take(up, arrival).await,
                 },
                 () = self.inbox.filled() => self.push(arrival, &mut told).await,
                 Ok(()) = settled.changed() => {
                     let settled = settled.borrow_and_update().clone();
                     send(arrival, Down::Settled(settled)).await
                 }
-                () = tokio::time::sleep_until(check_at) => {
-                    check_at = Instant::now() + in_step(CHECK_PERIOD);
-                    if self.consensus.hears_leader() {
-                        contact = Instant::now();
-                    }
-                    if heard.elapsed() > self.silence_max {
-                        return None;
-                    }
-                    if contact.elapsed() > Duration::from_millis(MANAGER_STALE_MS) {
-                        let text = "this manager has no contact with a leader".to_owned();
-                        return Some(End(CloseReason::Stale, text));
-                    }
+                Ok(()) = level.changed(), if self.described.is_some() => {
                     let is_outdated = |(level, _): &mut (u32, _)| *level < self.consensus.peek(|now| now.state.level());
                     if let Some((_, description)) = self.described.take_if(is_outdated) {
                         self.describe(description).await;
-                        heard = Instant::now();
                     }
                     Ok(())
                 }
@@ -284,7 +346,6 @@ impl Session {
     }
 
     async fn take(&mut self, up: Up, arrival: &Arrival) -> Result<(), Option<End>> {
-        self.sessions.heard(self.node, self.epoch);
         match up {
             Up::Heartbeat => Ok(()),
             Up::Open(_) => Err(Some(End(CloseReason::Stale, "the session is already open".into()))),
@@ -318,7 +379,7 @@ impl Session {
                 None => Ok(()),
             },
             // A read with a majority sees every `Revoke` that was committed before the worker asked.
-            Up::AskLeases { uptime } => match self.consensus.read().await {
+            Up::AskLeases { uptime } => match self.sessions.read.latest(&self.consensus).await {
                 Ok(snapshot) => {
                     self.node(&snapshot)?;
                     let leases = steps::leases(&snapshot.state, self.node);
@@ -382,7 +443,6 @@ impl Session {
         let (snapshot, changed) = self.consensus.take(&self.inbox);
         let node = self.node(&snapshot)?;
         let heartbeat = heartbeat(&snapshot);
-        self.silence_max = SILENCE_MAX.max(HEARTBEATS_MISSED_MAX * heartbeat);
         let (role, member) = (node.membership.role, node.membership.member);
         let is_leaving = node.description.is_leaving;
         let cluster = snapshot.state.cluster();
@@ -441,17 +501,6 @@ impl Session {
 
 async fn send(arrival: &Arrival, message: Down) -> Result<(), Option<End>> {
     arrival.down.send(message).await.map_err(|_| None)
-}
-
-/// Returns when this manager has had no contact with a leader for so long that it must not serve workers any more.
-async fn until_deaf(consensus: Consensus) {
-    let mut contact = Instant::now();
-    while contact.elapsed() <= Duration::from_millis(MANAGER_STALE_MS) {
-        tokio::time::sleep(CHECK_PERIOD).await;
-        if consensus.hears_leader() {
-            contact = Instant::now();
-        }
-    }
 }
 
 #[cfg(test)]

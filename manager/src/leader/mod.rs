@@ -28,7 +28,7 @@ use crate::root_change;
 use crate::schedule;
 use crate::volumes::steps;
 
-/// Time between two checks of all nodes.
+/// Time between two checks of all nodes, times the size factor.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
 /// If the leader wakes up later than planned by more than this, it was suspended. Nodes that seem silent are then not
 /// to blame.
@@ -230,15 +230,18 @@ async fn judge(consensus: &Consensus, liveness: &Liveness, term: u64) {
         } else if late > LATE {
             liveness.was_late(late);
         }
-        for body in liveness.verdicts(&consensus.local(), consensus.member(), consensus.now()) {
+        let verdicts = liveness.verdicts(&consensus.local(), consensus.member(), consensus.now());
+        let commits = verdicts.into_iter().map(|body| {
             if let Body::SetNodeState { node, state, message, .. } = &body {
                 tracing::info!(node.id = %node, %state, message, "changing node state");
             }
-            if let Err(error) = consensus.propose_own(body).await {
-                tracing::warn!(%error, "cannot commit node state");
-            }
+            consensus.propose_collected(body)
+        });
+        if let Some(error) = futures::future::join_all(commits).await.into_iter().find_map(Result::err) {
+            tracing::warn!(%error, "cannot commit node state");
         }
-        let (asleep, pause) = (Instant::now(), in_step(HEALTH_PERIOD));
+        let period = HEALTH_PERIOD * consensus.peek(|snapshot| snapshot.state.size_factor());
+        let (asleep, pause) = (Instant::now(), in_step(period));
         tokio::time::sleep(pause).await;
         late = asleep.elapsed().saturating_sub(pause);
     }

@@ -32,7 +32,7 @@ pub struct ClusterSpec {
     pub task_history_limit: i64,
     /// Number of log entries between two snapshots.
     pub snapshot_interval: u64,
-    /// Time between two heartbeats of a worker; `None` = [`limits::HEARTBEAT_PERIOD_MS`]. See also [`Self::patience`].
+    /// Heartbeat period, which scales the timeouts for silent nodes; `None` = [`limits::HEARTBEAT_PERIOD_MS`].
     pub heartbeat: Option<Duration>,
     /// Maximum number of tasks per hour that the cluster moves automatically to nodes that joined or came back; 0 =
     /// none.
@@ -101,12 +101,6 @@ impl ClusterSpec {
 
     pub fn heartbeat_period(&self) -> Duration {
         self.heartbeat.unwrap_or(Duration::from_millis(limits::HEARTBEAT_PERIOD_MS))
-    }
-
-    /// Scales a timeout that is meant for the default heartbeat period to the configured period.
-    pub fn patience(&self, default_ms: u64) -> Duration {
-        let millis = self.heartbeat_period().as_millis().saturating_mul(default_ms.into());
-        Duration::from_millis(u64::try_from(millis / u128::from(limits::HEARTBEAT_PERIOD_MS)).unwrap_or(u64::MAX))
     }
 }
 

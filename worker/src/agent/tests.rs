@@ -123,7 +123,9 @@ async fn without_a_manager_nothing_is_stopped() {
 async fn a_removed_node_stops_its_service_tasks() {
     let ledger = MemoryLedger::default();
     let (bench, session) = up_and_running(&ledger).await;
-    session.send(Down::Closed { reason: CloseReason::Removed, message: "node rm".into() }).await;
+    session
+        .send(Down::Closed { reason: CloseReason::Removed, message: "node rm".into(), retry_after: Default::default() })
+        .await;
     while bench.worker.has_running().await {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

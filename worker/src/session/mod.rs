@@ -10,7 +10,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb::EnterFailure;
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::examination::ExamineRequest;
-use rswarm_types::limits::HEARTBEAT_PERIOD_MS;
+use rswarm_types::limits::{HEARTBEAT_ANSWER_MS, HEARTBEAT_PERIOD_MS};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::NodeDescription;
 use rswarm_types::session::{CloseReason, Down, Leaving, LogBatch, Open, StreamRequest, Up};
@@ -25,7 +25,7 @@ use crate::host::Host;
 use crate::ledger::may_follow;
 use crate::limits::{
     CONNECT_TIMEOUT, EXAMINATIONS_AT_ONCE, GOODBYE_TIMEOUT, LOAD_QUESTIONS_AT_ONCE, NEXT_TRY_AFTER, OPENED_TIMEOUT,
-    RESEND_AFTER, RETRY_PAUSE_MAX, STREAMS_MAX,
+    RESEND_AFTER, RETRY_AFTER_MAX, RETRY_PAUSE_MAX, SIZE_FACTOR_MAX, STREAMS_MAX,
 };
 use crate::link::{Connection, Link};
 use crate::shared::Shared;
@@ -33,14 +33,21 @@ use crate::volumes::{Outbox, Reports};
 use crate::worker::Worker;
 
 mod retry;
+mod silence;
 
-use retry::{Pauses, Tries, each_once, next};
+use retry::{Pauses, Round, Tries, each_once, part_of};
+use silence::Silence;
+
+const HEARTBEAT_PERIOD: Duration = Duration::from_millis(HEARTBEAT_PERIOD_MS);
+const HEARTBEAT_ANSWER: Duration = Duration::from_millis(HEARTBEAT_ANSWER_MS);
 
 /// Reason for the end of a session.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
     /// The connection failed. Try another manager.
     Broken(String),
+    /// The manager has named the pause before the next attempt.
+    Deferred(String, Duration),
     /// Another daemon with the same identity has the session. An immediate retry would only take it away again.
     Contested(String),
     Removed(String),
@@ -76,7 +83,7 @@ impl SessionClient {
             // Only reset the pauses after a session of some length, because a manager may accept sessions and close
             // them immediately.
             if has_lasted {
-                tries.pauses = Pauses::default();
+                (tries.pauses, tries.round) = (Pauses::default(), Round::after(manager));
                 tries.told.clear();
             }
             let why = match end {
@@ -97,6 +104,11 @@ impl SessionClient {
                     self.shared.news.send_modify(|news| (news.is_contested, news.trouble) = (true, None));
                     tries.pauses.longest();
                     why
+                }
+                End::Deferred(why, pause) => {
+                    self.failed(&mut tries, manager, why);
+                    tries.next_at = Instant::now() + pause.min(RETRY_AFTER_MAX);
+                    continue;
                 }
                 End::Broken(why) => why,
             };
@@ -124,21 +136,27 @@ impl SessionClient {
         each_once(known.into_iter().chain(self.host.announced()))
     }
 
-    /// Schedules the next attempt, with a pause if all managers were tried.
+    /// Returns the factor for the heartbeat period, and for all timeouts and pauses.
+    fn size_factor(&self) -> u32 {
+        self.shared.size_factor.load(Ordering::Relaxed)
+    }
+
+    /// Schedules the next attempt.
     fn rest(&self, tries: &mut Tries) {
         let managers = self.managers().len();
-        let pause = tries.pauses.after_try(managers, self.host.random());
+        let pause = tries.pauses.after_try(managers, self.size_factor(), self.host.random());
         tries.next_at = Instant::now() + pause.unwrap_or_default();
     }
 
     /// Connects to the first manager that answers. If one does not answer quickly, the next one is tried in parallel,
-    /// because lost packets are only repeated after a long time. Returns `None` if the worker is stopping.
+    /// because lost packets are only repeated after a long time. In a large cluster, a slow manager is probably busy,
+    /// and parallel attempts would add to its load. Returns `None` if the worker is stopping.
     async fn connect(&self, tries: &mut Tries) -> Option<(SocketAddr, Connection)> {
         let mut leaving = self.shared.leaving.subscribe();
         if leaving.borrow_and_update().is_some() {
             return None;
         }
-        let mut attempts = FuturesUnordered::new();
+        let (mut attempts, size_factor) = (FuturesUnordered::new(), self.size_factor());
         loop {
             tokio::select! {
                 biased;
@@ -150,14 +168,20 @@ impl SessionClient {
                         self.failed(tries, manager, why);
                         self.rest(tries);
                     }
-                    Err(Elapsed { .. }) => self.failed(tries, manager, "no answer to the connection request".into()),
+                    Err(Elapsed { .. }) => {
+                        self.failed(tries, manager, "no answer to the connection request".into());
+                        if size_factor > 1 {
+                            self.rest(tries);
+                        }
+                    }
                 },
-                () = sleep_until(tries.next_at) => {
+                () = sleep_until(tries.next_at), if size_factor == 1 || attempts.is_empty() => {
                     tries.next_at = Instant::now() + NEXT_TRY_AFTER;
-                    if let Some(manager) = next(&self.managers(), tries.last) {
-                        tries.last = Some(manager);
+                    let own = self.shared.description.borrow().control_address;
+                    if let Some(manager) = tries.round.choose(&self.managers(), own, self.host.random()) {
+                        let limit = CONNECT_TIMEOUT * size_factor;
                         let connecting = self.link.connect(manager);
-                        attempts.push(async move { (manager, timeout(CONNECT_TIMEOUT, connecting).await) });
+                        attempts.push(async move { (manager, timeout(limit, connecting).await) });
                     }
                 }
             }
@@ -182,6 +206,10 @@ struct Session<'a> {
     /// Whether the manager has accepted the session.
     is_open: bool,
     heartbeat: Interval,
+    /// Whether the manager answers heartbeats. Version 0.3.0 does not, and gets a ping with each one.
+    is_answered: bool,
+    ping: JoinSet<()>,
+    silence: Silence,
     /// Time at which unconfirmed statuses are sent again.
     resend_at: Instant,
     table: Table,
@@ -213,7 +241,10 @@ impl<'a> Session<'a> {
             lease_asks: client.shared.volumes.asks.subscribe(),
             began: now,
             is_open: false,
-            heartbeat: every(Duration::from_millis(HEARTBEAT_PERIOD_MS)),
+            heartbeat: every(now, HEARTBEAT_PERIOD * client.size_factor()),
+            is_answered: false,
+            ping: JoinSet::new(),
+            silence: Silence::default(),
             resend_at: now + RESEND_AFTER,
             table: Table::default(),
             examinations: JoinSet::new(),
@@ -264,11 +295,19 @@ impl<'a> Session<'a> {
     async fn turn(&mut self) -> Result<(), End> {
         let client = self.client;
         let reports = &client.shared.reports;
+        let answer_by = self.silence.deadline();
         // Cancel safe: channels, timers, and a stream that keeps items that were not returned yet.
         tokio::select! {
             biased;
             () = client.stop.cancelled() => Err(End::Stopped),
             Ok(()) = self.leaving.changed() => self.leave().await,
+            // Before the manager's messages, so that a flood of them cannot make this node seem silent.
+            _ = self.heartbeat.tick(), if self.is_open => {
+                self.beat()?;
+                self.report_volumes()?;
+                // Send a batch that remained from before the session.
+                self.report()
+            }
             message = self.down.next() => match message {
                 Some(Ok(message)) => self.receive(message).await,
                 Some(Err(why)) => Err(End::Broken(why)),
@@ -291,19 +330,45 @@ impl<'a> Session<'a> {
             Some(_) = self.streams.join_next() => Ok(()),
             Some(_) = self.examinations.join_next() => Ok(()),
             Some(_) = self.load_reports.join_next() => Ok(()),
-            _ = self.heartbeat.tick(), if self.is_open => {
-                self.send(Up::Heartbeat)?;
-                self.report_volumes()?;
-                // Send a batch that remained from before the session.
-                self.report()
+            () = sleep_until(answer_by.unwrap_or(self.began)), if answer_by.is_some() => {
+                let timeout = HEARTBEAT_ANSWER * client.size_factor();
+                match self.silence.is_too_long(Instant::now(), client.link.bytes_received(), timeout) {
+                    true => Err(End::Broken("the manager does not answer heartbeats any more".into())),
+                    false => Ok(()),
+                }
             }
-            () = sleep_until(self.began + OPENED_TIMEOUT), if !self.is_open => {
+            () = sleep_until(self.began + OPENED_TIMEOUT * client.size_factor()), if !self.is_open => {
                 Err(End::Broken("the manager did not open the session in time".into()))
             }
             () = sleep_until(self.resend_at), if self.is_open && reports.is_under_way() => {
                 reports.resend();
                 self.report()
             }
+        }
+    }
+
+    /// Sends a heartbeat, and starts to wait for the answer.
+    fn beat(&mut self) -> Result<(), End> {
+        let client = self.client;
+        let bytes = client.link.bytes_received();
+        if self.is_answered || bytes.is_some() {
+            self.silence.asked(Instant::now() + HEARTBEAT_ANSWER * client.size_factor(), bytes);
+        }
+        while self.ping.try_join_next().is_some() {}
+        if !self.is_answered && bytes.is_some() && self.ping.is_empty() {
+            let (link, manager) = (Arc::clone(&client.link), self.manager);
+            self.ping.spawn(async move { link.ping(manager).await }.boxed());
+        }
+        self.send(Up::Heartbeat)
+    }
+
+    /// Follows the size factor that the manager has named.
+    fn resize(&mut self, size_factor: u32) {
+        let size_factor = size_factor.clamp(1, SIZE_FACTOR_MAX);
+        if self.client.shared.size_factor.swap(size_factor, Ordering::Relaxed) != size_factor {
+            // All nodes learn a new factor within one old period. Spread them over the new one.
+            let period = HEARTBEAT_PERIOD * size_factor;
+            self.heartbeat = every(Instant::now() + part_of(period, self.client.host.random()), period);
         }
     }
 
@@ -321,7 +386,7 @@ impl<'a> Session<'a> {
     /// Sends the next batch of statuses, unless another one is being sent.
     fn report(&mut self) -> Result<(), End> {
         let Some((number, statuses)) = self.client.shared.reports.batch() else { return Ok(()) };
-        self.resend_at = Instant::now() + RESEND_AFTER;
+        self.resend_at = Instant::now() + RESEND_AFTER * self.client.size_factor();
         self.send(Up::Statuses { number, statuses })
     }
 
@@ -334,15 +399,16 @@ impl<'a> Session<'a> {
     /// Handles a message from the manager.
     async fn receive(&mut self, message: Down) -> Result<(), End> {
         let shared = &self.client.shared;
+        self.silence.heard();
         match message {
-            Down::Opened { epoch } => self.opened(epoch),
+            Down::Opened { epoch, size_factor } => self.opened(epoch, size_factor),
+            Down::Heartbeat { size_factor } => self.resize(size_factor),
             Down::Behind { at } => return Err(self.behind(at)),
-            Down::Closed { reason, message } => return Err(closed(reason, message)),
+            Down::Closed { reason, message, retry_after } => return Err(closed(reason, message, retry_after)),
             Down::Assignments(_) | Down::Changes(_) => return self.take_orders(message).await,
-            Down::Node { role, member, control, heartbeat: period, is_leaving, roots } => {
-                if !period.is_zero() && period != self.heartbeat.period() {
-                    self.heartbeat = every(period);
-                }
+            // A longer period in the cluster's settings only extends the leader's timeouts. The worker must still leave
+            // a silent manager before the leases of its volumes end.
+            Down::Node { role, member, control, heartbeat: _, is_leaving, roots } => {
                 shared.news.send_modify(|news| {
                     (news.orders, news.is_let_go) = (Some((role, member, control)), is_leaving);
                     news.roots = roots;
@@ -371,8 +437,9 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn opened(&mut self, epoch: u64) {
-        self.is_open = true;
+    fn opened(&mut self, epoch: u64, size_factor: u32) {
+        (self.is_open, self.is_answered) = (true, size_factor > 0);
+        self.resize(size_factor);
         self.volumes.mark_changed();
         self.lease_asks.mark_changed();
         let manager = self.manager;
@@ -480,9 +547,9 @@ fn too_many_streams() -> String {
     format!("this node already has the maximum of {STREAMS_MAX} open streams")
 }
 
-/// Returns a timer that fires immediately and then regularly.
-fn every(period: Duration) -> Interval {
-    let mut interval = tokio::time::interval(period);
+/// Returns a timer that fires at `first` and then regularly.
+fn every(first: Instant, period: Duration) -> Interval {
+    let mut interval = tokio::time::interval_at(first, period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
 }
@@ -504,8 +571,9 @@ impl Table {
     }
 }
 
-fn closed(reason: CloseReason, message: String) -> End {
+fn closed(reason: CloseReason, message: String, retry_after: Duration) -> End {
     match reason {
+        CloseReason::Stale if !retry_after.is_zero() => End::Deferred(message, retry_after),
         CloseReason::Stale => End::Broken(message),
         CloseReason::Superseded | CloseReason::Clone => End::Contested(message),
         CloseReason::Removed => End::Removed(message),

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use crate::limits::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN};
 
-/// The last manager that was tried, and the time of the next attempt.
+/// The managers that were tried, and the time of the next attempt.
 pub struct Tries {
-    pub last: Option<SocketAddr>,
+    pub round: Round,
     pub next_at: Instant,
     pub pauses: Pauses,
     /// Last logged error, so that it is not repeated for each attempt.
@@ -18,7 +18,7 @@ pub struct Tries {
 
 impl Default for Tries {
     fn default() -> Self {
-        Self { last: None, next_at: Instant::now(), pauses: Pauses::default(), told: String::new() }
+        Self { round: Round::default(), next_at: Instant::now(), pauses: Pauses::default(), told: String::new() }
     }
 }
 
@@ -32,7 +32,7 @@ impl Tries {
 }
 
 /// Pauses between attempts to connect. A round tries each manager once, without pauses. The pause after a round is
-/// twice as long as the one before.
+/// twice as long as the one before. In a large cluster, a random pause follows every attempt.
 #[derive(Debug)]
 pub struct Pauses {
     tries: usize,
@@ -52,9 +52,20 @@ impl Pauses {
         self.must_pause = true;
     }
 
-    /// Returns the pause after a failed attempt, with up to 20 % of jitter.
-    pub fn after_try(&mut self, managers: usize, random: u64) -> Option<Duration> {
+    /// Returns the pause after a failed attempt.
+    pub fn after_try(&mut self, managers: usize, size_factor: u32, random: u64) -> Option<Duration> {
         self.tries += 1;
+        if size_factor > 1 {
+            // Thousands of nodes lose a manager at the same moment. Spread their first attempts over one heartbeat
+            // period, and the later ones over two.
+            let longest = RETRY_PAUSE_MAX * size_factor;
+            let half = part_of(longest / 2, random);
+            return Some(match (std::mem::take(&mut self.must_pause), self.tries) {
+                (true, _) => longest - half,
+                (false, 1) => half,
+                (false, _) => part_of(longest, random),
+            });
+        }
         // Pause only after all managers were tried, or after a call of `longest`. The first failure causes no pause, so
         // that a node with a single manager reconnects at once after it has lost its session.
         if !std::mem::take(&mut self.must_pause) && (self.tries <= 1 || !self.tries.is_multiple_of(managers.max(1))) {
@@ -62,14 +73,16 @@ impl Pauses {
         }
         let pause = self.next;
         self.next = (pause * 2).min(RETRY_PAUSE_MAX);
-        let jitter = pause / 5;
-        let less = Duration::from_nanos(random % u64::try_from(jitter.as_nanos()).unwrap_or(u64::MAX).max(1));
-        Some(pause - less)
+        Some(pause - part_of(pause / 5, random))
     }
 }
 
-/// Removes duplicates. A manager that left and joined again may be listed twice, and then [`next`] would never return
-/// the managers after its second entry.
+/// Returns a random time below `whole`.
+pub fn part_of(whole: Duration, random: u64) -> Duration {
+    Duration::from_nanos(random % u64::try_from(whole.as_nanos()).unwrap_or(u64::MAX).max(1))
+}
+
+/// Removes duplicates, because a manager that left and joined again may be listed twice.
 pub fn each_once(managers: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut all = Vec::new();
     for manager in managers {
@@ -80,8 +93,31 @@ pub fn each_once(managers: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> 
     all
 }
 
-/// Returns the manager after the last one that was tried.
-pub fn next(managers: &[SocketAddr], last: Option<SocketAddr>) -> Option<SocketAddr> {
-    let after = last.and_then(|l| managers.iter().position(|m| *m == l)).map_or(0, |at| at + 1);
-    managers.get(after).or(managers.first()).copied()
+/// Tries each manager once, in random order, so that the workers spread over all managers.
+#[derive(Debug, Default)]
+pub struct Round {
+    tried: Vec<SocketAddr>,
+}
+
+impl Round {
+    /// Returns a round in which this manager has had its turn.
+    pub fn after(manager: SocketAddr) -> Self {
+        Self { tried: vec![manager] }
+    }
+
+    /// Returns the next manager. The worker of a manager begins with its `own` address if the list begins with it.
+    pub fn choose(&mut self, managers: &[SocketAddr], own: Option<SocketAddr>, random: u64) -> Option<SocketAddr> {
+        let (first, last) = (*managers.first()?, self.tried.last().copied());
+        if managers.iter().all(|manager| self.tried.contains(manager)) {
+            self.tried = last.into_iter().collect();
+        }
+        let after = managers.iter().position(|manager| Some(*manager) == last).map_or(0, |at| at + 1);
+        let in_turn = managers[after..].iter().chain(&managers[..after]).copied();
+        let left: Vec<SocketAddr> = in_turn.filter(|manager| !self.tried.contains(manager)).collect();
+        let is_own_turn = last.is_none() && own == Some(first);
+        let place = if is_own_turn { 0 } else { random % left.len().max(1) as u64 };
+        let chosen = left.get(place as usize).copied().unwrap_or(first);
+        self.tried.push(chosen);
+        Some(chosen)
+    }
 }

@@ -57,14 +57,45 @@ async fn a_session_reports_its_state_and_sends_heartbeats() {
     let told = WorkerEvent::Orders { role: Role::Manager, member: MemberId(3), control: Control::Read };
     assert_eq!(bench.event().await, told);
     assert_eq!(bench.worker.managers(), [manager(1), manager(2)]);
-    // The next heartbeat comes immediately, so that a longer interval is not mistaken for a failure. The following ones
-    // use the new interval.
-    session.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
-    let before = Instant::now();
-    for _ in 0..3 {
-        session.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
+}
+
+/// Waits for the next session, and accepts it as a manager that answers heartbeats.
+async fn answered_session(bench: &mut Bench, size_factor: u32) -> crate::fake::Session {
+    let session = bench.arrival().await;
+    session.send(Down::Opened { epoch: 1, size_factor }).await;
+    session
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_and_the_wait_for_their_answers_follow_the_size_of_the_cluster() {
+    for size_factor in [1, 10] {
+        let ledger = MemoryLedger::default();
+        let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
+        let mut session = answered_session(&mut bench, size_factor).await;
+        let mut times = Vec::new();
+        for _ in 0..10 {
+            session.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
+            session.send(Down::Heartbeat { size_factor }).await;
+            times.push(Instant::now());
+        }
+        assert_eq!(times[9] - times[1], 8 * HEARTBEAT_PERIOD * size_factor);
+        // The manager falls silent, but its connection stays open.
+        assert_eq!(bench.arrival().await.manager, manager(2));
+        assert_eq!(times[9].elapsed(), (HEARTBEAT_PERIOD + HEARTBEAT_ANSWER) * size_factor);
     }
-    assert!(before.elapsed() >= 2 * period);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_waits_as_long_as_a_busy_manager_says() {
+    let ledger = MemoryLedger::default();
+    let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
+    let session = bench.arrival().await;
+    session.send(Down::Heartbeat { size_factor: 10 }).await;
+    tokio::time::sleep(4 * OPENED_TIMEOUT).await;
+    let (before, retry_after) = (Instant::now(), Duration::from_secs(7));
+    session.send(Down::Closed { reason: CloseReason::Stale, message: "busy".into(), retry_after }).await;
+    bench.arrival().await;
+    assert_eq!((before.elapsed(), bench.link.tried.lock().unwrap().len()), (retry_after, 2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -153,7 +184,9 @@ async fn a_removed_node_stops_reconnecting() {
     let ledger = MemoryLedger::default();
     let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
     let session = bench.arrival().await;
-    session.send(Down::Closed { reason: CloseReason::Removed, message: "node rm".into() }).await;
+    session
+        .send(Down::Closed { reason: CloseReason::Removed, message: "node rm".into(), retry_after: Duration::ZERO })
+        .await;
     assert_eq!(bench.event().await, WorkerEvent::Removed("node rm".into()));
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(bench.link.tried.lock().unwrap().len(), 1);
@@ -167,7 +200,9 @@ async fn a_removed_node_remembers_only_the_manager_that_removed_it() {
     session.orders(orders(4)).await;
     session.next(|up| matches!(up, Up::Applied { index: 4 }).then_some(())).await;
     assert_eq!(bench.worker.managers(), [manager(1), manager(2)]);
-    session.send(Down::Closed { reason: CloseReason::Removed, message: "made anew".into() }).await;
+    session
+        .send(Down::Closed { reason: CloseReason::Removed, message: "made anew".into(), retry_after: Duration::ZERO })
+        .await;
     while bench.event().await != WorkerEvent::Removed("made anew".into()) {}
     // The node still processes its last orders.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -223,23 +258,39 @@ async fn an_examination_result_goes_to_the_manager_that_requested_it() {
 #[test]
 fn managers_are_tried_in_turn_with_growing_backoff() {
     let all = [manager(1), manager(2), manager(3)];
-    let mut last = None;
-    let mut order = Vec::new();
-    for _ in 0..4 {
-        last = next(&all, last);
-        order.extend(last);
-    }
-    assert_eq!(order, [manager(1), manager(2), manager(3), manager(1)]);
-    assert_eq!(next(&all, Some(manager(9))), Some(manager(1)));
-    assert_eq!(next(&[], None), None);
+    let mut round = Round::default();
+    let order: Vec<_> = (0..7).filter_map(|_| round.choose(&all, None, 0)).collect();
+    assert_eq!(order, [1, 2, 3, 1, 2, 3, 1].map(manager));
+    assert_eq!(Round::after(manager(9)).choose(&all, None, 0), Some(manager(1)));
+    assert_eq!(Round::after(manager(1)).choose(&all[..1], None, 5), Some(manager(1)));
+    assert_eq!(Round::default().choose(&[], None, 0), None);
     let pauses = |managers: usize, tries: usize| {
         let mut pauses = Pauses::default();
-        let all = (0..tries).map(|_| pauses.after_try(managers, 0).map_or(0, |p| p.as_millis()));
+        let all = (0..tries).map(|_| pauses.after_try(managers, 1, 0).map_or(0, |p| p.as_millis()));
         all.collect::<Vec<_>>()
     };
     assert_eq!(pauses(1, 7), [0, 100, 200, 400, 800, 1_000, 1_000]);
     assert_eq!(pauses(3, 7), [0, 0, 100, 0, 0, 200, 0]);
     let mut contested = Pauses::default();
     contested.longest();
-    assert_eq!(contested.after_try(3, 0), Some(RETRY_PAUSE_MAX));
+    assert_eq!(contested.after_try(3, 1, 0), Some(RETRY_PAUSE_MAX));
+}
+
+#[test]
+fn workers_spread_over_the_managers_and_a_manager_begins_with_itself() {
+    let all = [manager(1), manager(2), manager(3)];
+    let first = |own| [0, 1, 2].map(|random| Round::default().choose(&all, own, random).unwrap());
+    assert_eq!(first(None), all);
+    assert_eq!(first(Some(manager(1))), [manager(1); 3]);
+    let second = [0, 1, 2].map(|random| Round::after(manager(1)).choose(&all, Some(manager(1)), random).unwrap());
+    assert_eq!(second, [2, 3, 2].map(manager));
+}
+
+#[test]
+fn in_a_large_cluster_a_random_pause_follows_every_attempt() {
+    let (mut pauses, seconds) = (Pauses::default(), |count: u64| Some(Duration::from_secs(count)));
+    let random = 18_000_000_000;
+    assert_eq!([(); 3].map(|()| pauses.after_try(3, 10, random)), [3, 8, 8].map(seconds));
+    pauses.longest();
+    assert_eq!(pauses.after_try(3, 10, random), seconds(7));
 }
