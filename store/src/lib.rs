@@ -11,6 +11,8 @@ mod lookups;
 mod basis;
 mod history;
 
+mod heartbeat;
+
 mod home;
 
 mod volumes;
