@@ -9,6 +9,7 @@ pub mod identity;
 pub mod notice;
 pub mod reason;
 pub mod roots;
+pub mod source;
 pub mod status;
 pub mod tls;
 pub mod wire;

@@ -298,11 +298,12 @@ fn lazy(
     habits: Habits,
     config: impl Fn() -> Result<Arc<ClientConfig>, CredentialsError> + Send + Sync + 'static,
 ) -> Channel {
+    let source = crate::source::current();
     let config = Arc::new(config);
     let open = move || -> Opening {
         let config = Arc::clone(&config);
         Box::pin(async move {
-            let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
+            let tcp = tokio::time::timeout(CONNECT_TIMEOUT, crate::source::connect(source, address))
                 .await
                 .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the connection attempt timed out"))??;
             tcp.set_nodelay(true)?;

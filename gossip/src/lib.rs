@@ -12,6 +12,7 @@
 pub mod contact;
 pub mod engine;
 pub mod limits;
+pub mod responder;
 pub mod roster;
 pub mod seal;
 pub mod standing;

@@ -274,7 +274,7 @@ impl Gossip {
     }
 }
 
-fn read(body: &[u8]) -> Result<(Head, Vec<News>), Malformed> {
+pub(super) fn read(body: &[u8]) -> Result<(Head, Vec<News>), Malformed> {
     let mut reader = Reader(body);
     let head = Head::read(&mut reader)?;
     let mut news = Vec::new();

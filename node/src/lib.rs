@@ -41,6 +41,7 @@ mod serve;
 mod shutdown;
 
 pub use address::is_address;
+pub use admission::{AdmissionError, join};
 pub use daemon::run_daemon;
 pub use daemon_options::DaemonOptions;
 pub use dashboard::run_dashboard;
