@@ -35,6 +35,39 @@ pub fn make(lab: &str, host: &str) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+/// Limits all processes of a host together to a share of one core. `None` removes the limit.
+pub fn limit_cpu(lab: &str, host: &str, percent: Option<u32>) -> Result<()> {
+    // Both versions use periods of 100 ms by default.
+    let quota_us = percent.map(|percent| (percent * 1_000).to_string());
+    let (v1, v2) = (quota_us.as_deref().unwrap_or("-1"), quota_us.as_deref().unwrap_or("max"));
+    set_cpu(lab, host, [("cpu.cfs_quota_us", v1), ("cpu.max", v2)])
+}
+
+/// Gives a host the CPU weight of several hosts.
+pub fn weigh_cpu(lab: &str, host: &str, hosts: u32) -> Result<()> {
+    let (v1, v2) = ((1_024 * hosts).to_string(), (100 * hosts).to_string());
+    set_cpu(lab, host, [("cpu.shares", v1.as_str()), ("cpu.weight", v2.as_str())])
+}
+
+/// Writes the one of a host's files that this machine's version of cgroups has.
+fn set_cpu(lab: &str, host: &str, settings: [(&str, &str); 2]) -> Result<()> {
+    for hierarchy in hierarchies()? {
+        let labs = below(&hierarchy, "/rswarm-lab");
+        let offered = std::fs::read_to_string(labs.join("cgroup.controllers")).unwrap_or_default();
+        if offered.split_whitespace().any(|controller| controller == "cpu") {
+            for above in [labs.clone(), labs.join(lab)] {
+                std::fs::write(above.join("cgroup.subtree_control"), "+cpu")
+                    .with_context(|| format!("cannot enable the controller cpu in {}", above.display()))?;
+            }
+        }
+        let folder = below(&hierarchy, &parent(lab, host));
+        if let Some((file, value)) = settings.iter().find(|(file, _)| folder.join(file).exists()) {
+            return std::fs::write(folder.join(file), value).with_context(|| format!("cannot set {file} of {host}"));
+        }
+    }
+    bail!("the cgroup of {host} has no controller for the CPU")
+}
+
 /// Returns all processes in a cgroup and below it, in all hierarchies.
 pub fn processes(path: &str) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();

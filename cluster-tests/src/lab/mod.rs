@@ -18,6 +18,7 @@ pub mod page;
 pub mod postgres;
 mod process;
 mod remove;
+pub mod scale;
 pub mod ssh;
 mod switch;
 pub mod volume;

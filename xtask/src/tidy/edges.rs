@@ -37,6 +37,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-build", 6),
     ("rswarm-node", 7),
     ("rswarm", 8),
+    ("rswarm-hollow", 8),
     ("rswarm-cluster-tests", 9),
     ("xtask", 0),
 ];

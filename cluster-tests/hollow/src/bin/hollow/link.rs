@@ -1,0 +1,115 @@
+//! The real link to the managers, from the worker's own address and with counters.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use rswarm_api::{pb, source};
+use rswarm_types::examination::Examination;
+use rswarm_types::session::{Down, LogBatch, StreamRequest};
+use rswarm_types::standalone::ContainerNetworks;
+use rswarm_types::{NetworkId, RequestId, Table};
+use rswarm_worker::link::{Connection, GrpcLink, Link, PlaceError};
+
+use crate::node::Node;
+
+pub struct CountingLink {
+    pub link: GrpcLink,
+    pub node: Arc<Node>,
+    pub is_complete: bool,
+}
+
+/// Watches the messages of one session, and is dropped with its stream.
+struct Watcher {
+    node: Arc<Node>,
+    manager: IpAddr,
+    has_orders: bool,
+}
+
+impl Watcher {
+    fn note(&mut self, message: &Down) {
+        let mut facts = self.node.facts();
+        facts.messages += u64::from(!matches!(message, Down::Heartbeat { .. }));
+        // An overloaded manager may open sessions without ever sending orders, so only orders count.
+        if matches!(message, Down::Assignments(_) | Down::Changes(_) | Down::Orders(_)) {
+            self.has_orders = true;
+            facts.manager = Some(self.manager);
+        }
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        if self.has_orders {
+            let mut facts = self.node.facts();
+            facts.manager = None;
+            facts.lost += 1;
+        }
+    }
+}
+
+/// Removes the rows that the link cannot skip if the manager is older than version 0.4.0. Keeping them would take memory
+/// for every pair of nodes.
+fn without_shared_rows(mut message: Down) -> Down {
+    let orders = match &mut message {
+        Down::Assignments(whole) => Some(&mut **whole),
+        Down::Changes(delta) => Some(&mut delta.changed),
+        _ => None,
+    };
+    if let Some(orders) = orders {
+        (orders.peers, orders.services, orders.endpoints) = (Table::default(), Table::default(), Table::default());
+    }
+    message
+}
+
+#[async_trait]
+impl Link for CountingLink {
+    async fn connect(&self, manager: SocketAddr) -> Result<Connection, String> {
+        self.node.facts().attempts += 1;
+        let mut connection = source::with(self.node.address(), self.link.connect(manager)).await?;
+        let mut watcher = Watcher { node: Arc::clone(&self.node), manager: manager.ip(), has_orders: false };
+        let is_complete = self.is_complete;
+        let down = connection.down.map_ok(move |message| {
+            watcher.note(&message);
+            if is_complete { message } else { without_shared_rows(message) }
+        });
+        connection.down = down.boxed();
+        Ok(connection)
+    }
+
+    fn bytes_received(&self) -> Option<u64> {
+        self.link.bytes_received()
+    }
+
+    async fn ping(&self, manager: SocketAddr) {
+        source::with(self.node.address(), self.link.ping(manager)).await;
+    }
+
+    async fn stream(
+        &self,
+        manager: SocketAddr,
+        wanted: StreamRequest,
+        lines: BoxStream<'static, LogBatch>,
+    ) -> Result<(), String> {
+        source::with(self.node.address(), self.link.stream(manager, wanted, lines)).await
+    }
+
+    async fn examined(&self, manager: SocketAddr, run: u128, examination: Examination) -> Result<(), String> {
+        source::with(self.node.address(), self.link.examined(manager, run, examination)).await
+    }
+
+    async fn report_load(&self, manager: SocketAddr, run: u128, samples: pb::NodeSamples) -> Result<(), String> {
+        source::with(self.node.address(), self.link.report_load(manager, run, samples)).await
+    }
+
+    async fn set_place(
+        &self,
+        manager: SocketAddr,
+        request: RequestId,
+        place: &ContainerNetworks,
+    ) -> Result<Vec<NetworkId>, PlaceError> {
+        source::with(self.node.address(), self.link.set_place(manager, request, place)).await
+    }
+}
