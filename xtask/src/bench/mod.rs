@@ -2,6 +2,7 @@
 
 mod measure;
 mod rows;
+mod scale;
 mod table;
 
 use std::io::{BufRead as _, BufReader};
@@ -53,6 +54,9 @@ struct Report {
 
 /// Measures the given groups, or all of them. With `--peer`, also measures other systems.
 pub fn run(args: &[&str]) -> Result<ExitCode> {
+    if args.contains(&"scale") {
+        return scale::run(args);
+    }
     let has_peers = args.contains(&"--peer");
     let is_option = |arg: &&str| *arg == "--peer" || SIZES.iter().any(|size| arg.starts_with(size));
     let (options, names): (Vec<&str>, Vec<&str>) = args.iter().copied().partition(is_option);
@@ -62,7 +66,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     }
     let known: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
-        return Err(format!("unknown group {name:?}\n       allowed: {}", known.join(", ")).into());
+        return Err(format!("unknown group {name:?}\n       allowed: {}; or scale alone", known.join(", ")).into());
     }
     Rights::Hosts.require("the benchmark")?;
     install::ensure(&[install::DEMO, install::BENCH])?;

@@ -21,6 +21,7 @@ mod idle;
 mod lists;
 mod rswarm;
 mod samples;
+mod scale;
 mod stack;
 mod swarm;
 mod update;
@@ -47,7 +48,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, dashboard, volumes or disk
+    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, dashboard, volumes, scale or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -63,6 +64,8 @@ struct Arguments {
     /// Number of services, with ten tasks each, for the group lists
     #[arg(long, default_value_t = 1_000)]
     services: usize,
+    #[command(flatten)]
+    scale: scale::Sizes,
     #[command(flatten)]
     volumes: volumes::Options,
 }
@@ -112,6 +115,7 @@ fn run(arguments: &Arguments) -> Result<()> {
             rswarm_cluster_tests::lab::browser::run("bench.js", &std::env::current_exe()?.with_file_name("lab"))
         }
         ("volumes", "rswarm") => volumes::run(&arguments.volumes),
+        ("scale", "rswarm") => scale::run(&arguments.scale),
         ("disk", _) => disk::run(),
         _ => bail!("nothing is measured for row {row:?} of {who:?}"),
     }
