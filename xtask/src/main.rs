@@ -47,14 +47,14 @@ cargo xtask COMMAND
   test --long         move PostgreSQL 20 times under load while its hosts fail, then fail it
                       over, and check each acknowledged transaction; also test `node add` and
                       `node upgrade` with all their faults; needs root
-  bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N]
-                      measure the release build [default: all groups of measurements];
-                      --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,
-                      rsync and restic; the other options set the sizes in the group volumes
   bench scale [--nodes=N] [--phases=NAME,…]
                       measure three managers with N hollow workers [default: 5000] and 30
                       tasks for each; the phases after the join are start, idle, lists,
                       latency, update, kill, restart, cut, starve and check [default: all]
+  bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N]
+                      measure the release build [default: all groups of measurements];
+                      --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,
+                      rsync and restic; the other options set the sizes in the group volumes
   ci                  run fmt, tidy, deps, check-web, clippy, doc, check-arm64 and
                       accept-stacks, report the program's size, then run all tests
   check-web           check the types, lints and formatting of the dashboard's JavaScript;

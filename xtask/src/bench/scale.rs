@@ -1,5 +1,5 @@
-//! `cargo xtask bench scale`: measures three managers with thousands of hollow workers. It takes long and needs the whole
-//! machine, so it is no part of a run of all groups.
+//! `cargo xtask bench scale`: measures three managers with thousands of hollow workers. It takes long and needs the
+//! whole machine, so it is no part of a run of all groups.
 
 use std::process::ExitCode;
 

@@ -125,8 +125,8 @@ impl Scale {
         MANAGERS.into_iter().try_for_each(|name| cgroup::limit_cpu(self.cluster.lab.name(), name, percent))
     }
 
-    /// Waits until `nodes` hollow workers have sessions, and no session has ended for the time `calm`. The result counts
-    /// from `began`, and does not include that time.
+    /// Waits until `nodes` hollow workers have sessions, and no session has ended for the time `calm`. The result
+    /// counts from `began`, and does not include that time.
     pub fn await_sessions(&self, nodes: u32, began: Instant, calm: Duration, limit: Duration) -> Result<Waited> {
         let mut whole: Option<(Instant, u64)> = None;
         loop {
@@ -150,8 +150,8 @@ impl Scale {
     pub fn await_tasks(&self, began: Instant, limit: Duration, is_done: &dyn Fn() -> Result<bool>) -> Result<Waited> {
         loop {
             let asked = Instant::now();
-            // Ask the managers last, because their lists take CPU time from what is being measured. They may be too busy
-            // to answer.
+            // Ask the managers last, because their lists take CPU time from what is being measured. They may be too
+            // busy to answer.
             let is_reached = is_done()? && self.api.missing_tasks().is_ok_and(|missing| missing == 0);
             if is_reached || began.elapsed() >= limit * patience() {
                 return Ok(Waited { took: asked.saturating_duration_since(began), is_reached });

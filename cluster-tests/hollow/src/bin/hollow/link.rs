@@ -50,8 +50,8 @@ impl Drop for Watcher {
     }
 }
 
-/// Removes the rows that the link cannot skip if the manager is older than version 0.4.0. Keeping them would take memory
-/// for every pair of nodes.
+/// Removes the rows that the link cannot skip if the manager is older than version 0.4.0. Keeping them would take
+/// memory for every pair of nodes.
 fn without_shared_rows(mut message: Down) -> Down {
     let orders = match &mut message {
         Down::Assignments(whole) => Some(&mut **whole),
