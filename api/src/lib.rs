@@ -11,6 +11,7 @@ pub mod lists;
 pub mod notice;
 pub mod reason;
 pub mod roots;
+pub mod source;
 pub mod status;
 pub mod tls;
 pub mod wire;

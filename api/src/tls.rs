@@ -293,6 +293,7 @@ fn lazy(
     habits: Habits,
     config: impl Fn() -> Result<Arc<ClientConfig>, CredentialsError> + Send + Sync + 'static,
 ) -> Channel {
+    let source = crate::source::current();
     let config = Arc::new(config);
     let Habits { received, window } = habits;
     let mut endpoint = Endpoint::from_static("http://manager.rswarm.invalid")
@@ -305,7 +306,7 @@ fn lazy(
     let open = move || -> Opening {
         let (config, received) = (Arc::clone(&config), Arc::clone(&received));
         Box::pin(async move {
-            let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
+            let tcp = tokio::time::timeout(CONNECT_TIMEOUT, crate::source::connect(source, address))
                 .await
                 .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the connection attempt timed out"))??;
             tcp.set_nodelay(true)?;
