@@ -7,6 +7,7 @@ pub mod expired;
 pub mod grpc;
 pub mod identity;
 pub mod notice;
+pub mod orders;
 pub mod reason;
 pub mod roots;
 pub mod status;

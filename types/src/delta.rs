@@ -34,6 +34,28 @@ pub struct Gone {
     pub edge: bool,
 }
 
+/// Orders whose services, endpoints and peers are already encoded, because many nodes get the same rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EncodedOrders {
+    /// Changes of everything except services, endpoints and peers.
+    pub own: Delta,
+    /// Changes of services, endpoints and peers. Together, these bytes are one protobuf message `SharedRows`.
+    pub shared: Vec<Arc<[u8]>>,
+    /// Digests of the node's tables after these changes.
+    pub digests: Digests,
+    /// Set if the orders start anew. The node then keeps only the tables with these digests, and drops all other rows.
+    pub kept: Option<Digests>,
+}
+
+/// Digests of a node's largest tables, so that a new session need not repeat them. Workers only echo these numbers.
+/// 0 = no rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Digests {
+    pub peers: u128,
+    /// Covers the services and the endpoints.
+    pub endpoints: u128,
+}
+
 impl Delta {
     /// Returns the changes that turn `from` into `to`.
     pub fn between(from: &Assignments, to: &Assignments) -> Self {

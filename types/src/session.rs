@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::assignment::{AssignedTask, Assignments, LogId};
 use crate::cluster::GossipKeys;
-use crate::delta::Delta;
+use crate::delta::{Delta, Digests, EncodedOrders};
 use crate::examination::ExamineRequest;
 use crate::id::{MemberId, NetworkId, NodeId, TaskId};
 use crate::load::LoadQuestion;
@@ -61,6 +61,8 @@ pub struct Open {
     pub boot_id: String,
     /// Log position of the last assignments that the worker applied.
     pub applied: LogId,
+    /// Digests from the worker's last orders. `None` = the worker cannot read [`Down::Orders`].
+    pub digests: Option<Digests>,
     /// Tasks that still have a sandbox on this node.
     pub sandboxes: Vec<TaskId>,
     pub description: NodeDescription,
@@ -88,6 +90,8 @@ pub enum Down {
     Assignments(Box<Assignments>),
     /// Changes since the assignments that were sent before.
     Changes(Box<Delta>),
+    /// Replaces [`Down::Assignments`] and [`Down::Changes`] for workers that set [`Open::digests`].
+    Orders(Box<EncodedOrders>),
     /// Settings of the node itself. Sent when they change.
     Node {
         role: Role,

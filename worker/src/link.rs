@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use rswarm_api::orders::Joiner;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_types::examination::Examination;
@@ -164,6 +165,7 @@ impl Link for ShutOut {
 
 /// Connects with gRPC and this node's certificate.
 pub struct GrpcLink {
+    wants_shared_rows: bool,
     credentials: Credentials,
     /// The latest connection to each manager. Small calls share the connection of the session.
     channels: Mutex<BTreeMap<SocketAddr, Channel>>,
@@ -171,7 +173,13 @@ pub struct GrpcLink {
 
 impl GrpcLink {
     pub fn new(credentials: Credentials) -> Self {
-        Self { credentials, channels: Mutex::default() }
+        Self { wants_shared_rows: true, credentials, channels: Mutex::default() }
+    }
+
+    /// Skips the services, endpoints and peers in orders without decoding them, for workers that run nothing.
+    #[must_use]
+    pub fn own_rows_only(self) -> Self {
+        Self { wants_shared_rows: false, ..self }
     }
 
     fn remember(&self, manager: SocketAddr, channel: Channel) {
@@ -214,9 +222,12 @@ impl Link for GrpcLink {
         let messages = ReceiverStream::new(receiver).map(|up| up.to_pb());
         let answer = client.session(messages).await.map_err(|status| words(&status))?;
         self.remember(manager, channel);
-        let down = answer.into_inner().map(|message| match message {
-            Ok(message) => Down::from_pb(message).map_err(|error| error.to_string()),
-            Err(status) => Err(words(&status)),
+        let mut joiner = Joiner::new(self.wants_shared_rows, MESSAGE_BYTES_MAX);
+        let down = answer.into_inner().filter_map(move |message| {
+            std::future::ready(match message {
+                Ok(message) => joiner.take(message).map_err(|error| error.to_string()).transpose(),
+                Err(status) => Some(Err(words(&status))),
+            })
         });
         Ok(Connection { up, down: down.boxed() })
     }

@@ -1,10 +1,11 @@
 //! Shared state of the worker's parts. Each field has one writer, which its comment names.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, Mutex};
 
 use ipnet::IpNet;
+use rswarm_api::orders::Received;
 use rswarm_types::NodeId;
 use rswarm_types::assignment::LogId;
 use rswarm_types::cluster::GossipKeys;
@@ -27,6 +28,8 @@ pub struct Shared {
     pub reports: Reports,
     /// Log position up to which other nodes have updated their load balancing; written by the session.
     pub settled: watch::Sender<Settled>,
+    /// The last orders as managers sent them, which the next session continues; written by the session.
+    pub received: Mutex<Received>,
     /// Keys with which this node gossips; written by the session.
     pub gossip_keys: watch::Sender<GossipKeys>,
     /// Position of the orders that were applied to the kernel; written by the agent.
@@ -66,6 +69,7 @@ impl Shared {
             raft_lost: AtomicBool::new(raft_lost),
             reports: Reports::default(),
             settled: watch::Sender::default(),
+            received: Mutex::default(),
             gossip_keys: watch::Sender::default(),
             applied: watch::Sender::new(LogId::default()),
             seen: watch::Sender::new(LogId::default()),

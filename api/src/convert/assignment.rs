@@ -2,7 +2,7 @@
 
 use rswarm_types::NetworkId;
 use rswarm_types::assignment::*;
-use rswarm_types::delta::{Delta, Gone};
+use rswarm_types::delta::{Delta, Digests, Gone};
 use rswarm_types::network::Addresses;
 
 use crate::pb;
@@ -26,6 +26,7 @@ wire_struct!(NodeOrders => pb::NodeOrders {
 wire_struct!(Assignments => pb::Assignments {
     tasks, payloads, networks, services, endpoints, peers, edge, volumes, managers, now; log_id, node
 });
+wire_struct!(Digests => pb::Digests { peers, endpoints });
 
 impl Wire for Delta {
     type Pb = pb::AssignmentChanges;

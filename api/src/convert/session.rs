@@ -11,7 +11,7 @@ use crate::wire::{Wire, WireError, required, wire_enum, wire_struct};
 
 wire_enum!(Leaving { Restart = 0, Shutdown = 1 });
 wire_enum!(CloseReason { Stale = 0, Superseded = 1, Clone = 2, Removed = 3 });
-wire_struct!(Open => pb::Open { node, boot_id, sandboxes, raft_lost; applied, description });
+wire_struct!(Open => pb::Open { node, boot_id, sandboxes, raft_lost, digests; applied, description });
 wire_struct!(Settled => pb::Settled { everywhere, networks });
 wire_enum!(KernelKind {
     Setting = 0,
@@ -170,6 +170,7 @@ impl Wire for Down {
             Self::Closed { reason, message } => Pb::Closed(Closed { reason: reason.to_pb(), message: message.clone() }),
             Self::Assignments(assignments) => Pb::Assignments(assignments.to_pb()),
             Self::Changes(delta) => Pb::Changes(delta.to_pb()),
+            Self::Orders(orders) => Pb::Orders(orders.to_pb()),
             Self::Node { role, member, control, heartbeat, is_leaving, roots } => Pb::Node(NodeChange {
                 role: role.to_pb(),
                 member: member.to_pb(),
@@ -201,6 +202,7 @@ impl Wire for Down {
             Pb::Closed(closed) => Self::Closed { reason: Wire::from_pb(closed.reason)?, message: closed.message },
             Pb::Assignments(assignments) => Self::Assignments(Wire::from_pb(assignments)?),
             Pb::Changes(delta) => Self::Changes(Wire::from_pb(delta)?),
+            Pb::Orders(orders) => Self::Orders(Wire::from_pb(orders)?),
             Pb::Node(node) => Self::Node {
                 role: Wire::from_pb(node.role)?,
                 member: Wire::from_pb(node.member)?,

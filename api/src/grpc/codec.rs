@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::Status;
-use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// The request or reply of a method. Unlike those of `prost::Message`, these functions are not generic.
 pub trait Coded: Send + Sync + 'static {
@@ -92,5 +92,10 @@ impl Encoder for Writer {
 
     fn encode(&mut self, message: Outgoing, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         message.write(buffer)
+    }
+
+    /// A stream's buffer never shrinks. Passing on each full part of orders at once keeps the buffer at that size.
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(8 << 10, crate::orders::PART_BYTES)
     }
 }

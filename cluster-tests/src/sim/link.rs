@@ -263,6 +263,7 @@ fn name_of_down(down: &Down) -> &'static str {
         Down::Closed { .. } => "closed",
         Down::Assignments(_) => "assignments",
         Down::Changes(_) => "changes",
+        Down::Orders(_) => "orders",
         Down::Node { .. } => "node",
         Down::Settled(_) => "settled",
         Down::GossipKeys(_) => "gossip-keys",

@@ -1,14 +1,14 @@
 //! Keeps a session with a manager, and connects to another manager if it fails.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb::EnterFailure;
-use rswarm_types::assignment::{Assignments, LogId};
+use rswarm_types::assignment::LogId;
 use rswarm_types::examination::ExamineRequest;
 use rswarm_types::limits::HEARTBEAT_PERIOD_MS;
 use rswarm_types::load::LoadQuestion;
@@ -184,7 +184,8 @@ struct Session<'a> {
     heartbeat: Interval,
     /// Time at which unconfirmed statuses are sent again.
     resend_at: Instant,
-    table: Table,
+    /// Whether orders have arrived in this session.
+    has_orders: bool,
     examinations: JoinSet<()>,
     load_reports: JoinSet<()>,
     /// Streams of logs and of containers, which outlive the session.
@@ -215,7 +216,7 @@ impl<'a> Session<'a> {
             is_open: false,
             heartbeat: every(Duration::from_millis(HEARTBEAT_PERIOD_MS)),
             resend_at: now + RESEND_AFTER,
-            table: Table::default(),
+            has_orders: false,
             examinations: JoinSet::new(),
             load_reports: JoinSet::new(),
             streams,
@@ -251,6 +252,7 @@ impl<'a> Session<'a> {
             node: client.shared.node,
             boot_id: client.shared.boot_id.clone(),
             applied: *self.applied.borrow_and_update(),
+            digests: Some(client.shared.received.lock().unwrap_or_else(PoisonError::into_inner).digests()),
             sandboxes: client.host.sandboxes().into_iter().collect(),
             description: self.description.borrow_and_update().clone(),
             raft_lost: client.shared.raft_lost.load(Ordering::Relaxed),
@@ -338,7 +340,7 @@ impl<'a> Session<'a> {
             Down::Opened { epoch } => self.opened(epoch),
             Down::Behind { at } => return Err(self.behind(at)),
             Down::Closed { reason, message } => return Err(closed(reason, message)),
-            Down::Assignments(_) | Down::Changes(_) => return self.take_orders(message).await,
+            Down::Assignments(_) | Down::Changes(_) | Down::Orders(_) => return self.take_orders(message).await,
             Down::Node { role, member, control, heartbeat: period, is_leaving, roots } => {
                 if !period.is_zero() && period != self.heartbeat.period() {
                     self.heartbeat = every(period);
@@ -396,8 +398,9 @@ impl<'a> Session<'a> {
     /// Passes new orders to the agent.
     async fn take_orders(&mut self, message: Down) -> Result<(), End> {
         let client = self.client;
-        let is_first = self.table.0.is_none();
-        let orders = self.table.follow(message).map_err(|why| End::Broken(why.into()))?;
+        let is_first = !std::mem::replace(&mut self.has_orders, true);
+        let orders = client.shared.received.lock().unwrap_or_else(PoisonError::into_inner).follow(message, is_first);
+        let orders = orders.map_err(End::Broken)?;
         let seen = *client.shared.seen.borrow();
         if !may_follow(seen, orders.log_id) {
             let text = format!("outdated orders: log index {} after {}", orders.log_id.index, seen.index);
@@ -485,23 +488,6 @@ fn every(period: Duration) -> Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
-}
-
-/// Assignments that were received in this session.
-#[derive(Default)]
-struct Table(Option<Assignments>);
-
-impl Table {
-    /// Applies a message and returns the new assignments.
-    fn follow(&mut self, message: Down) -> Result<Assignments, &'static str> {
-        let next = match message {
-            Down::Assignments(whole) => Some(*whole),
-            Down::Changes(delta) => self.0.take().and_then(|table| delta.apply(table)),
-            _ => None,
-        };
-        self.0.clone_from(&next);
-        next.ok_or("the manager's changes do not match its previous orders")
-    }
 }
 
 fn closed(reason: CloseReason, message: String) -> End {

@@ -1,5 +1,5 @@
 use rswarm_types::assignment::{AssignedTask, Assignments, LogId};
-use rswarm_types::delta::Delta;
+use rswarm_types::delta::{Delta, Digests, EncodedOrders};
 use rswarm_types::examination::ExamineRequest;
 use rswarm_types::session::{Leaving, LogBatch, StreamRequest};
 use rswarm_types::spec::{Control, Role};
@@ -65,6 +65,20 @@ async fn a_session_reports_its_state_and_sends_heartbeats() {
         session.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
     }
     assert!(before.elapsed() >= 2 * period);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_session_names_the_digests_of_the_last_orders() {
+    let ledger = MemoryLedger::default();
+    let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
+    let mut session = bench.session().await;
+    assert_eq!(session.open.digests, Some(Digests::default()));
+    let (own, digests) = (Delta::between(&Assignments::default(), &orders(4)), Digests { peers: 7, endpoints: 8 });
+    let first = EncodedOrders { own, shared: Vec::new(), digests, kept: Some(Digests::default()) };
+    session.send(Down::Orders(Box::new(first))).await;
+    session.next(|up| matches!(up, Up::Applied { index: 4 }).then_some(())).await;
+    drop(session);
+    assert_eq!(bench.session().await.open.digests, Some(digests));
 }
 
 #[tokio::test(start_paused = true)]
