@@ -18,12 +18,13 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use prost::Message as _;
 use rswarm_api::Wire;
-use rswarm_manager::{SentTable, Snapshot};
+use rswarm_manager::feed::everything;
+use rswarm_manager::{Catalog, ReaderId, Snapshot};
 use rswarm_store::{Changed, State};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::{Cluster, GossipKeys, JoinTokens, RootCa};
 use rswarm_types::command::{Body, Caller, Change, Command, NetworkSpecWithId, NewTask};
-use rswarm_types::delta::Delta;
+use rswarm_types::delta::Digests;
 use rswarm_types::examination::{Examination, ExamineRequest};
 use rswarm_types::node::{Membership, Node, NodeDescription};
 use rswarm_types::session::{Down, LogBatch, StreamRequest};
@@ -118,18 +119,34 @@ impl Line {
         snapshot
     }
 
+    fn catalog(&self) -> Catalog {
+        let mut catalog = Catalog::default();
+        catalog.follow(self.at(0), &everything(&self.states[0]));
+        catalog
+    }
+
+    /// Opens the sessions of all workers, and encodes their first orders.
+    fn open(&self, catalog: &mut Catalog) -> Vec<ReaderId> {
+        let readers = self.states[0].nodes().skip(1).map(|node| {
+            let reader = catalog.open(node.id, 1, Digests::default());
+            assert!(!message(catalog, reader).is_empty());
+            reader
+        });
+        readers.collect()
+    }
+
     /// Returns the time for updating all sessions in each round, and the size of a message.
     fn sessions(&self, rounds: usize) -> (Vec<Duration>, usize) {
-        let first = self.at(0);
-        let mut sessions: Vec<SentTable> =
-            first.state.nodes().skip(1).map(|node| SentTable::new(&first, node)).collect();
-        assert_eq!(sessions.len() as u128, NODES);
+        let mut catalog = self.catalog();
+        let readers = self.open(&mut catalog);
+        assert_eq!(readers.len() as u128, NODES);
         let mut bytes = 0;
         let times = (1..=rounds).map(|round| {
             let snapshot = self.at(round);
             let began = Instant::now();
-            for told in &mut sessions {
-                bytes = follow(told, &snapshot, &self.changed).len();
+            catalog.follow(snapshot, &self.changed);
+            for reader in &readers {
+                bytes = message(&mut catalog, *reader).len();
             }
             began.elapsed()
         });
@@ -138,11 +155,8 @@ impl Line {
 
     /// Returns the time for computing the complete assignments of all sessions.
     fn whole(&self) -> Duration {
-        let snapshot = self.at(0);
         let began = Instant::now();
-        let told =
-            snapshot.state.nodes().skip(1).map(|node| SentTable::new(&snapshot, node).assignments.endpoints.len());
-        assert!(told.sum::<usize>() > 0);
+        self.open(&mut self.catalog());
         began.elapsed()
     }
 
@@ -151,7 +165,8 @@ impl Line {
         let folder = tempfile::tempdir().unwrap();
         let first = self.at(0);
         let node = first.state.nodes().nth(1).unwrap();
-        let mut told = SentTable::new(&first, node);
+        let mut catalog = self.catalog();
+        let reader = catalog.open(node.id, 1, Digests::default());
         let (orders, mut ordered) = mpsc::unbounded_channel();
         let (down, receiver) = mpsc::unbounded_channel();
         let host = Stand { running: first.state.tasks_on_node(node.id).map(|task| task.id).collect(), orders };
@@ -170,12 +185,13 @@ impl Line {
         .await
         .unwrap();
         down.send(Down::Opened { epoch: 1 }.to_pb().encode_to_vec()).unwrap();
-        down.send(Down::Assignments(Box::new(told.assignments.clone())).to_pb().encode_to_vec()).unwrap();
+        down.send(message(&mut catalog, reader)).unwrap();
         while ordered.recv().await.unwrap().1 != first.at.index {}
         let mut times = Vec::new();
         for round in 1..=rounds {
             let snapshot = self.at(round);
-            let message = follow(&mut told, &snapshot, &self.changed);
+            catalog.follow(snapshot.clone(), &self.changed);
+            let message = message(&mut catalog, reader);
             let began = Instant::now();
             down.send(message).unwrap();
             let at = loop {
@@ -191,13 +207,9 @@ impl Line {
     }
 }
 
-/// Updates a session like the real dispatcher. Returns the encoded message.
-fn follow(told: &mut SentTable, snapshot: &Snapshot, changed: &Changed) -> Vec<u8> {
-    let last = told.assignments.clone();
-    told.follow(snapshot, snapshot.state.node(last.node.id).unwrap(), changed);
-    let delta = Delta::between(&last, &told.assignments);
-    assert!(!delta.is_empty(&last));
-    Down::Changes(Box::new(delta)).to_pb().encode_to_vec()
+/// Returns the next orders of a session as an encoded message.
+fn message(catalog: &mut Catalog, reader: ReaderId) -> Vec<u8> {
+    Down::Orders(Box::new(catalog.take(reader).unwrap())).to_pb().encode_to_vec()
 }
 
 fn task_id(service: u128, slot: u128) -> TaskId {

@@ -16,7 +16,7 @@ use crate::autolock::Autolock;
 use crate::consensus::Consensus;
 use crate::control::Mirrors;
 use crate::disconnect::{Tied, Ties, cut_removed};
-use crate::dispatcher::{Arrival, Entries, Examinations, Givers, Sessions, Streams, relay, serve};
+use crate::dispatcher::{Arrival, Entries, Examinations, Givers, Sessions, Streams, distribute, relay, serve};
 use crate::engine::Engine;
 use crate::environment::Environment;
 use crate::feed::Feed;
@@ -93,6 +93,7 @@ impl Core {
             stop: stop.clone(),
         };
         tasks.spawn(relay(core.clone(), peers).boxed());
+        tasks.spawn(distribute(consensus.clone(), core.sessions.clone(), stop.clone()).boxed());
         tasks.spawn(cut_removed(consensus, core.ties.clone(), stop.clone()).boxed());
         tasks.spawn(lead(core.clone(), rest, stop).boxed());
         core

@@ -57,7 +57,7 @@ mod volume_relay;
 mod volumes;
 mod wake;
 
-pub use assign::SentTable;
+pub use assign::{Catalog, ReaderId, whole_orders};
 pub use core::Core;
 pub use environment::Environment;
 pub use machine::{Machine, Snapshot};

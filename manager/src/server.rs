@@ -219,7 +219,8 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
             }
         });
         self.core.serve(Arrival { identity, address, up: up_receiver, down });
-        Ok(Response::new(ReceiverStream::new(down_receiver).map(|d| Ok(d.to_pb())).boxed()))
+        let parts = |message: Down| futures::stream::iter(rswarm_api::orders::split(message));
+        Ok(Response::new(ReceiverStream::new(down_receiver).flat_map(parts).map(Ok).boxed()))
     }
 
     async fn stream(&self, request: Request<Streaming<pb::StreamData>>) -> Answer<pb::StreamEnd> {

@@ -18,8 +18,24 @@ pub static LOAD_SAMPLE: Histogram = Histogram::new();
 pub static RAFT_TRANSACTION: Histogram = Histogram::new();
 /// Time from the creation of a task until it runs.
 pub static SCHEDULING_DELAY: Histogram = Histogram::new();
+pub static ORDERS: Orders = Orders { messages: AtomicU64::new(0), shared_bytes: AtomicU64::new(0) };
 pub static EVENTS: Events = Events { all: AtomicU64::new(0), readers: AtomicU64::new(0) };
 pub static HEALTH_CHECKS: Checks = Checks { all: AtomicU64::new(0), failed: AtomicU64::new(0) };
+
+/// Amount of orders that this manager has sent to workers.
+#[derive(Debug)]
+pub struct Orders {
+    messages: AtomicU64,
+    shared_bytes: AtomicU64,
+}
+
+impl Orders {
+    /// Counts a message that has this many bytes of services, endpoints and peers.
+    pub fn count(&self, shared_bytes: usize) {
+        self.messages.fetch_add(1, Ordering::Relaxed);
+        self.shared_bytes.fetch_add(shared_bytes as u64, Ordering::Relaxed);
+    }
+}
 
 /// Numbers of events on this node, and of their readers.
 #[derive(Debug)]
@@ -89,6 +105,10 @@ pub(crate) fn write_actions(text: &mut Text) {
 pub(crate) fn write_decisions(text: &mut Text) {
     let help = "Time until a majority of the managers has stored a change";
     text.histogram("swarm_raft_transaction_latency_seconds", help, &[(Labels::default(), RAFT_TRANSACTION.counts())]);
+    let (messages, bytes) = (ORDERS.messages.load(Ordering::Relaxed), ORDERS.shared_bytes.load(Ordering::Relaxed));
+    text.counter("rswarm_orders_total", "Number of messages with orders for workers").set(messages as f64);
+    text.counter("rswarm_orders_shared_bytes_total", "Size of the services, endpoints and peers in orders")
+        .set(bytes as f64);
     let help = "Time from the creation of a task until it runs";
     let delay = SCHEDULING_DELAY.counts();
     text.histogram("swarm_dispatcher_scheduling_delay_seconds", help, &[(Labels::default(), delay)]);

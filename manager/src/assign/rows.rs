@@ -120,15 +120,25 @@ pub fn networks_of(task: &AssignedTask) -> impl Iterator<Item = NetworkId> {
     task.attachments.iter().map(|attachment| attachment.network).chain(named)
 }
 
-/// Returns the networks of the node's tasks and of its edge, and the ingress network, which every node has.
-pub fn networks(state: &State, node: NodeId, tasks: &Table<AssignedTask>) -> Table<AssignedNetwork> {
-    let mut wanted: BTreeSet<NetworkId> = tasks.iter().flat_map(networks_of).collect_tree();
-    wanted.extend(state.networks().filter(|n| n.spec.ingress).map(|n| n.id));
-    wanted.extend(state.task(edge_of(node)).map(|_| EDGE_NETWORK));
-    wanted.into_iter().filter_map(|id| state.network(id)).map(|n| network(n)).collect()
+/// Returns the ids of the ingress networks, including one that is being removed.
+pub fn ingress(state: &State) -> BTreeSet<NetworkId> {
+    state.networks().filter(|network| network.spec.ingress).map(|network| network.id).collect_tree()
 }
 
-fn network(network: &Network) -> AssignedNetwork {
+/// Returns the networks of the node's tasks and of its edge, and the ingress network, which every node has.
+pub fn network_ids(
+    state: &State,
+    node: NodeId,
+    tasks: &Table<AssignedTask>,
+    ingress: &BTreeSet<NetworkId>,
+) -> BTreeSet<NetworkId> {
+    let mut wanted: BTreeSet<NetworkId> = tasks.iter().flat_map(networks_of).collect_tree();
+    wanted.extend(ingress);
+    wanted.extend(state.task(edge_of(node)).map(|_| EDGE_NETWORK));
+    wanted
+}
+
+pub fn network(network: &Network) -> AssignedNetwork {
     AssignedNetwork {
         id: network.id,
         name: network.spec.name.clone(),
@@ -150,28 +160,37 @@ pub fn is_shared(network: &AssignedNetwork) -> bool {
     !network.ingress && network.driver == NetworkDriver::Overlay
 }
 
-/// Returns whether a task and this node are both on the edge's network.
-pub fn is_behind_edge(task: &Task, networks: &Table<AssignedNetwork>) -> bool {
-    task.attachments.iter().any(|attachment| attachment.network == EDGE_NETWORK) && networks.contains(EDGE_NETWORK)
+/// Returns the networks that a node shares with other nodes, sorted. The functions below take them as `near`.
+pub fn near(networks: &Table<AssignedNetwork>) -> Vec<NetworkId> {
+    networks.iter().filter(|network| is_shared(network)).map(|network| network.id).collect()
 }
 
-fn is_near(networks: &Table<AssignedNetwork>, id: NetworkId) -> bool {
-    networks.get(id).is_some_and(is_shared)
+pub fn is_near(near: &[NetworkId], id: NetworkId) -> bool {
+    near.binary_search(&id).is_ok()
+}
+
+/// Returns whether every node needs the service, because it publishes ports in ingress mode.
+pub fn is_published(service: &Service) -> bool {
+    service.ports.iter().any(|port| port.mode == PublishMode::Ingress)
+}
+
+/// Returns the networks that the service's row can mention.
+pub fn networks_of_service(service: &Service) -> Vec<NetworkId> {
+    let named = service.spec.task.networks.iter().filter_map(|network| network.target.parse().ok());
+    service.vips.iter().map(|vip| vip.network).chain(named).collect()
 }
 
 /// Returns a service if this node needs it: if both share a network, or if the service publishes ports in ingress mode,
 /// which every node serves.
-pub fn service(service: &Service, networks: &Table<AssignedNetwork>) -> Option<AssignedService> {
+pub fn service(service: &Service, near: &[NetworkId]) -> Option<AssignedService> {
     let joined = service.spec.task.networks.iter().filter_map(|n| {
         let id: NetworkId = n.target.parse().ok()?;
-        is_near(networks, id).then(|| (id, n.aliases.clone()))
+        is_near(near, id).then(|| (id, n.aliases.clone()))
     });
-    let vips = service.vips.iter().filter(|vip| is_near(networks, vip.network));
-    let mut published = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress).peekable();
+    let vips = service.vips.iter().filter(|vip| is_near(near, vip.network));
     // A service that is being removed still has endpoints on every node, so that open connections end properly. It
     // accepts no new ones.
-    let is_published = published.peek().is_some();
-    let ports = published.filter(|_| !service.removing);
+    let ports = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && !service.removing);
     let assigned = AssignedService {
         id: service.id,
         name: service.spec.name.clone(),
@@ -182,12 +201,12 @@ pub fn service(service: &Service, networks: &Table<AssignedNetwork>) -> Option<A
         ports: ports.copied().collect(),
         is_stateful: service.spec.is_stateful,
     };
-    (is_published || !assigned.aliases.is_empty()).then_some(assigned)
+    (is_published(service) || !assigned.aliases.is_empty()).then_some(assigned)
 }
 
 /// Returns the service under which other containers find a standalone container by name.
-pub fn service_alone(task: &Task, networks: &Table<AssignedNetwork>) -> AssignedService {
-    let places = task.attachments.iter().filter(|place| is_near(networks, place.network));
+pub fn service_alone(task: &Task, near: &[NetworkId]) -> AssignedService {
+    let places = task.attachments.iter().filter(|place| is_near(near, place.network));
     AssignedService {
         id: ServiceId(task.id.0),
         name: task.spec.name.clone(),
@@ -197,8 +216,9 @@ pub fn service_alone(task: &Task, networks: &Table<AssignedNetwork>) -> Assigned
     }
 }
 
-pub fn endpoint(state: &State, task: &Task, service: ServiceId, networks: &Table<AssignedNetwork>) -> Option<Endpoint> {
-    let node = state.node(task.node?)?;
+/// Returns the node of a task and the state of its endpoint, if it has one.
+pub fn endpoint_state<'a>(state: &'a State, task: &Task) -> Option<(&'a Node, EndpointState)> {
+    let node: &Node = state.node(task.node?)?;
     let dead = EndpointState::Dead;
     let may_wait = state.level() >= level::SILENCE_LEVEL;
     let endpoint_state = match (node.status.state, task.endpoint_state()) {
@@ -207,10 +227,34 @@ pub fn endpoint(state: &State, task: &Task, service: ServiceId, networks: &Table
         (NodeState::Down, _) => dead,
         (_, state) => state,
     };
-    if endpoint_state == dead || (task.attachments.is_empty() && task.ingress.is_empty()) {
-        return None;
-    }
-    let places = task.attachments.iter().filter(|place| is_near(networks, place.network));
+    let has_addresses = !task.attachments.is_empty() || !task.ingress.is_empty();
+    (endpoint_state != dead && has_addresses).then_some((node, endpoint_state))
+}
+
+/// Returns whether [`endpoint`] gives the same rows for two versions of a task.
+pub fn has_same_endpoint(a: &Task, b: &Task) -> bool {
+    (a.service, a.node, a.slot, a.spec_version, a.ingress) == (b.service, b.node, b.slot, b.spec_version, b.ingress)
+        && (a.endpoint_state(), &a.attachments, &a.spec) == (b.endpoint_state(), &b.attachments, &b.spec)
+}
+
+/// Returns whether [`endpoint`] gives the same rows for the tasks on two versions of a node.
+pub fn has_same_endpoints(a: &Node, b: &Node) -> bool {
+    let (old, new) = (&a.description, &b.description);
+    (a.number, a.status.state == NodeState::Down) == (b.number, b.status.state == NodeState::Down)
+        && (&old.hostname, &old.platform) == (&new.hostname, &new.platform)
+}
+
+/// Returns the endpoint of a task if this node needs it. `has_service` tells whether the node gets the task's service.
+pub fn endpoint(state: &State, task: &Task, near: &[NetworkId], has_service: bool) -> Option<Endpoint> {
+    let mut shared = task.attachments.iter().filter(|place| is_near(near, place.network));
+    // Standalone containers belong to no service. Other containers find them by name as if each were a service with
+    // one task, so use the container's id as the service's id.
+    let (service, is_needed) = match task.is_attachment() {
+        true => (ServiceId(task.id.0), shared.next().is_some()),
+        false => (task.service, has_service || shared.any(|place| place.network == EDGE_NETWORK)),
+    };
+    let (node, endpoint_state) = endpoint_state(state, task).filter(|_| is_needed)?;
+    let places = task.attachments.iter().filter(|place| is_near(near, place.network));
     let description = &node.description;
     let subject = Subject {
         node: node.id,

@@ -5,39 +5,16 @@ use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{Balance, FileRef, NetworkAttachment, NetworkSpec, OnUpdate, PortConfig, Role, ServiceSpec};
 use rswarm_types::standalone::ContainerNetworks;
 use rswarm_types::task::EndpointState;
-use rswarm_types::{MemberId, PayloadId, TaskId};
+use rswarm_types::{MemberId, NodeId, PayloadId, TaskId};
 
+use super::catalog::tests::Workers;
 use super::*;
 use crate::orchestrate::harness::{Lab, global, init, join_network, replicated};
 use crate::orchestrate::tests::random::{self, AGENT, NODES, WEB};
 
 fn told(lab: &Lab, node: NodeId) -> Assignments {
     let snapshot = Snapshot { state: lab.state.clone(), ..Snapshot::default() };
-    SentTable::new(&snapshot, lab.node(node)).assignments
-}
-
-/// One simulated session per node. Each session reads the changes at its own pace.
-#[derive(Default)]
-struct Sessions {
-    entries: u16,
-    told: BTreeMap<NodeId, (SentTable, Changed)>,
-}
-
-impl Sessions {
-    fn take(&mut self, state: &State, changed: &Changed) {
-        self.entries += 1;
-        let snapshot = Snapshot { state: state.clone(), ..Snapshot::default() };
-        self.told.retain(|id, _| state.node(*id).is_some());
-        for node in state.nodes() {
-            let new = || (SentTable::new(&snapshot, node), Changed::default());
-            let (told, missed) = self.told.entry(node.id).or_insert_with(new);
-            missed.merge(changed);
-            if self.entries.is_multiple_of(node.number % 3 + 1) {
-                told.follow(&snapshot, node, &std::mem::take(missed));
-                assert_eq!(*told, new().0, "node {}", node.id);
-            }
-        }
-    }
+    whole_orders(&snapshot, lab.node(node))
 }
 
 /// The steps of the random orchestration tests, and further changes that affect the desired state of nodes.
@@ -172,10 +149,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn incremental_assignments_equal_a_full_computation(steps in prop::collection::vec(step(), 1..150)) {
+    fn the_catalog_gives_each_worker_the_result_of_a_whole_computation(steps in prop::collection::vec(step(), 1..150)) {
         let mut lab = Lab::new(NODES);
-        let mut sessions = Sessions::default();
-        lab.watcher = Some(Box::new(move |state, changed| sessions.take(state, changed)));
+        let mut workers = Workers::new(&lab.state);
+        lab.watcher = Some(Box::new(move |state, changed| workers.hear(state, changed)));
         for (id, name) in [(8, "front"), (9, "back")] {
             lab.network(id, NetworkSpec { name: name.into(), attachable: true, ..NetworkSpec::default() });
         }

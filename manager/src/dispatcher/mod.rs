@@ -6,6 +6,7 @@ mod entries;
 mod examinations;
 mod forward;
 mod givers;
+mod orders;
 mod relay;
 mod replies;
 mod session;
@@ -27,6 +28,7 @@ pub use entries::{Entries, Entry};
 pub use examinations::{EXAMINE_TIMEOUT, Examinations};
 pub use forward::forward;
 pub use givers::{Givers, Turn};
+pub use orders::distribute;
 pub use relay::relay;
 pub use replies::{NoReply, Replies};
 pub use session::{Arrival, copied, serve};
@@ -53,6 +55,7 @@ struct Kept {
 #[derive(Clone, Default)]
 pub struct Sessions {
     table: Arc<Mutex<BTreeMap<NodeId, Kept>>>,
+    orders: orders::Orders,
     /// Notified when the leader must learn about a change before the next regular report.
     urgent: Arc<Notify>,
     settled: watch::Sender<Settled>,
@@ -112,12 +115,13 @@ impl Sessions {
 
     /// Returns the state of all sessions, for the leader.
     pub fn facts(&self) -> Vec<SessionFact> {
+        let applied = self.orders.applied();
         self.lock()
             .iter()
             .map(|(node, e)| SessionFact {
                 node: *node,
                 epoch: e.epoch,
-                applied: e.applied,
+                applied: e.applied.max(applied.of(*node, e.epoch)),
                 silent_ms: u64::try_from(e.heard.elapsed().as_millis()).unwrap_or(u64::MAX),
                 leaving: e.leaving,
                 is_open: e.down.is_some(),

@@ -1,7 +1,6 @@
 //! A worker's session, from `Open` to its end. It uses channels and does not depend on a transport.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_api::identity::Identity;
@@ -9,7 +8,6 @@ use rswarm_api::roots;
 use rswarm_raft::in_step;
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::command::{Answer, Body};
-use rswarm_types::delta::Delta;
 use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::limits::MANAGER_STALE_MS;
 use rswarm_types::node::{Node, NodeDescription, NodeState, Roots};
@@ -21,11 +19,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::orders::Subscription;
 use super::{Sessions, delay};
 use crate::access::{self, Denied};
-use crate::assign::SentTable;
 use crate::consensus::{Consensus, ProposeError};
-use crate::feed::Inbox;
 use crate::liveness::{HEARTBEATS_MISSED_MAX, Liveness};
 use crate::machine::Snapshot;
 use crate::volumes::steps;
@@ -139,9 +136,7 @@ async fn admit(
         sessions: sessions.clone(),
         node,
         epoch,
-        sent: None,
-        inbox: consensus.subscribe(),
-        acked: 0,
+        orders: Subscription::open(consensus, sessions, node, epoch, open.digests),
         keys: GossipKeys::default(),
         silence_max: SILENCE_MAX,
         roots: (None, None),
@@ -207,11 +202,7 @@ struct Session {
     sessions: Sessions,
     node: NodeId,
     epoch: u64,
-    /// The desired state that was last sent to the worker, and the latest log index for which it was still correct.
-    sent: Option<(SentTable, u64)>,
-    inbox: Arc<Inbox>,
-    /// The log index that the worker has applied, as it last reported.
-    acked: u64,
+    orders: Subscription,
     /// The gossip keys that the worker has.
     keys: GossipKeys,
     /// Maximum time without a message from the worker.
@@ -224,7 +215,6 @@ struct Session {
 
 impl Session {
     async fn run(mut self, arrival: &mut Arrival, stop: CancellationToken) -> Option<End> {
-        let mut settled = self.sessions.settled();
         let mut check_at = Instant::now();
         let mut heard = Instant::now();
         let mut contact = Instant::now();
@@ -252,11 +242,7 @@ impl Session {
                         }
                     }
                 },
-                () = self.inbox.filled() => self.push(arrival, &mut told).await,
-                Ok(()) = settled.changed() => {
-                    let settled = settled.borrow_and_update().clone();
-                    send(arrival, Down::Settled(settled)).await
-                }
+                () = self.orders.due(&arrival.down) => self.push(arrival, &mut told).await,
                 () = tokio::time::sleep_until(check_at) => {
                     check_at = Instant::now() + in_step(CHECK_PERIOD);
                     if self.consensus.hears_leader() {
@@ -289,8 +275,7 @@ impl Session {
             Up::Heartbeat => Ok(()),
             Up::Open(_) => Err(Some(End(CloseReason::Stale, "the session is already open".into()))),
             Up::Applied { index } => {
-                self.acked = self.acked.max(index);
-                self.note_applied(index);
+                self.orders.confirm(index);
                 Ok(())
             }
             Up::GoingAway(leaving) => {
@@ -363,23 +348,9 @@ impl Session {
         }
     }
 
-    /// Records the worker's progress. A worker that has applied everything that was sent is also up to date with later
-    /// log entries, if they did not change its desired state.
-    fn note_applied(&self, index: u64) {
-        let effective = match &self.sent {
-            Some((_, computed)) if self.acked >= self.last_sent_index() => (*computed).max(index),
-            _ => index,
-        };
-        self.sessions.applied(self.node, self.epoch, effective, self.consensus.local().state.last_stop());
-    }
-
-    fn last_sent_index(&self) -> u64 {
-        self.sent.as_ref().map_or(u64::MAX, |(told, _)| told.assignments.log_id.index)
-    }
-
     /// Sends orders about the node itself, and the changes of its desired state. The first call sends the whole state.
     async fn push(&mut self, arrival: &Arrival, ordered: &mut Option<Down>) -> Result<(), Option<End>> {
-        let (snapshot, changed) = self.consensus.take(&self.inbox);
+        let (snapshot, messages) = self.orders.take();
         let node = self.node(&snapshot)?;
         let heartbeat = heartbeat(&snapshot);
         self.silence_max = SILENCE_MAX.max(HEARTBEATS_MISSED_MAX * heartbeat);
@@ -401,25 +372,10 @@ impl Session {
             send(arrival, Down::GossipKeys(keys.clone())).await?;
             self.keys = keys;
         }
-        let at = snapshot.log_id().index;
-        let Some((told, found_right)) = &mut self.sent else {
-            let told = SentTable::new(&snapshot, node);
-            let assignments = told.assignments.clone();
-            self.sent = Some((told, at));
-            return send(arrival, Down::Assignments(Box::new(assignments))).await;
-        };
-        let last = told.assignments.clone();
-        told.follow(&snapshot, node, &changed);
-        *found_right = at;
-        let delta = Delta::between(&last, &told.assignments);
-        if !delta.is_empty(&last) {
-            return send(arrival, Down::Changes(Box::new(delta))).await;
+        let unreadable = |error| Some(End(CloseReason::Stale, format!("this manager cannot read its orders: {error}")));
+        for message in messages.map_err(unreadable)? {
+            send(arrival, message).await?;
         }
-        if self.acked >= last.log_id.index {
-            self.sessions.applied(self.node, self.epoch, at, snapshot.state.last_stop());
-        }
-        // No message was sent, so the worker still knows the previous log position.
-        told.assignments = last;
         Ok(())
     }
 

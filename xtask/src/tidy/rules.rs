@@ -34,6 +34,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("domains/src/table", &[]),
     ("domains/src/status", &[]),
     ("domains/src/certificates/plan", &[]),
+    ("manager/src/assign", &["HashMap", "HashSet"]),
     ("manager/src/autoscale", &[]),
     ("manager/src/alerts/message", &[]),
     ("manager/src/alerts/pace", &[]),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_manager::{SentTable, needed_volumes};
+use rswarm_manager::{needed_volumes, whole_orders};
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::limits::STANDBY_EVERY_MIN_MS;
@@ -228,7 +228,7 @@ impl Stage<'_> {
     async fn repeat_orders(&self, standby: &Arc<Host>) -> Done {
         let snapshot = self.cluster.leader().ok_or("no manager leads")?.core.consensus.local();
         let node = snapshot.state.node(standby.node()).ok_or("the standby is no node")?;
-        let orders = SentTable::new(&snapshot, node).assignments;
+        let orders = whole_orders(&snapshot, node);
         self.move_calmly(standby).await?;
         standby.kill();
         {

@@ -14,12 +14,12 @@ use rswarm_types::volume::{
 use rswarm_types::{Bytes, NanoCpus, NodeId, ServiceId, TimestampMs};
 
 use super::{MINUTE, SECOND};
-use crate::SentTable;
 use crate::machine::Snapshot;
 use crate::orchestrate::harness::{Fate, Lab, database, global, replicated};
 use crate::orchestrate::{home, volumes};
 use crate::volumes::drain::{What, outlook};
 use crate::volumes::{target, usage};
+use crate::whole_orders;
 
 const SOURCE: NodeId = NodeId(2);
 const TARGET: NodeId = NodeId(3);
@@ -420,8 +420,7 @@ fn the_target_keeps_room_for_the_task_and_alone_gets_its_image() {
     begin(&mut lab);
     let snapshot = Snapshot { state: lab.state.clone(), ..Snapshot::default() };
     let images = |node: NodeId| -> Vec<usize> {
-        let table = SentTable::new(&snapshot, lab.node(node));
-        table.assignments.volumes.iter().map(|orders| orders.images.len()).collect()
+        whole_orders(&snapshot, lab.node(node)).volumes.iter().map(|orders| orders.images.len()).collect()
     };
     assert_eq!([SOURCE, TARGET, other].map(images), [vec![0], vec![1], vec![]]);
     let greedy = lab.create(60, reserving(replicated("greedy", 1)));

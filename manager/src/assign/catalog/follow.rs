@@ -1,0 +1,247 @@
+//! Updates the catalog to a newer state, and finds the sessions that this concerns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{replace, take};
+use std::sync::Arc;
+
+use rswarm_api::orders::{RowId, peer_row};
+use rswarm_store::{Changed, State};
+use rswarm_types::service::Service;
+use rswarm_types::table::Change;
+use rswarm_types::{NetworkId, NodeId, ServiceId, TaskId};
+
+use super::Catalog;
+use crate::assign::own::{Hints, Urgency};
+use crate::assign::rows;
+use crate::assign::sheet::ReaderId;
+use crate::assign::views::Audience;
+use crate::feed::everything;
+use crate::machine::Snapshot;
+
+/// Number of earlier versions of the peers from which a worker can resume. Enough for 1,000 nodes that fail and return
+/// one by one.
+const FORMER_PEERS_MAX: usize = 2_048;
+/// Number of removed rows after which the catalog forgets those that all sessions have sent.
+const SWEEP_AFTER: usize = if cfg!(test) { 4 } else { 4_096 };
+/// Number of changed rows by which a session may fall behind before its orders start anew. Without this limit, a worker
+/// that reads nothing would keep all removed rows in memory.
+const BEHIND_MAX: u64 = if cfg!(test) { 64 } else { 1 << 20 };
+
+/// The log index and the version before an update.
+#[derive(Clone, Copy)]
+struct Before {
+    index: u64,
+    version: u64,
+}
+
+impl Catalog {
+    /// Updates the orders of all sessions. `changed` must contain at least all objects that changed since the previous
+    /// snapshot; for the first one, these are all objects.
+    pub fn follow(&mut self, snapshot: Snapshot, changed: &Changed) {
+        let previous = replace(&mut self.snapshot, snapshot);
+        let before = Before { index: previous.at.index, version: self.journal.version };
+        // Sessions that fall behind later must queue behind these, even if no shared row changes.
+        self.journal.version += 1;
+        let (old, new) = (&previous.state, &self.snapshot.state.clone());
+        let managers = self.managers.clone();
+        self.follow_peers(new, &changed.nodes);
+        self.follow_views((old, new), changed, before);
+        self.follow_own((old, new), changed, before);
+        for id in take(&mut self.journal.outdated) {
+            self.mark(id, Urgency::Paced, before);
+        }
+        for id in changed.nodes.iter().flat_map(|node| self.of_node(*node)).collect::<Vec<_>>() {
+            self.mark(id, Urgency::Now, before);
+        }
+        let has_new_edge = changed.concerns_edge() && self.snapshot.edge().table != self.edge.table;
+        if has_new_edge {
+            self.edge = Arc::clone(self.snapshot.edge());
+        }
+        let is_urgent = changed.cluster || managers != self.managers;
+        if is_urgent || has_new_edge {
+            for id in self.everybody() {
+                self.mark(id, if is_urgent { Urgency::Now } else { Urgency::Paced }, before);
+            }
+        }
+        if self.journal.removals >= SWEEP_AFTER {
+            self.sweep();
+        }
+    }
+
+    /// Notes that a session has changes to send.
+    fn mark(&mut self, id: ReaderId, urgency: Urgency, before: Before) {
+        let Some(reader) = self.readers.get_mut(&id).filter(|_| urgency > Urgency::Never) else { return };
+        if reader.right_until.is_none() {
+            // None of the reader's sheets has changed between its last message and this update.
+            (reader.right_until, reader.version) = (Some(before.index), before.version);
+            self.paced.insert((reader.version, id));
+        }
+        if urgency == Urgency::Now {
+            self.paced.remove(&(reader.version, id));
+            self.urgent.insert(id);
+        }
+    }
+
+    fn everybody(&self) -> Vec<ReaderId> {
+        self.readers.keys().copied().collect()
+    }
+
+    fn of_node(&self, node: NodeId) -> impl Iterator<Item = ReaderId> {
+        self.by_node.range((node, ReaderId(0))..=(node, ReaderId(u64::MAX))).map(|(_, id)| *id)
+    }
+
+    fn on_network(&self, network: NetworkId) -> Vec<ReaderId> {
+        self.by_network.range((network, ReaderId(0))..=(network, ReaderId(u64::MAX))).map(|(_, id)| *id).collect()
+    }
+
+    fn follow_peers(&mut self, state: &State, nodes: &BTreeSet<NodeId>) {
+        let version = self.peers.version;
+        for id in nodes {
+            let node = state.node(*id);
+            self.managers.remove(id);
+            self.managers.extend(node.and_then(|node| rows::manager(node)).map(|address| (*id, address)));
+            let row = node.and_then(|node| rows::peer(node));
+            self.peers.set(RowId::Peer(*id), row.as_ref().map(peer_row), &mut self.journal);
+        }
+        if self.peers.version != version {
+            if self.former_peers.len() == FORMER_PEERS_MAX {
+                self.former_peers.pop_front();
+            }
+            self.former_peers.push_back((self.peers.digest, self.peers.version));
+        }
+    }
+
+    /// Must run before [`Self::follow_own`], so that it still finds a node that leaves a network with a service.
+    fn follow_views(&mut self, (old, new): (&State, &State), changed: &Changed, before: Before) {
+        let mut services: BTreeSet<ServiceId> = changed.services.clone();
+        let mut tasks: BTreeSet<TaskId> = BTreeSet::new();
+        if old.level() != new.level() || (old.size_factor() > 1) != (new.size_factor() > 1) {
+            let all = everything(new);
+            services.extend(all.services);
+            tasks = all.tasks;
+        }
+        for id in &changed.tasks {
+            if !old.task(*id).zip(new.task(*id)).is_some_and(|(old, new)| rows::has_same_endpoint(old, new)) {
+                tasks.insert(*id);
+            }
+        }
+        for id in &changed.nodes {
+            if !old.node(*id).zip(new.node(*id)).is_some_and(|(old, new)| rows::has_same_endpoints(old, new)) {
+                tasks.extend(new.tasks_on_node(*id).map(|task| task.id));
+            }
+        }
+        for (source, audience) in self.views.follow((old, new), &services, &tasks, &mut self.journal) {
+            let readers = match audience {
+                Audience::Everybody => self.everybody(),
+                Audience::On(network) => self.on_network(network),
+            };
+            for id in readers {
+                if let Some(reader) = self.readers.get_mut(&id) {
+                    reader.unsure.insert(source);
+                }
+                self.mark(id, Urgency::Paced, before);
+            }
+        }
+    }
+
+    fn follow_own(&mut self, (old, new): (&State, &State), changed: &Changed, before: Before) {
+        let mut hints: BTreeMap<ReaderId, Hints> = BTreeMap::new();
+        self.hint_at_tasks((old, new), changed, &mut hints);
+        self.hint_at_volumes(new, changed, &mut hints);
+        for id in &changed.networks {
+            let is_ingress = new.network(*id).is_some_and(|network| network.spec.ingress);
+            let was_ingress = self.ingress.remove(id);
+            self.ingress.extend(is_ingress.then_some(*id));
+            let row = |state: &State| state.network(*id).map(|network| rows::network(network));
+            if is_ingress != was_ingress || row(old) != row(new) {
+                for reader in if is_ingress { self.everybody() } else { self.on_network(*id) } {
+                    hints.entry(reader).or_default().networks = true;
+                }
+            }
+        }
+        if changed.payloads {
+            for (id, _) in self.readers.iter().filter(|(_, reader)| reader.own.has_files) {
+                hints.entry(*id).or_default().payloads = true;
+            }
+        }
+        for (id, hints) in hints {
+            let Some(reader) = self.readers.get_mut(&id) else { continue };
+            let networks = reader.own.rows.networks.clone();
+            let urgency = reader.own.follow(new, reader.node, &self.ingress, hints);
+            for change in reader.own.rows.networks.changes(&networks) {
+                let (Change::New(network) | Change::Gone(network)) = change else { continue };
+                if !self.by_network.remove(&(network.id, id)) {
+                    self.by_network.insert((network.id, id));
+                }
+                reader.unsure.extend(self.views.on(network.id));
+            }
+            self.mark(id, urgency, before);
+        }
+    }
+
+    fn hint_at_tasks(&self, (old, new): (&State, &State), changed: &Changed, hints: &mut BTreeMap<ReaderId, Hints>) {
+        let mut hint = |task: TaskId, node: Option<NodeId>| {
+            for reader in node.into_iter().flat_map(|node| self.of_node(node)) {
+                hints.entry(reader).or_default().tasks.push(task);
+            }
+        };
+        for id in &changed.tasks {
+            let (was, is) = (old.task(*id).and_then(|task| task.node), new.task(*id).and_then(|task| task.node));
+            hint(*id, is);
+            hint(*id, was.filter(|_| was != is));
+        }
+        for id in changed.services.iter().filter(|id| !has_same_tasks(old.service(**id), new.service(**id))) {
+            new.tasks_of_service(*id).for_each(|task| hint(task.id, task.node));
+        }
+    }
+
+    fn hint_at_volumes(&self, state: &State, changed: &Changed, hints: &mut BTreeMap<ReaderId, Hints>) {
+        // The orders for a group also contain its settings, and the images of its services.
+        let concerns_all = changed.cluster || changed.policies || !changed.services.is_empty();
+        if changed.groups.is_empty() && (!concerns_all || state.volume_groups().next().is_none()) {
+            return;
+        }
+        let groups: Vec<_> = changed.groups.iter().filter_map(|id| state.volume_group(*id)).collect();
+        for group in &groups {
+            for reader in group.nodes().into_iter().flat_map(|node| self.of_node(node)) {
+                hints.entry(reader).or_default().groups.push(group.id);
+            }
+        }
+        for (id, reader) in &self.readers {
+            let (held, mounted) = (&reader.own.rows.volumes, &reader.own.mounted);
+            if held.is_empty() && mounted.is_empty() {
+                continue;
+            }
+            let held =
+                held.iter().map(|orders| orders.group.id).filter(|id| concerns_all || changed.groups.contains(id));
+            let used = groups.iter().filter(|group| group.volumes.iter().any(|name| mounted.contains(name)));
+            for group in held.chain(used.map(|group| group.id)) {
+                hints.entry(*id).or_default().groups.push(group);
+            }
+        }
+    }
+
+    /// Forgets the removed rows that no session still has to send.
+    fn sweep(&mut self) {
+        let mut until = self.journal.version;
+        for reader in self.readers.values_mut().filter(|reader| reader.right_until.is_some()) {
+            if self.journal.version - reader.version > BEHIND_MAX {
+                reader.sent = None;
+            } else {
+                until = until.min(reader.version);
+            }
+        }
+        self.views.sweep(until);
+        self.peers.sweep(until);
+        self.former_peers.retain(|(_, version)| *version >= self.peers.swept);
+        self.journal.removals = 0;
+    }
+}
+
+/// Returns whether [`rows::task`] gives the same rows for two versions of a service.
+fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> bool {
+    old.zip(new).is_some_and(|(old, new)| {
+        let files = (&old.spec.task.container.files, &new.spec.task.container.files);
+        files.0 == files.1 && old.ports == new.ports && old.registry_auth == new.registry_auth
+    })
+}
