@@ -229,7 +229,7 @@ impl Catalog {
         readers.map(|reader| (reader.node, reader.epoch, reader.applied(self.snapshot.at.index))).collect()
     }
 
-    /// Sets the log indexes up to which all nodes have applied changes. Sessions become urgent if this lets a task stop.
+    /// Sets the log indexes that the nodes have applied. Sessions become urgent if this lets one of their tasks stop.
     pub fn settle(&mut self, settled: Settled) {
         if settled == self.settled {
             return;
