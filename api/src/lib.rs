@@ -9,6 +9,7 @@ pub mod grpc;
 pub mod identity;
 pub mod lists;
 pub mod notice;
+pub mod orders;
 pub mod reason;
 pub mod roots;
 pub mod source;

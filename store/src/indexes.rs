@@ -16,8 +16,8 @@ use rswarm_types::{
 };
 
 use crate::audit_log::Share;
-use crate::tags::{Tags, host_subnets};
 use crate::lookups::Lookups;
+use crate::tags::{Tags, host_subnets};
 
 /// The holder of an address in a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

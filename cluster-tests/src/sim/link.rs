@@ -264,6 +264,7 @@ fn name_of_down(down: &Down) -> &'static str {
         Down::Closed { .. } => "closed",
         Down::Assignments(_) => "assignments",
         Down::Changes(_) => "changes",
+        Down::Orders(_) => "orders",
         Down::Node { .. } => "node",
         Down::Settled(_) => "settled",
         Down::GossipKeys(_) => "gossip-keys",
