@@ -20,6 +20,8 @@ use rustix::io::Errno;
 
 /// Maximum number of bytes to read from `/etc/passwd` and `/etc/group`.
 const TEXT_BYTES_MAX: u64 = 4 * 1_024 * 1_024;
+/// Maximum number of attempts to resolve a path.
+const OPEN_TRIES: u32 = 128;
 const DEPTH_MAX: usize = 256;
 const XATTR_BYTES_MAX: usize = 64 * 1_024;
 
@@ -34,7 +36,10 @@ impl Root {
     /// Opens `path` as a process in the container would.
     pub fn open_in(&self, path: impl AsRef<Path>, flags: OFlags) -> io::Result<OwnedFd> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        Ok(openat2(&self.0, path.as_ref(), flags | OFlags::CLOEXEC, Mode::empty(), resolve)?)
+        let open = || openat2(&self.0, path.as_ref(), flags | OFlags::CLOEXEC, Mode::empty(), resolve);
+        // The kernel gives up on a path with `..` if anything on the host is renamed or mounted in the meantime.
+        let answer = (0..OPEN_TRIES).map(|_| open()).find(|opened| !matches!(opened, Err(Errno::AGAIN)));
+        Ok(answer.unwrap_or(Err(Errno::AGAIN))?)
     }
 
     /// Returns the path of an open file in the container, without symlinks.
@@ -83,7 +88,8 @@ impl Root {
 
     /// Creates an empty file and its missing parent folders, unless the file exists.
     pub fn make_file(&self, path: &str) -> io::Result<()> {
-        self.make_dirs(path.rsplit_once('/').map_or("/", |(above, _)| above))?;
+        let above = path.rsplit_once('/').map(|(above, _)| above).filter(|above| !above.is_empty());
+        self.make_dirs(above.unwrap_or("/"))?;
         match self.open_in(path, OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             made => File::from(made?).set_permissions(Permissions::from_mode(0o644)),
