@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 use crate::cdi::planned;
 use crate::plan::{ContainerPlan, DEV, PlannedDevice};
 
+/// Character devices that the embedded runtime creates in every container, with their major and minor numbers.
+pub(crate) const STANDARD: [(&str, u32, u32); 6] =
+    [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("tty", 5, 0), ("urandom", 1, 9), ("random", 1, 8)];
 /// Devices that every container has.
 const OF_EVERY: [&str; 8] = ["console", "full", "null", "ptmx", "random", "tty", "urandom", "zero"];
 /// Folders in `/dev` that every container has for itself.

@@ -7,14 +7,13 @@ use rswarm_types::parse::mount::TMPFS_DEFAULTS;
 use rswarm_types::sort::SortExt;
 use serde_json::{Map, Value, json};
 
+use crate::cgroup::CGROUPS;
 use crate::device;
 use crate::plan::{ContainerPlan, DEV, MountSource, NetNs, PlannedDevice, PlannedMount, cpu_quota, is_at_or_below};
 use crate::seccomp;
 use crate::state::StateDir;
 use crate::user::User;
 
-/// Path in the container of its cgroups.
-const CGROUPS: &str = "/sys/fs/cgroup";
 pub(crate) const SHARED_MEMORY: &str = "/dev/shm";
 /// The default size in Docker.
 const SHARED_MEMORY_BYTES: u64 = 64 << 20;
@@ -64,8 +63,6 @@ pub(crate) struct Resolved<'a> {
     /// The container's state folder, which contains the generated files.
     pub dir: &'a Path,
     pub cgroup: &'a str,
-    /// Names of the cgroup v1 hierarchies, which the embedded runtime would leave writable.
-    pub cgroup_names: &'a [String],
     /// The container's AppArmor profile, if the kernel has AppArmor.
     pub apparmor: Option<&'a str>,
     /// Devices of the host, in addition to those that every container has.
@@ -74,8 +71,6 @@ pub(crate) struct Resolved<'a> {
     /// Whether the embedded runtime creates the container. In that case, the shim installs the system call filter and
     /// mounts the user's own `/dev` in its last steps; an OCI runtime reads both from this document.
     pub is_embedded: bool,
-    /// Whether the shim sets the attributes of the mounts in its last steps.
-    pub sets_attributes: bool,
 }
 
 /// Returns the complete document.
@@ -113,12 +108,6 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
         None if host.is_privileged => Vec::new(),
         None => default.iter().map(|path| (*path).to_owned()).collect(),
     };
-    let mut read_only = paths(&host.read_only_paths, &READ_ONLY);
-    if !host.is_privileged && !resolved.cgroup_names.is_empty() && !is_covered(plan, CGROUPS) {
-        // The folder that contains the hierarchies is a separate file system, so it needs its own entry.
-        read_only.push(CGROUPS.to_owned());
-        read_only.extend(resolved.cgroup_names.iter().map(|name| format!("{CGROUPS}/{name}")));
-    }
     let mut linux = json!({
         "namespaces": namespaces,
         "cgroupsPath": resolved.cgroup,
@@ -127,7 +116,7 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
         "sysctl": plan.sysctls,
         "devices": devices(resolved.devices, resolved.user),
         "maskedPaths": paths(&host.masked_paths, &MASKED),
-        "readonlyPaths": read_only,
+        "readonlyPaths": paths(&host.read_only_paths, &READ_ONLY),
     });
     if plan.seccomp && !resolved.is_embedded {
         linux["seccomp"] = seccomp::oci(&plan.capabilities);
@@ -138,11 +127,7 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
     if plan.init {
         argv.splice(0..0, [INIT_PATH.to_owned(), "--".to_owned()]);
     }
-    let mut process = process(plan, resolved.user, &argv, plan.env.clone(), plan.tty, resolved.apparmor);
-    if resolved.sets_attributes {
-        // Mounts may be in folders that the container's user cannot access.
-        lend(&mut process, &["CAP_SYS_ADMIN", "CAP_DAC_READ_SEARCH"]);
-    }
+    let process = process(plan, resolved.user, &argv, plan.env.clone(), plan.tty, resolved.apparmor);
     let mut config = json!({
         "ociVersion": "1.0.2",
         "root": {"path": "rootfs", "readonly": plan.read_only},
@@ -163,19 +148,7 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
     config
 }
 
-/// Adds capabilities only to `effective` and `permitted`, for the shim's last steps. `execve` removes them again,
-/// because they are in none of the other sets.
-fn lend(process: &mut Value, capabilities: &[&str]) {
-    for set in ["effective", "permitted"] {
-        let Some(set) = process["capabilities"][set].as_array_mut() else { continue };
-        let missing: Vec<Value> = capabilities.iter().map(|c| json!(c)).filter(|c| !set.contains(c)).collect();
-        set.extend(missing);
-    }
-}
-
 /// Describes a process of the container: its first process, or one that `exec` adds.
-///
-/// The shim temporarily needs `CAP_SYS_ADMIN` to mount a `/dev`, and to install the filter without `no_new_privs`.
 pub(crate) fn process(
     plan: &ContainerPlan,
     user: &User,
@@ -206,9 +179,6 @@ pub(crate) fn process(
         "noNewPrivileges": plan.no_new_privileges,
         "oomScoreAdj": plan.oom_score_adj,
     });
-    if (plan.seccomp && !plan.no_new_privileges) || plan.has_own_dev() {
-        lend(&mut process, &["CAP_SYS_ADMIN"]);
-    }
     if let Some(profile) = apparmor {
         process["apparmorProfile"] = profile.into();
     }
@@ -313,12 +283,7 @@ fn mounts(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Vec<Value> {
         .into_iter()
         .filter(|(target, ..)| is_late(target) || !is_covered(plan, target))
         .filter(|(target, ..)| *target != SHARED_MEMORY || !plan.host.lacks_shared_memory)
-        .flat_map(|(target, kind, options)| match target {
-            CGROUPS if resolved.is_embedded && resolved.joined.pid.is_some() && !resolved.cgroup_names.is_empty() => {
-                cgroup_binds(resolved)
-            }
-            _ => vec![system_mount(plan, resolved.joined, target, kind, options)],
-        })
+        .map(|(target, kind, options)| system_mount(plan, resolved.joined, target, kind, options))
         .collect();
     let mut later: Vec<(String, Value)> = Vec::new();
     for name in ["hosts", "hostname", "resolv.conf"] {
@@ -344,19 +309,6 @@ fn mounts(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Vec<Value> {
     later.order_by_key(|(target, _)| target.matches('/').count());
     all.extend(later.into_iter().map(|(_, mount)| mount));
     all
-}
-
-/// Mounts the container's cgroups of version 1 one by one, for a container in the PID namespace of another one.
-///
-/// The embedded runtime would look up its own process in the host's `/proc`, by the number in that other namespace.
-fn cgroup_binds(resolved: &Resolved<'_>) -> Vec<Value> {
-    let options = ["nosuid", "noexec", "nodev", "mode=755"];
-    let folder = json!({"destination": CGROUPS, "type": "tmpfs", "source": "tmpfs", "options": options});
-    let bind = |name: &String| {
-        let (target, source) = (format!("{CGROUPS}/{name}"), format!("{CGROUPS}/{name}{}", resolved.cgroup));
-        json!({"destination": target, "type": "bind", "source": source, "options": ["bind", "nosuid", "noexec", "nodev"]})
-    };
-    [folder].into_iter().chain(resolved.cgroup_names.iter().map(bind)).collect()
 }
 
 fn system_mount(plan: &ContainerPlan, joined: &Joined, target: &str, kind: &str, options: &[&str]) -> Value {
@@ -458,26 +410,19 @@ mod tests {
             sources: &sources,
             dir: Path::new("/state"),
             cgroup: "/p/t",
-            cgroup_names: &["memory".to_owned()],
             apparmor: None,
             devices: &plan.devices,
             joined,
             is_embedded,
-            sets_attributes: false,
         };
         config(plan, &resolved)
     }
 
     #[test]
-    fn sys_admin_is_granted_only_to_install_the_seccomp_filter() {
-        let caps = |plan: &ContainerPlan| config_of(plan, true)["process"]["capabilities"].clone();
-        let lent = caps(&plan());
-        assert_eq!(lent["bounding"], json!(["CAP_CHOWN"]));
-        assert_eq!(lent["permitted"], json!(["CAP_CHOWN", "CAP_SYS_ADMIN"]));
-        assert_eq!(lent["ambient"], json!([]));
-        for plan in [ContainerPlan { seccomp: false, ..plan() }, ContainerPlan { no_new_privileges: true, ..plan() }] {
-            assert_eq!(caps(&plan)["permitted"], json!(["CAP_CHOWN"]));
-        }
+    fn a_process_gets_only_the_capabilities_of_its_plan() {
+        let own = ["CAP_CHOWN"];
+        let expected = json!({"bounding": own, "effective": own, "permitted": own, "inheritable": [], "ambient": []});
+        assert_eq!(config_of(&plan(), false)["process"]["capabilities"], expected);
     }
 
     #[test]
@@ -500,7 +445,6 @@ mod tests {
         );
         assert_eq!(config["process"]["args"], json!([INIT_PATH, "--", "run"]));
         assert!(config["linux"]["seccomp"].is_object());
-        assert_eq!(config["linux"]["readonlyPaths"].as_array().unwrap().last(), Some(&json!("/sys/fs/cgroup/memory")));
     }
 
     #[test]
@@ -511,7 +455,6 @@ mod tests {
         };
         let sys = with("/sys", true);
         assert_eq!(targets(&sys)[..5], ["/proc", "/dev", "/dev/pts", "/dev/mqueue", "/dev/shm"]);
-        assert_eq!(sys["linux"]["readonlyPaths"].as_array().unwrap().len(), READ_ONLY.len());
         // An OCI runtime does not change the user's `/dev`. With the embedded runtime, the shim mounts it in its last
         // steps.
         assert_eq!(targets(&with("/dev", false))[..4], ["/proc", "/sys", "/sys/fs/cgroup", "/dev"]);
@@ -628,7 +571,7 @@ mod tests {
         assert_eq!(with(Some(&["/x"]), true), json!(["/x"]));
         let host = PlannedHost { read_only_paths: Some(Vec::new()), ..PlannedHost::default() };
         let open = config_of(&ContainerPlan { host, ..plan() }, true);
-        assert_eq!(open["linux"]["readonlyPaths"], json!(["/sys/fs/cgroup", "/sys/fs/cgroup/memory"]));
+        assert_eq!(open["linux"]["readonlyPaths"], json!([]));
     }
 
     #[test]

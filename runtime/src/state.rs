@@ -43,7 +43,7 @@ pub(crate) const LAID_OUT: &str = "laid-out";
 /// The program that creates containers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Backend {
-    /// The runtime library in the shim.
+    /// The shim itself.
     Embedded,
     /// An OCI runtime such as runc, by path or name.
     Oci(PathBuf),

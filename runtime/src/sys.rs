@@ -5,10 +5,12 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 
 use nix::sched::CloneFlags;
 use nix::unistd::Pid;
+use rustix::mount::MountAttrFlags;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -90,6 +92,14 @@ pub(crate) fn join_session_keyring(name: &CStr) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Allows programs to open a new terminal, from its master end.
+pub(crate) fn unlock_terminal(master: &File) -> io::Result<()> {
+    let is_locked: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and TIOCSPTLCK reads an int, which stays valid during the call.
+    let result = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK as _, std::ptr::from_ref(&is_locked)) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Opens the end of a terminal that its programs use, from its master end.
 pub(crate) fn terminal_of(master: &File) -> io::Result<OwnedFd> {
     // SAFETY: the descriptor is open, and the argument is a number.
@@ -140,18 +150,26 @@ struct Attributes {
 /// Makes a mount and the mounts below it private, and read-only if requested.
 pub(crate) fn keep_apart(mount: &OwnedFd, is_read_only: bool) -> io::Result<()> {
     let set = if is_read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
-    set_attributes(mount, &Attributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace: 0 })
+    set_attributes(mount, &Attributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace: 0 }, true)
 }
 
 /// Makes a detached mount and the mounts below it shift the owners of files by the map of a user namespace.
 pub(crate) fn map_owners(mount: &OwnedFd, namespace: BorrowedFd<'_>) -> io::Result<()> {
     let user_namespace = u64::try_from(namespace.as_raw_fd()).map_err(io::Error::other)?;
     let set = libc::MOUNT_ATTR_IDMAP;
-    set_attributes(mount, &Attributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace })
+    set_attributes(mount, &Attributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace }, true)
 }
 
-fn set_attributes(mount: &OwnedFd, attributes: &Attributes) -> io::Result<()> {
-    let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
+/// Adds attributes to a mount, and to the mounts below it if `is_whole`.
+pub(crate) fn add_attributes(mount: &OwnedFd, wanted: MountAttrFlags, is_whole: bool) -> io::Result<()> {
+    // The kernel accepts a rule for access times only if the same call removes the old one.
+    let times = MountAttrFlags::MOUNT_ATTR__ATIME;
+    let clear = if wanted.intersects(times) { times.bits().into() } else { 0 };
+    set_attributes(mount, &Attributes { set: wanted.bits().into(), clear, propagation: 0, user_namespace: 0 }, is_whole)
+}
+
+fn set_attributes(mount: &OwnedFd, attributes: &Attributes, is_whole: bool) -> io::Result<()> {
+    let flags = libc::AT_EMPTY_PATH | if is_whole { libc::AT_RECURSIVE } else { 0 };
     // SAFETY: the descriptor is open, the path is empty and ends with a NUL, and the kernel reads as many bytes of the
     // attributes as the last argument says.
     let result = unsafe {
@@ -170,6 +188,84 @@ pub(crate) fn owner_of(namespace: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     }
     // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
     Ok(unsafe { OwnedFd::from_raw_fd(owner) })
+}
+
+/// Starts a copy of this process in new namespaces, and in a cgroup of version 2. The copy runs `child` and exits,
+/// without dropping any value that existed before.
+///
+/// This process must have only one thread. The C library does not learn of the copy, and so releases no lock in it.
+pub(crate) fn fork(
+    namespaces: CloneFlags,
+    cgroup: Option<BorrowedFd<'_>>,
+    child: &mut dyn FnMut(),
+) -> io::Result<rustix::process::Pid> {
+    const INTO_CGROUP: u64 = 1 << 33;
+    let wide = |number: libc::c_int| u64::from(number.unsigned_abs());
+    let (flags, signal) = (wide(namespaces.bits()), wide(libc::SIGCHLD));
+    let pid = match cgroup {
+        Some(cgroup) => {
+            // The kernel's `struct clone_args`.
+            let arguments: [u64; 11] = [flags | INTO_CGROUP, 0, 0, 0, signal, 0, 0, 0, 0, 0, wide(cgroup.as_raw_fd())];
+            // SAFETY: the arguments have the given size and contain no pointer. The child has a copy of the memory.
+            unsafe { libc::syscall(libc::SYS_clone3, arguments.as_ptr(), size_of_val(&arguments)) }
+        }
+        // SAFETY: all pointers are null, so the child continues with a copy of the memory and of the stack.
+        None => unsafe { libc::syscall(libc::SYS_clone, flags | signal, 0usize, 0usize, 0usize, 0usize) },
+    };
+    if pid == 0 {
+        // After a panic, the copy must not return to the code of its parent.
+        let _ = catch_unwind(AssertUnwindSafe(child));
+        // SAFETY: the call ends the process, and runs no other code.
+        unsafe { libc::_exit(1) }
+    }
+    let pid = i32::try_from(pid).ok().filter(|pid| *pid > 0);
+    pid.and_then(rustix::process::Pid::from_raw).ok_or_else(io::Error::last_os_error)
+}
+
+/// Closes all descriptors except the standard streams and `kept`.
+///
+/// Only the child of [`fork`] may call this, and only if it never uses or drops the owners of these descriptors again.
+pub(crate) fn close_all_but(kept: BorrowedFd<'_>) -> io::Result<()> {
+    let kept = kept.as_raw_fd().unsigned_abs();
+    for (first, last) in [(3, kept.saturating_sub(1)), (kept.max(2) + 1, u32::MAX)] {
+        // SAFETY: all arguments are numbers, and the caller no longer uses the descriptors.
+        if first <= last && unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
+/// Makes an eBPF program decide which devices a cgroup of version 2 can use. The programs of its parents still apply.
+pub(crate) fn filter_devices(cgroup: BorrowedFd<'_>, program: &[[u8; 8]]) -> io::Result<()> {
+    const LOAD: libc::c_int = 5;
+    const ATTACH: libc::c_int = 8;
+    const TYPE_DEVICE: u32 = 15;
+    const HOOK_DEVICE: i32 = 6;
+    const ALLOW_MORE: i32 = 2;
+    /// The beginning of the kernel's `union bpf_attr` for loading a program.
+    #[repr(C)]
+    struct Load {
+        kind: u32,
+        count: u32,
+        instructions: u64,
+        licence: u64,
+    }
+    let load = Load {
+        kind: TYPE_DEVICE,
+        count: u32::try_from(program.len()).map_err(io::Error::other)?,
+        instructions: program.as_ptr().expose_provenance() as u64,
+        licence: c"Apache-2.0".as_ptr().expose_provenance() as u64,
+    };
+    // SAFETY: the argument has the given size. It points to `count` instructions and to a string that ends with a NUL.
+    let loaded = unsafe { libc::syscall(libc::SYS_bpf, LOAD, std::ptr::from_ref(&load), size_of::<Load>()) };
+    let loaded = i32::try_from(loaded).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error)?;
+    // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
+    let loaded = unsafe { OwnedFd::from_raw_fd(loaded) };
+    let attach = [cgroup.as_raw_fd(), loaded.as_raw_fd(), HOOK_DEVICE, ALLOW_MORE];
+    // SAFETY: the argument has the given size, and contains only numbers.
+    let result = unsafe { libc::syscall(libc::SYS_bpf, ATTACH, attach.as_ptr(), size_of_val(&attach)) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Size of the stack of a child process that only makes a few system calls.

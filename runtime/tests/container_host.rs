@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use container_support::Lab;
-use rswarm_runtime::Backend;
+use rswarm_runtime::{Backend, PlannedHook};
 use rswarm_types::spec::{Mount, MountKind};
 use rswarm_types::units::Bytes;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
@@ -32,6 +32,11 @@ on_both! {
     groups_of_the_daemon_are_not_inherited
     any_user_can_open_the_standard_streams_by_path
     swap_is_limited_with_memory
+    a_device_needs_a_rule
+    cgroups_are_read_only
+    sysctls_of_the_host_are_refused
+    hooks_run_in_their_order
+    a_file_can_be_mounted_in_the_root_folder
     system_folders_of_the_host_can_be_mounted
     a_dev_folder_that_the_user_mounts_is_left_unchanged
     a_tmpfs_has_the_mode_of_the_folder_that_it_covers
@@ -85,6 +90,67 @@ async fn swap_is_limited_with_memory(lab: Lab) {
             .await;
         assert_eq!(ended.stdout, ["67108864", both, "7"], "{swap:?}: {:?}", ended.stderr);
     }
+}
+
+async fn a_device_needs_a_rule(lab: Lab) {
+    // These numbers are reserved for local use. Without a driver, a permitted open fails with another error.
+    for (id, rules, error) in [("a", &[][..], "not permitted"), ("b", &["c 60:* r"], "No such device")] {
+        let mut plan = lab.plan(id, &["sh", "-c", "busybox mknod /dev/local c 60 5 && cat /dev/local"]);
+        plan.capabilities.push("MKNOD".to_owned());
+        plan.host.device_rules = rules.iter().map(|rule| (*rule).to_owned()).collect();
+        let said = lab.run(plan).await.stderr.concat();
+        assert!(said.starts_with("cat:") && said.contains(error), "{id}: {said}");
+    }
+}
+
+async fn cgroups_are_read_only(lab: Lab) {
+    let line = "cd /sys/fs/cgroup; mkdir new; cd pids 2>/dev/null; cat pids.max; echo max > pids.max";
+    let mut plan = lab.plan("t", &["sh", "-c", line]);
+    plan.resources.processes = 17;
+    let ended = lab.run(plan).await;
+    assert_eq!(ended.stdout, ["17"], "{:?}", ended.stderr);
+    assert_eq!(ended.stderr.iter().filter(|line| line.contains("Read-only")).count(), 2, "{:?}", ended.stderr);
+}
+
+async fn sysctls_of_the_host_are_refused(lab: Lab) {
+    // With the host's own value, nothing changes even if the test fails.
+    let value = fs::read_to_string("/proc/sys/kernel/msgmax").unwrap();
+    let mut plan = lab.plan("t", &["true"]);
+    plan.host.shares_ipc = true;
+    plan.sysctls.insert("kernel.msgmax".to_owned(), value.trim().to_owned());
+    let error = lab.runtime().start(plan).await.unwrap_err();
+    assert!(error.text.contains("kernel.msgmax"), "{error}");
+}
+
+async fn hooks_run_in_their_order(lab: Lab) {
+    let log = lab.dir.path().join("hooks");
+    let hook = |name: &str, line: String| PlannedHook {
+        name: name.to_owned(),
+        path: "/bin/sh".to_owned(),
+        args: vec!["sh".to_owned(), "-c".to_owned(), line],
+        env: vec!["PATH=/usr/bin:/bin".to_owned()],
+        timeout_seconds: None,
+    };
+    let names = ["prestart", "createRuntime", "createContainer", "poststart"];
+    let mut plan = lab.plan("t", &["cat", "/tmp/inside"]);
+    let note = |name| hook(name, format!("grep -q bundle && echo {name} >> {}", log.display()));
+    plan.hooks = names.into_iter().rev().map(note).collect();
+    plan.hooks.push(hook("startContainer", "echo ran > /tmp/inside".to_owned()));
+    assert_eq!(lab.run(plan).await.stdout, ["ran"]);
+    assert_eq!(fs::read_to_string(&log).unwrap().lines().collect::<Vec<_>>(), names);
+
+    let mut plan = lab.plan("f", &["true"]);
+    plan.hooks.push(hook("createContainer", "exit 3".to_owned()));
+    let error = lab.runtime().start(plan).await.unwrap_err();
+    assert!(error.text.contains("hook"), "{error}");
+}
+
+async fn a_file_can_be_mounted_in_the_root_folder(lab: Lab) {
+    let file = lab.dir.path().join("file");
+    fs::write(&file, "of the host\n").unwrap();
+    let mounts = vec![mount(MountKind::Bind, &file, "/new")];
+    let ended = lab.shell("t", "cat /new", |service| service.task.container.mounts = mounts).await;
+    assert_eq!(ended.stdout, ["of the host"], "{:?}", ended.stderr);
 }
 
 async fn system_folders_of_the_host_can_be_mounted(lab: Lab) {

@@ -1,12 +1,15 @@
-//! Creates, kills, reads and removes cgroups, and sets limits that the container runtimes do not support.
+//! Creates, limits, kills, reads and removes cgroups.
 //!
 //! Works with cgroup version 1, version 2 and hybrid systems. The hierarchies are read from this process's mount table.
 
+mod devices;
 mod disks;
+mod join;
 mod usage;
 
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -16,8 +19,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::plan::{ContainerPlan, PlannedResources};
 
+pub(crate) use devices::DeviceRule;
 pub use usage::{DeviceUsage, InterfaceUsage, NS_PER_TICK, Packets, Usage, interfaces};
 
+/// The folder in which hosts and containers mount cgroups.
+pub(crate) const CGROUPS: &str = "/sys/fs/cgroup";
 /// Maximum time until a cgroup is empty after SIGKILL, or can be removed after that.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_millis(4);
@@ -46,7 +52,10 @@ impl Hierarchies {
             let right: Vec<&str> = right.split(' ').collect();
             let (Some(device), Some(root), Some(point)) = (left.get(2), left.get(3), left.get(4)) else { continue };
             let (Some(kind), Some(options)) = (right.first(), right.get(2)) else { continue };
-            if *root != "/" || !kind.starts_with("cgroup") || devices.contains(device) {
+            // A host that is itself a container may have only a part of each hierarchy of version 1.
+            let is_usable =
+                *root == "/" || (*kind == "cgroup" && Path::new(point).parent() == Some(Path::new(CGROUPS)));
+            if !is_usable || !kind.starts_with("cgroup") || devices.contains(device) {
                 continue;
             }
             devices.push(device);
@@ -62,9 +71,10 @@ impl Hierarchies {
         found
     }
 
-    /// Returns the folder names below `/sys/fs/cgroup` as seen by containers.
-    pub fn v1_names(&self) -> impl Iterator<Item = &str> {
-        self.v1.iter().filter_map(|(_, point)| point.file_name()?.to_str())
+    /// Returns the mount point of version 2 if that is the host's main hierarchy. Some programs mount a single
+    /// controller of version 1 on such hosts.
+    pub fn unified(&self) -> Option<&Path> {
+        self.v2.as_deref().filter(|point| self.v1.is_empty() || *point == Path::new(CGROUPS))
     }
 
     fn points(&self) -> impl Iterator<Item = &PathBuf> {
@@ -87,7 +97,7 @@ impl Hierarchies {
                 }
             }
         }
-        if let (Some(v2), true) = (&self.v2, self.v1.is_empty()) {
+        if let Some(v2) = self.unified() {
             share_controllers(v2, &below(v2, cgroup));
         }
         Ok(())
@@ -104,15 +114,14 @@ impl Hierarchies {
         stored.is_ok_and(|stored| !stored.is_ok_and(|text| text.trim() == BYTES))
     }
 
-    /// Applies the limits of a new container that the runtimes omit or set differently.
+    /// Applies the limits of a new container that OCI runtimes omit or set differently.
     ///
     /// # Errors
     ///
     /// Names the limit that the kernel rejects.
     pub fn limit_rest(&self, cgroup: &str, plan: &ContainerPlan) -> Result<(), String> {
         self.limit_swap(cgroup, &plan.resources).map_err(|error| format!("cannot set the swap limit: {error}"))?;
-        // Set the CPU shares here too, because some OCI runtimes convert them to another weight than the embedded
-        // runtime and `container update`.
+        // Some OCI runtimes convert the CPU shares to another weight than `container update`.
         let shared = self.set_cpu_shares(cgroup, plan.resources.cpu_shares);
         shared.map_err(|error| format!("cannot set the CPU shares: {error}"))?;
         // Version 2 always kills processes that run out of memory. The client has printed a warning about this.
@@ -123,7 +132,7 @@ impl Hierarchies {
         self.limit_disks(cgroup, &plan.host.disk_limits)
     }
 
-    /// Sets the swap limit of a container with a memory limit, which the runtimes omit or set incorrectly. Kernels
+    /// Sets the swap limit of a container with a memory limit, which OCI runtimes omit or set incorrectly. Kernels
     /// without swap accounting do not have the file, and the limit is then ignored, as in Docker.
     ///
     /// # Errors
@@ -154,8 +163,8 @@ impl Hierarchies {
         Ok(())
     }
 
-    /// On hybrid systems, moves this process to the cgroup in the unified hierarchy, so that all its child processes
-    /// can be killed at once. Returns the previous cgroup.
+    /// On hybrid systems, moves this process to the cgroup in the unified hierarchy, so that all processes that an
+    /// OCI runtime starts can be killed at once. Returns the previous cgroup.
     pub fn enter_unified(&self, cgroup: &str) -> io::Result<Option<PathBuf>> {
         let (Some(v2), false) = (&self.v2, self.v1.is_empty()) else { return Ok(None) };
         let own = fs::read_to_string("/proc/self/cgroup")?;
@@ -222,17 +231,21 @@ impl Hierarchies {
         }
     }
 
-    /// Removes the empty cgroup, and with `and_parents` all parents that become empty.
+    /// Removes the cgroup, and with `and_parents` all parents that become empty. Kills the processes that are left.
     ///
     /// # Errors
     ///
-    /// If the cgroup is not empty.
+    /// If a process survives SIGKILL.
     pub fn remove(&self, cgroup: &str, and_parents: bool) -> io::Result<()> {
-        let since = Instant::now();
         for point in self.points() {
             let path = below(point, cgroup);
             let mut folders = Vec::new();
-            walk(&path, &mut |folder| folders.push(folder.to_owned()));
+            // The kernel removes only an empty cgroup, so there is usually no need to look for processes.
+            if fs::remove_dir(&path).is_err_and(|error| error.kind() != ErrorKind::NotFound) {
+                self.kill(cgroup)?;
+                walk(&path, &mut |folder| folders.push(folder.to_owned()));
+            }
+            let since = Instant::now();
             for folder in folders.into_iter().rev() {
                 loop {
                     match fs::remove_dir(&folder) {
@@ -268,7 +281,7 @@ pub(crate) fn parent_path(name: &str) -> String {
 }
 
 /// Enables all controllers for a cgroup, starting at the root. In version 2, a cgroup only has the files for a limit if
-/// its parent enables the controller. libcontainer does this only for cgroups that it creates itself.
+/// its parent enables the controller.
 ///
 /// Errors are ignored here, because setting the limit reports them.
 fn share_controllers(root: &Path, cgroup: &Path) {
@@ -276,8 +289,10 @@ fn share_controllers(root: &Path, cgroup: &Path) {
     above.reverse();
     for folder in above {
         let controllers = fs::read_to_string(folder.join("cgroup.controllers")).unwrap_or_default();
+        let enabled = fs::read_to_string(folder.join("cgroup.subtree_control")).unwrap_or_default();
         // Enable them one by one, because an error would affect all controllers in the request.
-        for controller in controllers.split_whitespace() {
+        for controller in controllers.split_whitespace().filter(|one| !enabled.split_whitespace().any(|on| on == *one))
+        {
             let _ = fs::write(folder.join("cgroup.subtree_control"), format!("+{controller}"));
         }
     }
@@ -289,10 +304,12 @@ fn below(point: &Path, cgroup: &str) -> PathBuf {
 
 /// Visits a folder and all its subfolders, parents first.
 fn walk(path: &Path, visit: &mut dyn FnMut(&Path)) {
-    if !path.is_dir() {
+    let Some(folder) = fs::metadata(path).ok().filter(fs::Metadata::is_dir) else { return };
+    visit(path);
+    // Each subfolder adds a link to these two. Most cgroups have no subfolder, but dozens of files.
+    if folder.nlink() == 2 {
         return;
     }
-    visit(path);
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|t| t.is_dir()) {
             walk(&entry.path(), visit);
@@ -400,6 +417,7 @@ mod tests {
 27 25 0:24 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,xattr,release_agent=/x,name=systemd
 28 25 0:25 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw,nsdelegate
 29 25 0:23 / /mnt/again rw - cgroup cgroup rw,cpu,cpuacct
+30 25 0:26 /sub /mnt/part rw - cgroup cgroup rw,pids
 31 25 0:26 /sub /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids
 ";
         let found = Hierarchies::parse(hybrid);
@@ -408,10 +426,12 @@ mod tests {
             [
                 ("cpu,cpuacct".to_owned(), PathBuf::from("/sys/fs/cgroup/cpu,cpuacct")),
                 ("name=systemd".to_owned(), PathBuf::from("/sys/fs/cgroup/systemd")),
+                ("pids".to_owned(), PathBuf::from("/sys/fs/cgroup/pids")),
             ]
         );
         assert_eq!(found.v2, Some(PathBuf::from("/sys/fs/cgroup/unified")));
         let unified = Hierarchies::parse("28 25 0:25 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n");
-        assert!(unified.v1.is_empty() && unified.v2.is_some());
+        assert!(unified.v1.is_empty() && unified.unified().is_some() && found.unified().is_none());
+        assert!(Hierarchies { v1: found.v1, ..unified }.unified().is_some());
     }
 }

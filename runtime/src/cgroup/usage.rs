@@ -123,7 +123,7 @@ fn devices(text: &str) -> Vec<DeviceUsage> {
     found.into_values().collect()
 }
 
-fn write(path: &Path, value: impl ToString) -> io::Result<()> {
+pub(super) fn write(path: &Path, value: impl ToString) -> io::Result<()> {
     fs::write(path, value.to_string()).map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
 }
 
@@ -211,16 +211,7 @@ impl Hierarchies {
         let v1 = |controller: &str| self.v1_with(controller).map(|point| below(point, cgroup));
         let v2 = self.v2.as_ref().map(|point| below(point, cgroup)).unwrap_or_default();
         let or_none = |limit: u64, none: &str| if limit == 0 { none.to_owned() } else { limit.to_string() };
-        let (quota, period) = cpu_quota(wanted.cpu_quota_us);
-        match v1("cpu") {
-            Some(folder) => {
-                // Remove the quota first, because intermediate values might be below the minimum.
-                write(&folder.join("cpu.cfs_quota_us"), "-1")?;
-                write(&folder.join("cpu.cfs_period_us"), period)?;
-                write(&folder.join("cpu.cfs_quota_us"), or_none(quota, "-1"))?;
-            }
-            None => write(&v2.join("cpu.max"), format!("{} {period}", or_none(quota, "max")))?,
-        }
+        self.set_cpu_quota(cgroup, wanted.cpu_quota_us)?;
         self.set_cpu_shares(cgroup, wanted.cpu_shares)?;
         match v1("memory") {
             Some(folder) => {
@@ -244,6 +235,23 @@ impl Hierarchies {
             }
         }
         write(&v1("pids").unwrap_or(v2).join("pids.max"), or_none(wanted.processes, "max"))
+    }
+
+    /// Sets the CPU time that the cgroup can use in each period; 0 = no limit.
+    pub(super) fn set_cpu_quota(&self, cgroup: &str, quota_us: u64) -> io::Result<()> {
+        let (quota, period) = cpu_quota(quota_us);
+        let or_none = |none: &str| if quota == 0 { none.to_owned() } else { quota.to_string() };
+        match (self.v1_with("cpu"), &self.v2) {
+            (Some(point), _) => {
+                let folder = below(point, cgroup);
+                // Remove the quota first, because intermediate values might be below the minimum.
+                write(&folder.join("cpu.cfs_quota_us"), "-1")?;
+                write(&folder.join("cpu.cfs_period_us"), period)?;
+                write(&folder.join("cpu.cfs_quota_us"), or_none("-1"))
+            }
+            (None, Some(point)) => write(&below(point, cgroup).join("cpu.max"), format!("{} {period}", or_none("max"))),
+            (None, None) => Err(ErrorKind::Unsupported.into()),
+        }
     }
 
     /// Sets the cgroup's share of CPU time when all processors are busy; 0 = no change.

@@ -597,7 +597,7 @@ impl Inner {
         format!("{}/{id}", parent.trim_end_matches('/'))
     }
 
-    /// Removes a container's cgroup. Users may have set limits for a parent that they named, so that one stays.
+    /// Kills and removes a container's cgroup. A parent that the user named stays, because it may have limits.
     fn remove_cgroup(&self, cgroup: &str) -> io::Result<()> {
         let is_own = Path::new(cgroup).starts_with(&self.config.cgroup_parent);
         self.hierarchies.remove(cgroup, is_own)

@@ -22,7 +22,6 @@ pub(super) fn delete(inner: &Inner, id: &str, with_logs: bool) -> Result<(), Ope
 /// Removes the cgroup first and then the plan, so that the next daemon can finish an interrupted removal.
 pub(super) fn remove_files(inner: &Inner, id: &str, with_logs: bool) -> io::Result<()> {
     let cgroup = inner.cgroup(id);
-    inner.hierarchies.kill(&cgroup)?;
     inner.remove_cgroup(&cgroup)?;
     gone(fs::remove_dir_all(inner.run_dir(id)))?;
     let dir = inner.dir(id);

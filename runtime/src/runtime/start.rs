@@ -146,7 +146,6 @@ pub(super) fn start_again(inner: &Arc<Inner>, plan: ContainerPlan) -> Result<Sta
 
 /// Removes the state of the last run, except for the container's files and logs.
 fn forget_run(inner: &Inner, dir: &StateDir, order: &Order) -> io::Result<()> {
-    inner.hierarchies.kill(&order.cgroup)?;
     inner.remove_cgroup(&order.cgroup)?;
     for file in ["exit", "started", "init", "shim"] {
         gone(fs::remove_file(dir.join(file)))?;
@@ -277,7 +276,7 @@ fn register(
 
 /// Removes everything that a failed start created.
 fn clean(inner: &Inner, dir: &StateDir, order: &Order) {
-    let killed = inner.hierarchies.kill(&order.cgroup).and_then(|()| inner.remove_cgroup(&order.cgroup));
+    let killed = inner.remove_cgroup(&order.cgroup);
     let project = project_of(&dir.join("upper"));
     let removed = fs::remove_dir_all(&dir.0).and_then(|()| free_project(inner, project));
     for result in [killed, fs::remove_dir_all(&order.run_dir), removed] {

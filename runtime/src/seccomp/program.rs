@@ -43,13 +43,6 @@ fn errno(number: u32) -> sock_filter {
 }
 
 impl Program {
-    /// Returns a filter that answers one call with this error (0 = success) and allows all others.
-    ///
-    /// The filter does not check the architecture: numbers from 424 to [`PRIVATE_CALLS`] are the same on all of them.
-    pub fn answering(number: u32, error: u32) -> Self {
-        Self(vec![load(NUMBER), compare(BPF_JEQ, number, 0, 1), errno(error), answer(SECCOMP_RET_ALLOW)])
-    }
-
     /// Compiles the calls of each architecture (`AUDIT_ARCH_…`). Programs of other architectures are killed.
     pub(super) fn new(abis: &[(u32, Vec<(u32, Verdict)>)]) -> Self {
         let mut steps = vec![load(ABI)];

@@ -1,27 +1,19 @@
 //! Sets mount attributes on kernels before Linux 5.12, which cannot set them by descriptor.
-//!
-//! The embedded runtime sets attributes with `mount_setattr`, and cannot create containers without this call. On older
-//! kernels, a filter therefore makes the call seem successful. The shim then sets the attributes of each mount by path,
-//! inside the finished container and before its program runs.
 
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use libcontainer::oci_spec::runtime::{Mount, Spec};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{CWD, StatVfsMountFlags, statvfs};
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, OpenTreeFlags, mount_bind_recursive, mount_change, mount_remount, open_tree,
+    MountAttrFlags, MountFlags, MountPropagationFlags, OpenTreeFlags, mount_bind_recursive, mount_change,
+    mount_remount, open_tree,
 };
 
-use super::Failure;
-use crate::seccomp::Program;
 use crate::sys;
 
-/// Number of the system call, which is the same on all architectures.
-const MOUNT_SETATTR: u32 = 442;
 /// Clones a mount and the mounts below it, without attaching the clone anywhere.
 const TREE: OpenTreeFlags =
     OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC).union(OpenTreeFlags::AT_RECURSIVE);
@@ -31,49 +23,10 @@ pub(super) fn must_wait() -> bool {
     !sys::has_mount_setattr()
 }
 
-/// Makes `mount_setattr` do nothing and report success, in this process and all processes that it starts.
-pub(super) fn pretend() -> io::Result<()> {
-    sys::install_seccomp(&Program::answering(MOUNT_SETATTR, 0).0)
-}
-
-/// Makes `mount_setattr` fail from now on, so that the container's program sees that this kernel does not support it.
-fn stop_pretending() -> io::Result<()> {
-    let error = u32::try_from(libc::ENOSYS).unwrap_or_default();
-    sys::install_seccomp(&Program::answering(MOUNT_SETATTR, error).0)
-}
-
-/// Sets the attributes of the container's mounts according to their options. This process must be in the container.
-pub(super) fn set(spec: &Spec) -> Result<(), Failure> {
-    for mount in spec.mounts().iter().flatten() {
-        let target = mount.destination();
-        set_one(mount).map_err(|e| Failure::of(&format!("mount {}", target.display()), &e))?;
-    }
-    Ok(stop_pretending()?)
-}
-
-fn set_one(mount: &Mount) -> io::Result<()> {
-    let options = mount.options().as_deref().unwrap_or_default();
-    let target = mount.destination();
-    let mut wanted = MountFlags::empty();
-    for option in options {
-        wanted |= match option.as_str() {
-            // The runtime still writes to the container's `/dev` after this step.
-            "ro" | "rro" if target != Path::new("/dev") => MountFlags::RDONLY,
-            "nosuid" => MountFlags::NOSUID,
-            "nodev" => MountFlags::NODEV,
-            "noexec" => MountFlags::NOEXEC,
-            _ => MountFlags::empty(),
-        };
-    }
-    // The cgroup v1 hierarchies are mounted below this mount.
-    let is_whole = options.iter().any(|option| option == "rro") || mount.typ().as_deref() == Some("cgroup");
-    add(target, wanted, is_whole)
-}
-
 /// Makes a mount and the mounts below it private, and read-only if requested.
 pub(super) fn keep_apart(target: &Path, is_read_only: bool) -> io::Result<()> {
     mount_change(target, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
-    if is_read_only { add(target, MountFlags::RDONLY, true) } else { Ok(()) }
+    if is_read_only { add(target, MountAttrFlags::MOUNT_ATTR_RDONLY, true) } else { Ok(()) }
 }
 
 /// Clones the files at `path`, with all mounts below it, as a detached private mount, which is read-only if requested.
@@ -101,28 +54,24 @@ fn apart_by_path(path: &Path, is_read_only: bool) -> io::Result<OwnedFd> {
 }
 
 /// Adds attributes to the mount at `target`, and to the mounts below it if `is_whole`.
-fn add(target: &Path, wanted: MountFlags, is_whole: bool) -> io::Result<()> {
-    if wanted.is_empty() {
-        return Ok(());
-    }
+pub(super) fn add(target: &Path, wanted: MountAttrFlags, is_whole: bool) -> io::Result<()> {
     let mut all = vec![target.to_owned()];
     if is_whole {
-        let table = fs::read_to_string("/proc/self/mountinfo")?;
+        let (top, table) = (fs::canonicalize(target)?, fs::read_to_string("/proc/self/mountinfo")?);
         let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(plain);
-        all.extend(points.filter(|point| point != target && point.starts_with(target)));
+        all.extend(points.filter(|point| *point != top && point.starts_with(&top)));
     }
     for point in all {
         // A remount removes all attributes that are not specified again.
-        let flags = statvfs(&point)?.f_flag;
-        let kept = [
-            (StatVfsMountFlags::RDONLY, MountFlags::RDONLY),
-            (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
-            (StatVfsMountFlags::NODEV, MountFlags::NODEV),
-            (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
+        let has = statvfs(&point)?.f_flag;
+        let known = [
+            (MountAttrFlags::MOUNT_ATTR_RDONLY, StatVfsMountFlags::RDONLY, MountFlags::RDONLY),
+            (MountAttrFlags::MOUNT_ATTR_NOSUID, StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
+            (MountAttrFlags::MOUNT_ATTR_NODEV, StatVfsMountFlags::NODEV, MountFlags::NODEV),
+            (MountAttrFlags::MOUNT_ATTR_NOEXEC, StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
         ];
-        let kept = kept.into_iter().filter(|(is, _)| flags.contains(*is)).map(|(_, flag)| flag);
-        let flags = kept.fold(wanted, |all, flag| all | flag);
-        mount_remount(&point, flags | MountFlags::BIND, "")?;
+        let needed = known.into_iter().filter(|(new, old, _)| wanted.contains(*new) || has.contains(*old));
+        mount_remount(&point, needed.fold(MountFlags::BIND, |all, (.., flag)| all | flag), "")?;
     }
     Ok(())
 }

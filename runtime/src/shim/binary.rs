@@ -20,6 +20,24 @@ pub(super) fn start(
     hierarchies: &Hierarchies,
     program: &Path,
 ) -> Result<Started, Failure> {
+    // With both cgroup versions, enter the container's cgroup of version 2, so that all child processes start in it.
+    // This process leaves it again before it becomes the reaper.
+    let home =
+        hierarchies.enter_unified(&order.cgroup).map_err(|e| Failure::of("cannot enter the container's cgroup", &e))?;
+    let started = create_and_start(dir, order, hierarchies, program);
+    if let Some(home) = home {
+        fs::write(home.join("cgroup.procs"), "0")
+            .map_err(|e| Failure::of("cannot leave the container's cgroup", &e))?;
+    }
+    started
+}
+
+fn create_and_start(
+    dir: &StateDir,
+    order: &Order,
+    hierarchies: &Hierarchies,
+    program: &Path,
+) -> Result<Started, Failure> {
     let plan = &order.plan;
     let pid_file = order.run_dir.join("pid");
     let pipes = Stdio::new(plan.open_stdin && !plan.tty)?;

@@ -3,14 +3,14 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, setns};
-use rustix::fs::{CWD, Mode, OFlags};
+use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
-    fsmount, fsopen, move_mount, open_tree,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create,
+    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount_change, move_mount, open_tree,
 };
 
 use super::{Failure, attributes};
@@ -27,6 +27,27 @@ pub(super) struct Detached {
 }
 
 impl Detached {
+    /// Creates a file system of the type `kind`. Its options are `KEY` or `KEY=VALUE`.
+    pub fn new(kind: &str, options: &[&str], attributes: MountAttrFlags) -> io::Result<Self> {
+        let system = fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
+        fsconfig_set_string(&system, "source", kind)?;
+        for option in options {
+            let set = match option.split_once('=') {
+                Some((key, value)) => fsconfig_set_string(&system, key, value),
+                None => fsconfig_set_flag(&system, *option),
+            };
+            set.map_err(|error| io::Error::new(error.kind(), format!("option \"{option}\": {error}")))?;
+        }
+        fsconfig_create(&system)?;
+        Ok(Self { mount: fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?, apart: None })
+    }
+
+    /// Creates a bind mount of an open file.
+    pub fn of_file(file: impl AsFd) -> io::Result<Self> {
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
+        Ok(Self { mount: open_tree(file, "", flags)?, apart: None })
+    }
+
     /// Clones a mount that this process sees, with the mounts below it if `is_recursive`. Their propagation does not
     /// change.
     pub fn of_host(path: &Path, is_recursive: bool) -> io::Result<Self> {
@@ -56,18 +77,11 @@ impl Detached {
     }
 
     fn in_memory(bytes: u64, mode: Option<u32>) -> io::Result<Self> {
-        let options =
-            [("size", (bytes > 0).then(|| bytes.to_string())), ("mode", mode.map(|mode| format!("{mode:o}")))];
-        let tmpfs = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        for (key, value) in options {
-            if let Some(value) = value {
-                fsconfig_set_string(&tmpfs, key, value)?;
-            }
-        }
-        fsconfig_create(&tmpfs)?;
+        let options = [(bytes > 0).then(|| format!("size={bytes}")), mode.map(|mode| format!("mode={mode:o}"))];
+        let options: Vec<&str> = options.iter().flatten().map(String::as_str).collect();
         let attributes =
             MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOEXEC;
-        Ok(Self { mount: fsmount(&tmpfs, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?, apart: None })
+        Self::new("tmpfs", &options, attributes)
     }
 
     /// Makes the mount and the mounts below it private, and read-only if requested.
@@ -89,6 +103,37 @@ impl Detached {
     pub fn put(&self, path: &Path) -> io::Result<()> {
         move_mount(&self.mount, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
         self.apart.map_or(Ok(()), |is_read_only| attributes::keep_apart(path, is_read_only))
+    }
+
+    pub fn is_folder(&self) -> io::Result<bool> {
+        Ok(FileType::from_raw_mode(rustix::fs::fstat(&self.mount)?.st_mode) == FileType::Directory)
+    }
+
+    /// Adds attributes to the mount after it was attached, and to the mounts below it if `is_whole`.
+    pub fn restrict(&self, wanted: MountAttrFlags, is_whole: bool) -> io::Result<()> {
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        match sys::add_attributes(&self.mount, wanted, is_whole) {
+            Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => attributes::add(&self.path(), wanted, is_whole),
+            other => other,
+        }
+    }
+
+    /// Changes the propagation of the mount after it was attached.
+    pub fn propagate(&self, wanted: MountPropagationFlags) -> io::Result<()> {
+        Ok(mount_change(self.path(), wanted)?)
+    }
+
+    /// Returns a path that no symlink can redirect. It works only while this process sees the host's `/proc`.
+    fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.mount.as_raw_fd()).into()
+    }
+}
+
+impl AsFd for Detached {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.mount.as_fd()
     }
 }
 

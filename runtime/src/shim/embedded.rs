@@ -1,22 +1,24 @@
-//! Creates containers with the runtime library that is part of this program.
+//! Creates containers without an OCI runtime.
 
+use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
 
-use libcontainer::container::builder::ContainerBuilder;
-use libcontainer::syscall::syscall::SyscallType;
-use nix::sched::{CloneFlags, setns};
+use nix::sched::CloneFlags;
 use rustix::fs::Uid;
-use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
+use super::bundle::NamespaceKind;
+use super::child::{Channel, Child, Pids, Step};
 use super::executor::Confined;
+use super::hooks::Hooks;
 use super::prepare::Prepared;
-use super::remap::user_on_host;
-use super::{Failure, ParentStdio, Started, attributes, console, now_ns, save_init};
+use super::remap::{Remap, user_on_host};
+use super::rootfs::{self, Rootfs};
+use super::{Failure, ParentStdio, Started, console, namespaces, now_ns, save_init};
 use crate::cgroup::Hierarchies;
-use crate::plan::NetNs;
 use crate::state::{Order, StateDir};
 use crate::sys;
 
@@ -25,73 +27,129 @@ pub(super) fn start(
     dir: &StateDir,
     order: &Order,
     hierarchies: &Hierarchies,
-    prepared: Prepared,
+    prepared: &Prepared,
 ) -> Result<Started, Failure> {
-    let plan = &order.plan;
+    let (plan, config) = (&order.plan, &prepared.config);
     own_keyring(&plan.id)?;
-    let sets_attributes = attributes::must_wait();
-    if sets_attributes {
-        attributes::pretend().map_err(|e| Failure::of("cannot prepare the attributes of mounts", &e))?;
-    }
-    let (executor, failures) = Confined::new(plan, prepared.own_dev, sets_attributes, true)?;
+    hierarchies.limit_new(&order.cgroup, plan).map_err(|e| Failure::of("cannot set the container's limits", &e))?;
+    hierarchies
+        .limit_devices(&order.cgroup, &config.linux.resources.devices)
+        .map_err(|e| Failure::of("cannot limit the container's devices", &e))?;
     let pipes = Stdio::new(plan.open_stdin && !plan.tty)?;
-    let owner = user_on_host(plan, prepared.user.uid)?;
+    let owner = user_on_host(plan, config.process.user.uid)?;
     pipes.give_to(owner)?;
-    // The runtime creates mount points and `/dev`.
-    let as_root = prepared.entry.as_ref().map(|entry| entry.remap.create_as_root()).transpose()?;
-    let mut builder = ContainerBuilder::new(plan.id.clone(), SyscallType::default())
-        .with_root_path(&order.run_dir)
-        .map_err(|e| Failure::of("cannot use the runtime's folder", &e))?
-        .with_executor(executor.entering(prepared.entry));
-    let console = if plan.tty { Some(console::Listener::bind(order.run_dir.join("console"))?) } else { None };
-    let ours = match &console {
-        Some(console) => {
-            builder = builder.with_console_socket(Some(console.path()));
-            None
-        }
-        None => {
-            builder =
-                builder.with_stdin(pipes.child_input).with_stdout(pipes.child_output).with_stderr(pipes.child_errors);
-            Some((pipes.output, pipes.errors, pipes.input))
-        }
+    let hooks = Hooks { dir, plan, config };
+    let first = First {
+        dir,
+        order,
+        hierarchies,
+        prepared,
+        hooks: &hooks,
+        confined: Confined::new(plan, &config.process, prepared.remap.as_ref()),
+        streams: [pipes.child_input, pipes.child_output.into(), pipes.child_errors.into()],
     };
-    let made = builder.as_init(dir.join("bundle")).with_systemd(false).with_detach(true).build();
-    drop(as_root);
-    let mut container = made.map_err(|e| {
-        let mut failure = Failure::of("cannot create the container", &e);
-        // The runtime does not report which step failed with EPERM. The resource limits are a possible reason, so
-        // mention them.
-        let limits: Vec<_> =
-            plan.ulimits.iter().map(|l| format!("{}={}:{}", l.name.to_lowercase(), l.soft, l.hard)).collect();
-        if !limits.is_empty() && failure.text.contains("EPERM") {
-            failure.text.push_str(&format!("; this host may not permit its limits (--ulimit {})", limits.join(", ")));
-        }
-        failure
-    })?;
-    let pid = container.pid().ok_or_else(|| Failure::other("the runtime did not return the container's pid"))?;
-    let pid = u32::try_from(pid.as_raw()).map_err(|_| Failure::other("the container's pid is negative"))?;
-    let stdio = match (console, ours) {
-        (Some(console), _) => {
-            let master = console.accept_sized(plan.host.window)?;
-            give_to(sys::terminal_of(&master)?, owner)?;
+    let child = first.spawn()?;
+    let pid = child.pid.as_raw_nonzero().get().unsigned_abs();
+    if !plan.hooks.is_empty() {
+        child.channel.wait_for(Step::Mounted)?;
+        hooks.run("prestart", "creating", pid)?;
+        hooks.run("createRuntime", "creating", pid)?;
+        child.channel.tell(Step::Go, None)?;
+    }
+    let stdio = match child.channel.wait_for(Step::Ready)? {
+        Some(master) => {
+            console::set_up(&master, plan.host.window, owner)?;
             ParentStdio { output: master, errors: None, input: None }
         }
-        (None, Some((output, errors, input))) => ParentStdio {
-            output: File::from(OwnedFd::from(output)),
-            errors: Some(File::from(OwnedFd::from(errors))),
-            input: input.map(|input| File::from(OwnedFd::from(input))),
+        None => ParentStdio {
+            output: File::from(OwnedFd::from(pipes.output)),
+            errors: Some(File::from(OwnedFd::from(pipes.errors))),
+            input: pipes.input.map(|input| File::from(OwnedFd::from(input))),
         },
-        (None, None) => return Err(Failure::other("the container has no streams")),
     };
-    if plan.netns == NetNs::None {
-        loopback_up(pid).map_err(|e| Failure::of("cannot enable the loopback device", &e))?;
-    }
     hierarchies.limit_rest(&order.cgroup, plan).map_err(Failure::other)?;
+    save_for_older_release(order, &hooks, pid)?;
     let started_at_ns = now_ns();
     save_init(dir, pid, started_at_ns)?;
-    container.start().map_err(|e| Failure::of("cannot start the container", &e))?;
-    failures.wait()?;
+    child.start()?;
+    hooks.run("poststart", "running", pid)?;
     Ok(Started { pid, started_at_ns, stdio })
+}
+
+/// Writes the file that 0.3.0 needs for `exec` and health checks, because a node can go back to that release.
+fn save_for_older_release(order: &Order, hooks: &Hooks<'_>, pid: u32) -> io::Result<()> {
+    let mut state = hooks.state("running", pid);
+    state["useSystemd"] = false.into();
+    let folder = order.run_dir.join(&order.plan.id);
+    fs::create_dir_all(&folder)?;
+    fs::write(folder.join("state.json"), state.to_string())
+}
+
+/// The first process of a container, which builds the container around itself.
+struct First<'a> {
+    dir: &'a StateDir,
+    order: &'a Order,
+    hierarchies: &'a Hierarchies,
+    prepared: &'a Prepared,
+    hooks: &'a Hooks<'a>,
+    confined: Confined<'a>,
+    streams: [OwnedFd; 3],
+}
+
+impl First<'_> {
+    /// Starts the process, and closes the shim's copies of its streams.
+    fn spawn(self) -> Result<Child, Failure> {
+        let all = &self.prepared.config.linux.namespaces;
+        let namespace = all.iter().find(|namespace| namespace.kind == NamespaceKind::Pid);
+        let joined = namespace.and_then(|namespace| namespace.path.as_ref()).map(File::open).transpose();
+        let joined = joined.map_err(|e| Failure::of("cannot join the PID namespace", &e))?;
+        let pids = match &joined {
+            Some(file) => Pids::Of(file.as_fd()),
+            None if namespace.is_some() => Pids::New,
+            None => Pids::OfHost,
+        };
+        Child::spawn(self.hierarchies, &self.order.cgroup, pids, &|channel| self.run(channel))
+    }
+
+    fn run(&self, channel: &Channel) -> Result<Infallible, Failure> {
+        self.confined.begin(&self.streams)?;
+        namespaces::enter(&self.prepared.config, &self.order.plan.sysctls)?;
+        self.build(channel)?;
+        channel.wait_for(Step::Go)?;
+        // New mount and UTS namespaces belong to the user namespace. The kernel also locks the existing mounts, so that
+        // even a container with `SYS_ADMIN` cannot remove them or make them writable.
+        let mut own = CloneFlags::CLONE_NEWNS;
+        own.set(CloneFlags::CLONE_NEWUTS, !self.order.plan.host.shares_uts);
+        self.confined.drop_rights(channel, own)?;
+        self.hooks.run("startContainer", "created", std::process::id())?;
+        self.confined.run(true)
+    }
+
+    /// Builds and enters the container's files, and reports that the process is ready.
+    fn build(&self, channel: &Channel) -> Result<(), Failure> {
+        let (plan, config) = (&self.order.plan, &self.prepared.config);
+        let _as_root = self.prepared.remap.as_ref().map(Remap::create_as_root).transpose()?;
+        let files = Rootfs::build(&self.dir.rootfs(), config, self.order, self.hierarchies)?;
+        if !plan.hooks.is_empty() {
+            channel.tell(Step::Mounted, None)?;
+            channel.wait_for(Step::Go)?;
+            self.hooks.run("createContainer", "creating", std::process::id())?;
+        }
+        self.confined.select_profile()?;
+        let root = files.enter().map_err(|e| Failure::of("cannot enter the root file system", &e))?;
+        let null = rootfs::null(&root).map_err(|e| Failure::of("cannot open /dev/null", &e))?;
+        if !plan.open_stdin {
+            // With the host's `/dev/null`, the container could change the owner and the mode of that file.
+            rustix::stdio::dup2_stdin(&null).map_err(io::Error::from)?;
+        }
+        let master = plan.tty.then(|| console::create(&root, true)).transpose();
+        let master = master.map_err(|e| Failure::of("cannot create the terminal", &e))?;
+        rootfs::protect(&root, &config.linux, plan.read_only, &null)?;
+        for (target, mount) in &self.prepared.own_dev {
+            mount.put(Path::new(target)).map_err(|e| Failure::of(&format!("mount {target}"), &e))?;
+        }
+        channel.tell(Step::Ready, master.as_ref())
+    }
 }
 
 /// Both ends of the container's standard streams.
@@ -144,15 +202,4 @@ pub(super) fn own_keyring(container: &str) -> Result<(), Failure> {
         }
         _ => Ok(()),
     }
-}
-
-/// Enables the loopback device in a network namespace that the runtime created, because the runtime does not enable it.
-fn loopback_up(init: u32) -> io::Result<()> {
-    let own = File::open("/proc/self/ns/net")?;
-    setns(File::open(format!("/proc/{init}/ns/net"))?, CloneFlags::CLONE_NEWNET)?;
-    let up = rustix::net::socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None)
-        .map_err(io::Error::from)
-        .and_then(|socket| sys::loopback_up(&socket));
-    setns(own, CloneFlags::CLONE_NEWNET)?;
-    up
 }

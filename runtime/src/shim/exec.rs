@@ -10,24 +10,25 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use libcontainer::container::builder::ContainerBuilder;
-use libcontainer::syscall::syscall::SyscallType;
+use nix::sched::{CloneFlags, setns};
 use rustix::fs::OFlags;
 use rustix::process::Pid;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::bundle::Process;
+use super::child::{Child, Pids, Step};
 use super::embedded::{give_to, own_keyring};
 use super::executor::{Confined, classify};
 use super::line::Line;
 use super::pump::{Streams, Until, pump, reap};
-use super::remap::{Entry, Remap, user_on_host};
+use super::remap::{Remap, user_on_host};
 use super::{Failure, FailureKind, attach, binary, console, files, port, prepare};
 use crate::capability;
 use crate::cgroup::Hierarchies;
-use crate::enter::{Answer, EnterOrder, ExecOrder, Outward, WindowSize};
-use crate::plan::ContainerPlan;
+use crate::enter::{Answer, EnterOrder, ExecOrder, Outward};
+use crate::plan::{ContainerPlan, NetNs};
 use crate::state::{Backend, Order, ProcessId, StateDir};
-use crate::{apparmor, oci, sys};
+use crate::{apparmor, oci};
 use rswarm_image::rootfs::Root;
 
 /// Entry point of `rswarm shim enter`.
@@ -80,7 +81,7 @@ pub(super) fn not_running(dir: &StateDir) -> Failure {
 }
 
 fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Result<(), Failure> {
-    let (init, _alive) = init_of(dir)?.ok_or_else(|| not_running(dir))?;
+    let (init, alive) = init_of(dir)?.ok_or_else(|| not_running(dir))?;
     let mut plan = order.plan.clone();
     if wanted.is_privileged || plan.host.is_privileged {
         plan.capabilities = capability::all_own()?;
@@ -106,40 +107,32 @@ fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Re
         process["consoleSize"] = json!({"height": window.rows, "width": window.columns});
     }
     let remap = Remap::of_running(&plan, init.pid)?;
-    let entry = remap.map(|remap| remap.defer(&mut process, &plan, &user, false)).transpose()?;
+    remap.iter().try_for_each(|remap| remap.check(&user))?;
     let owner = user_on_host(&plan, user.uid)?;
-    let scratch = |name: &str| Scratch(order.run_dir.join(format!("{name}-{}", std::process::id())));
-    let file = scratch("process");
-    fs::write(&file.0, process.to_string())?;
-    let socket = order.run_dir.join(format!("tty-{}", std::process::id()));
-    let console = wanted.terminal.map(|_| console::Listener::bind(socket)).transpose()?;
-    let ends = Ends::new(wanted, owner)?;
-    let (ours, theirs) = (ends.ours, ends.theirs);
-    let pid = match &order.backend {
+    let Ends { ours, theirs } = Ends::new(wanted, owner)?;
+    // The embedded runtime starts the program only when its terminal has the right size and owner.
+    let (pid, master, waiting) = match &order.backend {
         Backend::Embedded => {
-            let console = console.as_ref().zip(wanted.terminal);
-            embedded(order, &plan, &file.0, theirs, console, entry, !wanted.is_detached)?
+            let process = serde_json::from_value(process).map_err(|e| Failure::of("exec", &e))?;
+            let child = embedded(order, &plan, &alive, &process, theirs, remap.as_ref(), !wanted.is_detached)?;
+            (child.pid, child.channel.wait_for(Step::Ready)?, Some(child))
         }
-        Backend::Oci(program) => through_binary(
-            order,
-            program,
-            &file.0,
-            theirs,
-            console.as_ref(),
-            &scratch("exec-pid"),
-            &scratch("exec-log"),
-        )?,
+        Backend::Oci(program) => {
+            let socket = order.run_dir.join(format!("tty-{}", std::process::id()));
+            let console = wanted.terminal.map(|_| console::Listener::bind(socket)).transpose()?;
+            let pid = through_binary(order, program, &process, theirs, console.as_ref())?;
+            (pid, console.map(|console| console.accept()).transpose()?, None)
+        }
     };
-    let streams = match console {
+    let streams = match master.zip(wanted.terminal) {
         None => ours,
-        Some(console) => {
-            let master = console.accept()?;
-            give_to(sys::terminal_of(&master)?, owner)?;
+        Some((master, window)) => {
+            console::set_up(&master, window, owner)?;
             let input = wanted.has_input.then(|| master.try_clone()).transpose()?;
             Streams { input, output: Some(master.try_clone()?), terminal: Some(master), ..Streams::default() }
         }
     };
-    drop(file);
+    waiting.map_or(Ok(()), Child::start)?;
     // If the caller has disconnected in the meantime, `pump` detects it.
     line.say(&Answer::Outward(Outward::Started { tty: wanted.terminal.is_some() }));
     if wanted.is_detached {
@@ -215,72 +208,52 @@ impl Ends {
     }
 }
 
+/// Creates a process in the container whose first process has the pidfd `init`.
 fn embedded(
     order: &Order,
     plan: &ContainerPlan,
-    process: &Path,
-    [input, output, errors]: [OwnedFd; 3],
-    console: Option<(&console::Listener, WindowSize)>,
-    entry: Option<Entry>,
+    init: &OwnedFd,
+    process: &Process,
+    streams: [OwnedFd; 3],
+    remap: Option<&Remap>,
     dies_with_parent: bool,
-) -> Result<Pid, Failure> {
+) -> Result<Child, Failure> {
     own_keyring(&plan.id)?;
-    let (executor, failures) = Confined::new(plan, Vec::new(), false, dies_with_parent)?;
-    let hierarchies = Hierarchies::of_this_machine()?;
-    let home =
-        hierarchies.enter_unified(&order.cgroup).map_err(|e| Failure::of("cannot enter the container's cgroup", &e))?;
-    let own_oom_score = fs::read_to_string("/proc/self/oom_score_adj")?;
-    // The runtime creates the terminal.
-    let as_root = entry.as_ref().map(|entry| entry.remap.create_as_root()).transpose()?;
-    let mut builder = ContainerBuilder::new(plan.id.clone(), SyscallType::default())
-        .with_root_path(&order.run_dir)
-        .map_err(|e| Failure::of("cannot use the runtime's folder", &e))?
-        .with_executor(executor.entering(entry).in_window(console.map(|(_, window)| window)));
-    builder = match console {
-        Some((console, _)) => builder.with_console_socket(Some(console.path())),
-        None => builder.with_stdin(input).with_stdout(output).with_stderr(errors),
-    };
-    let made = builder.as_tenant().with_process(Some(process)).with_detach(true).build();
-    drop(as_root);
-    if let Some((console, _)) = console {
-        forget_links(&order.run_dir.join(&plan.id), console.path());
-    }
-    if let Some(home) = home {
-        fs::write(home.join("cgroup.procs"), "0")
-            .map_err(|e| Failure::of("cannot leave the container's cgroup", &e))?;
-    }
-    fs::write("/proc/self/oom_score_adj", own_oom_score.trim())?;
-    // Report the executor's own failure first, because the runtime wraps it in another error.
-    let told = failures.wait();
-    match (made, told) {
-        (_, Err(failure)) => Err(failure),
-        (Err(error), Ok(())) => Err(Failure::of("exec", &error)),
-        (Ok(pid), Ok(())) => Pid::from_raw(pid.as_raw()).ok_or_else(|| Failure::other("the process has no pid")),
-    }
-}
-
-/// Removes the symlinks to a terminal's socket that the embedded runtime leaves behind.
-fn forget_links(folder: &Path, socket: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        if fs::read_link(entry.path()).is_ok_and(|target| target == socket) {
-            let _ = fs::remove_file(entry.path());
-        }
-    }
+    let (confined, host) = (Confined::new(plan, process, remap), &plan.host);
+    let mut namespaces = CloneFlags::CLONE_NEWNS;
+    namespaces.set(CloneFlags::CLONE_NEWIPC, !host.shares_ipc || !host.ipc_of.is_empty());
+    namespaces.set(CloneFlags::CLONE_NEWUTS, !host.shares_uts);
+    namespaces.set(CloneFlags::CLONE_NEWCGROUP, !host.shares_cgroups);
+    namespaces.set(CloneFlags::CLONE_NEWNET, plan.netns != NetNs::Host);
+    let pids = if host.shares_pid && host.pid_of.is_empty() { Pids::OfHost } else { Pids::Of(init.as_fd()) };
+    Child::spawn(&Hierarchies::of_this_machine()?, &order.cgroup, pids, &|channel| {
+        confined.begin(&streams)?;
+        confined.select_profile()?;
+        setns(init, namespaces).map_err(|e| Failure::of("cannot enter the container", &e))?;
+        let master = process.terminal.then(|| console::create(&Root::open(Path::new("/"))?, false)).transpose();
+        let master = master.map_err(|e| Failure::of("cannot create the terminal", &e))?;
+        channel.tell(Step::Ready, master.as_ref())?;
+        drop(master);
+        channel.wait_for(Step::Go)?;
+        confined.drop_rights(channel, CloneFlags::empty())?;
+        confined.run(dies_with_parent)
+    })
 }
 
 fn through_binary(
     order: &Order,
     program: &Path,
-    process: &Path,
+    process: &Value,
     [input, output, errors]: [OwnedFd; 3],
     console: Option<&console::Listener>,
-    pid_file: &Scratch,
-    log: &Scratch,
 ) -> Result<Pid, Failure> {
+    let scratch = |name: &str| Scratch(order.run_dir.join(format!("{name}-{}", std::process::id())));
+    let [file, pid_file, log] = ["process", "exec-pid", "exec-log"].map(scratch);
+    fs::write(&file.0, process.to_string())?;
     // The runtime exits without waiting for the process, which then becomes a child of this process.
     rustix::process::set_child_subreaper(rustix::process::Pid::from_raw(1)).map_err(io::Error::from)?;
     let mut command = binary::command(order, program);
-    command.arg("--log").arg(&log.0).args(["exec", "--detach", "--process"]).arg(process);
+    command.arg("--log").arg(&log.0).args(["exec", "--detach", "--process"]).arg(&file.0);
     command.arg("--pid-file").arg(&pid_file.0);
     if let Some(console) = console {
         command.arg("--console-socket").arg(console.path());

@@ -1,154 +1,159 @@
-//! Runs the last steps inside the container before its program: signals, the filter and `execve`.
+//! The steps that every process takes before its program runs in a container: streams, limits, the user, capabilities,
+//! the filter and `execve`.
 
+use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs;
-use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 
-use libcontainer::oci_spec::runtime::Spec;
-use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
+use nix::sched::{CloneFlags, unshare};
 use rswarm_image::INIT_PATH;
 use rustix::fs::Access;
-use rustix::process::Signal;
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, Signal};
+use rustix::thread::{CapabilitySet, CapabilitySets};
 
-use super::detached::Detached;
-use super::remap::Entry;
-use super::{Failure, FailureKind, attributes};
-use crate::enter::WindowSize;
+use super::bundle::{Process, Ulimit};
+use super::child::Channel;
+use super::remap::{Remap, become_user};
+use super::{Failure, FailureKind};
 use crate::plan::ContainerPlan;
 use crate::seccomp::{self, Program};
 use crate::sys;
 
-/// Runs a container's process under the system call filter. Errors are reported through a separate pipe, because the
-/// runtime has closed its own channel by then.
-#[derive(Clone)]
-pub(super) struct Confined {
-    filter: Option<Rc<Program>>,
-    /// See [`super::detached::own_dev`].
-    own_dev: Rc<Vec<(String, Detached)>>,
-    /// Whether to set the attributes of the mounts here, because the kernel is older than Linux 5.12; see
-    /// [`super::attributes`].
-    sets_attributes: bool,
-    /// Whether the kernel kills the process when its parent exits.
-    dies_with_parent: bool,
-    /// Size of the terminal, which is the process's standard input.
-    window: Option<WindowSize>,
-    entry: Option<Rc<Entry>>,
-    failures: Rc<OwnedFd>,
+/// A process of a container. Only the new process calls the methods, in the order in which they appear here.
+pub(super) struct Confined<'a> {
+    process: &'a Process,
+    /// `None` if the container has the host's users.
+    remap: Option<&'a Remap>,
+    filter: Option<Program>,
 }
 
-/// Read end of the pipe for errors of [`Confined`]. The pipe stays empty if the program was started.
-pub(super) struct FailurePipe {
-    reader: io::PipeReader,
-}
-
-impl Confined {
-    /// Creates the executor, and the pipe for its errors. The filter is compiled now, because the executor later runs
-    /// inside the container.
-    pub fn new(
-        plan: &ContainerPlan,
-        own_dev: Vec<(String, Detached)>,
-        sets_attributes: bool,
-        dies_with_parent: bool,
-    ) -> Result<(Self, FailurePipe), Failure> {
-        let filter = plan.seccomp.then(|| Rc::new(seccomp::compile(&plan.capabilities)));
-        let (reader, writer) = io::pipe()?;
-        let failures = Rc::new(writer.into());
-        let own_dev = Rc::new(own_dev);
-        Ok((
-            Self { filter, own_dev, sets_attributes, dies_with_parent, window: None, entry: None, failures },
-            FailurePipe { reader },
-        ))
+impl<'a> Confined<'a> {
+    /// Compiles the filter. The shim calls this, so that the work does not count against the container's limits.
+    pub fn new(plan: &ContainerPlan, process: &'a Process, remap: Option<&'a Remap>) -> Self {
+        Self { process, remap, filter: plan.seccomp.then(|| seccomp::compile(&plan.capabilities)) }
     }
 
-    /// Sets the terminal's size before the program can query it.
-    pub fn in_window(mut self, window: Option<WindowSize>) -> Self {
-        self.window = window;
-        self
+    /// Starts a session with these standard streams, and sets the OOM score.
+    pub fn begin(&self, [input, output, errors]: &[OwnedFd; 3]) -> Result<(), Failure> {
+        let session = || -> rustix::io::Result<()> {
+            rustix::process::setsid()?;
+            rustix::stdio::dup2_stdin(input)?;
+            rustix::stdio::dup2_stdout(output)?;
+            rustix::stdio::dup2_stderr(errors)
+        };
+        session().map_err(|e| Failure::of("cannot connect the standard streams", &e))?;
+        let score = self.process.oom_score_adj;
+        fs::write("/proc/self/oom_score_adj", score.to_string())
+            .map_err(|e| Failure::of(&format!("cannot set the OOM score {score}"), &e))
     }
 
-    /// Makes the process enter the container's user namespace, if there is one.
-    pub fn entering(mut self, entry: Option<Entry>) -> Self {
-        self.entry = entry.map(Rc::new);
-        self
+    /// Selects the AppArmor profile for the next `execve`. The process must still see the host's `/proc`, because the
+    /// container can have any file at these paths.
+    pub fn select_profile(&self) -> Result<(), Failure> {
+        let Some(profile) = &self.process.apparmor_profile else { return Ok(()) };
+        let select = |file: &str| fs::write(format!("/proc/self/attr/{file}"), format!("exec {profile}"));
+        let selected = select("apparmor/exec").or_else(|_| select("exec"));
+        selected.map_err(|e| Failure::of(&format!("cannot select the AppArmor profile \"{profile}\""), &e))
     }
 
-    fn run(&self, spec: &Spec) -> Result<std::convert::Infallible, Failure> {
-        let process = spec.process().as_ref().ok_or_else(|| Failure::other("the bundle has no process"))?;
-        let args = process.args().clone().unwrap_or_default();
-        let env = process.env().clone().unwrap_or_default();
-        if self.sets_attributes {
-            attributes::set(spec)?;
+    /// Gives up all rights and files of the host. In a user namespace, the process also creates the namespaces `own`.
+    ///
+    /// The caller must not drop any open file afterwards; see [`sys::close_all_but`].
+    pub fn drop_rights(&self, channel: &Channel, own: CloneFlags) -> Result<(), Failure> {
+        self.process.rlimits.iter().try_for_each(set_ulimit)?;
+        if let Some(remap) = self.remap {
+            let entered = remap.enter().and_then(|()| Ok(unshare(own)?));
+            entered.map_err(|e| Failure::of("cannot enter the user namespace", &e))?;
         }
-        for (target, mount) in self.own_dev.iter() {
-            mount.put(Path::new(target)).map_err(|e| Failure::of(&format!("mount {target}"), &e))?;
+        // Until `execve` has finished, paths such as `/proc/self/fd/7` would lead to the host's folders.
+        sys::close_all_but(channel.as_fd()).map_err(|e| Failure::of("cannot close the host's files", &e))?;
+        let cwd = &self.process.cwd;
+        // `current_dir` fails if a link in `/proc` has led out of the container.
+        let changed = std::env::set_current_dir(cwd).and_then(|()| std::env::current_dir());
+        changed.map_err(|e| Failure::of(&format!("working directory \"{cwd}\""), &e))?;
+        self.become_user().map_err(|e| Failure::of("cannot become the container's user", &e))
+    }
+
+    fn become_user(&self) -> io::Result<()> {
+        let names = self.process.capabilities.bounding.iter();
+        let wanted: CapabilitySet =
+            names.filter_map(|name| CapabilitySet::from_name(name.strip_prefix("CAP_")?)).collect();
+        let all = (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit));
+        for capability in all.filter(|capability| !wanted.contains(*capability)) {
+            match rustix::thread::remove_capability_from_bounding_set(capability) {
+                // The kernel has no capability with this number or a higher one.
+                Err(Errno::INVAL) => break,
+                other => other?,
+            }
         }
-        if let Some(entry) = &self.entry {
-            entry.run()?;
+        rustix::thread::set_keep_capabilities(true)?;
+        let user = &self.process.user;
+        become_user(user.uid, user.gid, &user.additional_gids)?;
+        // Without `no_new_privs`, the filter needs `CAP_SYS_ADMIN`. `execve` removes it, because it is in no other set.
+        let kept = wanted | CapabilitySet::SYS_ADMIN;
+        let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+        rustix::thread::set_capabilities(None, sets)?;
+        if self.process.no_new_privileges {
+            rustix::thread::set_no_new_privs(true)?;
         }
-        let path = look_up(&args, &env)?;
+        Ok(())
+    }
+
+    /// Starts the program. With `dies_with_parent`, the kernel kills it when the shim exits.
+    pub fn run(&self, dies_with_parent: bool) -> Result<Infallible, Failure> {
+        let Process { args, env, .. } = self.process;
+        let path = look_up(args, env)?;
         let text = |s: &String| CString::new(s.as_bytes()).map_err(|_| Failure::other("an argument has a NUL byte"));
         let argv = args.iter().map(text).collect::<Result<Vec<_>, _>>()?;
         let envp = env.iter().map(text).collect::<Result<Vec<_>, _>>()?;
         let program = CString::new(path.as_os_str().as_encoded_bytes())
             .map_err(|_| Failure::other("the program's path has a NUL byte"))?;
-        if let Some(window) = self.window {
-            sys::set_window(io::stdin().as_fd(), window)?;
-        }
         sys::default_signals()?;
-        if self.dies_with_parent {
+        if dies_with_parent {
             rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
         }
         if let Some(filter) = &self.filter {
             sys::install_seccomp(&filter.0).map_err(|e| Failure::of("cannot install the system call filter", &e))?;
         }
         // Only `execve` may follow, because the filter is already active.
-        match nix::unistd::execve(&program, &argv, &envp) {
-            Ok(never) => match never {},
-            Err(errno) => Err(exec_failure(&path, errno)),
-        }
+        let Err(errno) = nix::unistd::execve(&program, &argv, &envp);
+        Err(exec_failure(&path, errno))
     }
 }
 
-impl FailurePipe {
-    /// Waits until the program is running, or returns the reason why it was not started. All write ends in this process
-    /// must already be closed.
-    pub fn wait(mut self) -> Result<(), Failure> {
-        let mut text = Vec::new();
-        self.reader.read_to_end(&mut text)?;
-        if text.is_empty() { Ok(()) } else { Err(self::parse(&text)) }
-    }
+fn set_ulimit(Ulimit { name, soft, hard }: &Ulimit) -> Result<(), Failure> {
+    let name = name.trim_start_matches("RLIMIT_").to_lowercase();
+    let resource = resource(&name).ok_or_else(|| Failure::other(format!("unknown ulimit \"{name}\"")))?;
+    // The kernel takes the largest number as "unlimited".
+    rustix::process::setrlimit(resource, Rlimit { current: Some(*soft), maximum: Some(*hard) })
+        .map_err(|e| Failure::of(&format!("this host does not permit --ulimit {name}={soft}:{hard}"), &e))
 }
 
-fn parse(text: &[u8]) -> Failure {
-    serde_json::from_slice(text).unwrap_or_else(|_| Failure::other(String::from_utf8_lossy(text)))
-}
-
-impl Executor for Confined {
-    fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
-        let failure = match self.run(spec) {
-            Ok(never) => match never {},
-            Err(failure) => failure,
-        };
-        let line = serde_json::to_vec(&failure).unwrap_or_default();
-        if let Ok(fd) = self.failures.try_clone() {
-            let _ = fs::File::from(fd).write_all(&line);
-        }
-        Err(ExecutorError::Other(failure.text))
-    }
-
-    fn validate(&self, _: &Spec) -> Result<(), ExecutorValidationError> {
-        // Nothing needs to be checked here, because `execve` reports invalid commands.
-        Ok(())
-    }
-
-    fn setup_envs(&self, _: std::collections::HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
-        // `execve` receives the variables directly, in their original order.
-        Ok(())
-    }
+fn resource(name: &str) -> Option<Resource> {
+    Some(match name {
+        "as" => Resource::As,
+        "core" => Resource::Core,
+        "cpu" => Resource::Cpu,
+        "data" => Resource::Data,
+        "fsize" => Resource::Fsize,
+        "locks" => Resource::Locks,
+        "memlock" => Resource::Memlock,
+        "msgqueue" => Resource::Msgqueue,
+        "nice" => Resource::Nice,
+        "nofile" => Resource::Nofile,
+        "nproc" => Resource::Nproc,
+        "rss" => Resource::Rss,
+        "rtprio" => Resource::Rtprio,
+        "rttime" => Resource::Rttime,
+        "sigpending" => Resource::Sigpending,
+        "stack" => Resource::Stack,
+        _ => return None,
+    })
 }
 
 /// Finds the program like a shell.

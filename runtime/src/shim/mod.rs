@@ -3,28 +3,34 @@
 //! The shim prepares the root file system in its own mount namespace, creates and starts the container, reports this on
 //! its standard output, and becomes the reaper.
 //!
-//! It must be called before the program has a second thread. Otherwise, a library that clones processes without the C
-//! library's knowledge would hang.
+//! It must be called before the program has a second thread. Otherwise, the container's process, which is a copy of
+//! the shim, could wait forever for a lock.
 
 mod attach;
 mod attributes;
 mod binary;
+mod bundle;
+mod child;
 mod console;
 mod detached;
 mod embedded;
 mod exec;
 mod executor;
 mod files;
+mod hooks;
 mod line;
+mod mount_options;
+mod namespaces;
 mod others;
 mod port;
 mod prepare;
 mod pump;
 mod reap;
 mod remap;
+mod rootfs;
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -129,26 +135,14 @@ fn run(dir: &StateDir) -> Result<std::convert::Infallible, Failure> {
     // This process adopts the container's orphans, and the first process that an OCI runtime leaves behind.
     rustix::process::set_child_subreaper(rustix::process::Pid::from_raw(1)).map_err(io::Error::from)?;
     let reaper = reap::Reaper::load()?;
-    let own_oom_score = fs::read_to_string("/proc/self/oom_score_adj")?;
 
     let prepared = prepare::prepare(dir, &order)?;
     let hierarchies = Hierarchies::of_this_machine()?;
     hierarchies.make(&order.cgroup).map_err(|e| Failure::of("cannot create the container's cgroup", &e))?;
-    // With both cgroup versions, enter the container's cgroup of version 2, so that all child processes start in it.
-    // This process leaves it again before it becomes the reaper.
-    let home =
-        hierarchies.enter_unified(&order.cgroup).map_err(|e| Failure::of("cannot enter the container's cgroup", &e))?;
     let started = match &order.backend {
-        Backend::Embedded => embedded::start(dir, &order, &hierarchies, prepared),
+        Backend::Embedded => embedded::start(dir, &order, &hierarchies, &prepared),
         Backend::Oci(program) => binary::start(dir, &order, &hierarchies, program),
-    };
-    if let Some(home) = home {
-        fs::write(home.join("cgroup.procs"), "0")
-            .map_err(|e| Failure::of("cannot leave the container's cgroup", &e))?;
-    }
-    let started = started?;
-    // Restore the OOM score of this process, because the embedded runtime has changed it to that of the container.
-    fs::write("/proc/self/oom_score_adj", own_oom_score.trim())?;
+    }?;
     report(&Report::Started { pid: started.pid, started_at_ns: started.started_at_ns });
     Err(reaper.become_it(dir, &order, started, lock))
 }

@@ -10,11 +10,11 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 
+use super::Failure;
+use super::bundle::Config;
 use super::detached::{self, Detached};
 use super::others::Others;
-use super::remap::{Entry, Remap, give_to_root};
-use super::{Failure, attributes};
-use crate::cgroup::Hierarchies;
+use super::remap::{Remap, give_to_root};
 use crate::oci::{self, Resolved, Source};
 use crate::plan::{ContainerPlan, MountSource, NetNs, PlannedMount, is_at_or_below};
 use crate::state::{Backend, Order, StateDir};
@@ -29,13 +29,13 @@ const OF_SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
 const OF_NETWORK: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 const INIT_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
 
-/// Values that the backends need in addition to `config.json`.
+/// Everything that the embedded runtime needs to create the container.
 pub(super) struct Prepared {
-    pub user: User,
+    pub config: Config,
     /// Mounts to attach after the container has been created, see [`detached::own_dev`].
     pub own_dev: Vec<(String, Detached)>,
     /// `None` if the container has the host's users.
-    pub entry: Option<Entry>,
+    pub remap: Option<Remap>,
 }
 
 /// Creates `config.json` and everything that it refers to.
@@ -75,35 +75,35 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
 
     let apparmor =
         apparmor::of_container(&plan.apparmor, plan.host.is_privileged).map_err(|e| Failure::of("AppArmor", &e))?;
-    let names: Vec<String> = Hierarchies::of_this_machine()?.v1_names().map(str::to_owned).collect();
     let devices = device::all(plan);
     let resolved = Resolved {
         user: &user,
         sources: &sources,
         dir: &dir.0,
         cgroup: &order.cgroup,
-        cgroup_names: &names,
         apparmor: apparmor.as_deref(),
         devices: &devices,
         joined: &joined,
         is_embedded,
-        sets_attributes: is_embedded && attributes::must_wait(),
     };
     let mut config = match plan.host.is_privileged {
         true => oci::config(&ContainerPlan { capabilities: capability::all_own()?, ..plan.clone() }, &resolved),
         false => oci::config(plan, &resolved),
     };
-    remap.iter().try_for_each(|remap| remap.shift_owners(&mut config))?;
-    let entry = remap.map(|remap| remap.defer(&mut config["process"], plan, &user, true)).transpose()?;
+    if let Some(remap) = &remap {
+        remap.shift_owners(&mut config)?;
+        remap.check(&user)?;
+    }
     fs::write(dir.join("bundle/config.json"), config.to_string())?;
-    Ok(Prepared { user, own_dev, entry })
+    let config = serde_json::from_value(config).map_err(|e| Failure::of("cannot read config.json", &e))?;
+    Ok(Prepared { config, own_dev, remap })
 }
 
 /// Removes the network namespaces of other containers from this mount namespace, if they are mounted in the same
 /// folder.
 ///
-/// Otherwise, the kernel would keep each of them for this container too, and the runtime, which searches all mounts
-/// several times, would be slower.
+/// Otherwise, the kernel would keep each of them for this container too, and reading and copying the mount table would
+/// be slower.
 fn forget_other_namespaces(own: &Path) -> io::Result<()> {
     let detached = Detached::of_host(own, false)?;
     let Some(folder) = own.parent() else { return Ok(()) };

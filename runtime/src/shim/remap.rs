@@ -1,21 +1,19 @@
 //! Runs a container in a user namespace.
 //!
-//! The embedded runtime knows nothing about this namespace. It builds the container with the rights of the host's root,
-//! so that private folders, devices, limits and sysctls work as in any other container. The container's process enters
-//! the namespace in its last steps, and only then becomes its user.
+//! The embedded runtime builds the container with the rights of the host's root, so that private folders, devices,
+//! limits and sysctls work as in any other container. The container's process enters the namespace in its last
+//! steps, and only then becomes its user.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid, setgroups, setresgid, setresuid};
 use rswarm_image::{Writes, mount_layers};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-use rustix::thread::{CapabilitySet, CapabilitySets};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Failure;
-use super::embedded::give_to;
 use super::prepare::mount_point;
 use crate::plan::{ContainerPlan, MountSource, NetNs};
 use crate::state::StateDir;
@@ -133,31 +131,10 @@ impl Remap {
         Ok(())
     }
 
-    /// Takes the user, the capabilities and the working directory out of the description of a process, and returns the
-    /// steps that set them inside the namespace. `is_first` says whether this is the container's first process.
-    pub fn defer(
-        self,
-        process: &mut Value,
-        plan: &ContainerPlan,
-        user: &User,
-        is_first: bool,
-    ) -> Result<Entry, Failure> {
+    /// Checks that the namespace has ids for a user and all of its groups.
+    pub fn check(&self, user: &User) -> Result<(), Unmapped> {
         self.map.owner(user.uid, user.gid)?;
-        user.groups.iter().try_for_each(|group| self.map.group(*group).map(drop))?;
-        let (root, root_group) = self.map.owner(0, 0)?;
-        let lent = ["CAP_SYS_ADMIN", "CAP_DAC_READ_SEARCH"];
-        process["user"] = json!({"uid": root, "gid": root_group});
-        process["capabilities"] =
-            json!({"bounding": [], "effective": lent, "permitted": lent, "inheritable": [], "ambient": []});
-        process["cwd"] = "/".into();
-        // New mount and UTS namespaces belong to the user namespace. The kernel also locks the existing mounts, so that
-        // even a container with `SYS_ADMIN` cannot remove them or make them writable.
-        let mut own = CloneFlags::empty();
-        own.set(CloneFlags::CLONE_NEWNS, is_first);
-        own.set(CloneFlags::CLONE_NEWUTS, is_first && !plan.host.shares_uts);
-        let capabilities = plan.capabilities.iter().filter_map(|name| CapabilitySet::from_name(name)).collect();
-        let has_terminal = process["terminal"] == true;
-        Ok(Entry { remap: self, own, user: user.clone(), capabilities, cwd: plan.cwd.clone(), has_terminal })
+        user.groups.iter().try_for_each(|group| self.map.group(*group).map(drop))
     }
 
     /// Makes this process the root of the namespace, with all capabilities there and none on the host.
@@ -177,51 +154,7 @@ impl Drop for CreatingAsRoot {
     }
 }
 
-/// The steps by which a process of the container enters its user namespace.
-pub(super) struct Entry {
-    pub remap: Remap,
-    /// Namespaces that the process creates for the container.
-    own: CloneFlags,
-    user: User,
-    capabilities: CapabilitySet,
-    cwd: String,
-    has_terminal: bool,
-}
-
-impl Entry {
-    /// Enters the namespace and becomes the container's user. `CAP_SYS_ADMIN` stays until `execve`, for the system call
-    /// filter.
-    pub fn run(&self) -> Result<(), Failure> {
-        let entered = self.remap.enter().and_then(|()| Ok(unshare(self.own)?));
-        entered.map_err(|e| Failure::of("cannot enter the user namespace", &e))?;
-        // `current_dir` fails if a link in `/proc` has led out of the container.
-        let changed = std::env::set_current_dir(&self.cwd).and_then(|()| std::env::current_dir());
-        changed.map_err(|e| Failure::of(&format!("working directory \"{}\"", self.cwd), &e))?;
-        if self.has_terminal {
-            // The shim only receives the terminal when the program may already be running.
-            give_to(io::stdin(), self.user.uid).map_err(|e| Failure::of("cannot take over the terminal", &e))?;
-        }
-        self.drop_rights().map_err(|e| Failure::of("cannot become the container's user", &e))
-    }
-
-    fn drop_rights(&self) -> io::Result<()> {
-        let all = (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit));
-        for capability in all.filter(|capability| !self.capabilities.contains(*capability)) {
-            match rustix::thread::remove_capability_from_bounding_set(capability) {
-                // The kernel has no capability with this number.
-                Ok(()) | Err(rustix::io::Errno::INVAL) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        rustix::thread::set_keep_capabilities(true)?;
-        become_user(self.user.uid, self.user.gid, &self.user.groups)?;
-        let kept = self.capabilities | CapabilitySet::SYS_ADMIN;
-        let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
-        Ok(rustix::thread::set_capabilities(None, sets)?)
-    }
-}
-
-fn become_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
+pub(super) fn become_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
     let (user, group) = (Uid::from_raw(user), Gid::from_raw(group));
     setgroups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     setresgid(group, group, group)?;

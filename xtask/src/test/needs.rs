@@ -67,7 +67,7 @@ const GROUPS: &[Group] = &[
     Group {
         rights: Rights::Hosts,
         programs: &["container_*", LABS],
-        tests: &["netd_moves_to_the_cgroups_it_is_given"],
+        tests: &["netd_moves_to_the_cgroups_it_is_given", "version_2_opens_only_the_devices_that_rules_allow"],
     },
 ];
 

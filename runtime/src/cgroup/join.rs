@@ -1,0 +1,119 @@
+//! Prepares the cgroups of a new container for the embedded runtime, and lets processes join them.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use super::usage::write;
+use super::{Hierarchies, below};
+use crate::plan::ContainerPlan;
+
+impl Hierarchies {
+    /// Applies the limits that an OCI runtime would read from `config.json`; see also [`Self::limit_rest`]. A
+    /// controller is needed only if the plan has a limit for it.
+    pub fn limit_new(&self, cgroup: &str, plan: &ContainerPlan) -> io::Result<()> {
+        let (wanted, host) = (&plan.resources, &plan.host);
+        if let Some(point) = self.v1_with("cpuset") {
+            for name in ["cpuset.cpus", "cpuset.mems"] {
+                inherit(&below(point, cgroup), name)?;
+            }
+        }
+        let [cpus, memory_nodes] =
+            [&host.cpus, &host.memory_nodes].map(|list| (!list.is_empty()).then_some(list.as_str()));
+        if cpus.or(memory_nodes).is_some() {
+            self.place(cgroup, cpus, memory_nodes)?;
+        }
+        if wanted.cpu_quota_us > 0 {
+            self.set_cpu_quota(cgroup, wanted.cpu_quota_us)?;
+        }
+        for (controller, version_1, version_2, value) in [
+            ("memory", "memory.limit_in_bytes", "memory.max", wanted.memory_bytes),
+            ("memory", "memory.soft_limit_in_bytes", "memory.low", wanted.memory_reservation_bytes),
+            ("pids", "pids.max", "pids.max", wanted.processes),
+        ] {
+            match (self.v1_with(controller), &self.v2) {
+                _ if value == 0 => {}
+                (Some(point), _) => write(&below(point, cgroup).join(version_1), value)?,
+                (None, Some(point)) => write(&below(point, cgroup).join(version_2), value)?,
+                (None, None) => {
+                    return Err(io::Error::other(format!("this host has no cgroup controller {controller}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the cgroup's folder in version 2, if that version is mounted.
+    pub fn open_unified(&self, cgroup: &str) -> io::Result<Option<File>> {
+        self.v2.as_ref().map(|point| File::open(below(point, cgroup))).transpose()
+    }
+
+    /// Moves this process, which must have only one thread, to the cgroup in all hierarchies.
+    pub fn join(&self, cgroup: &str, is_in_unified: bool) -> io::Result<()> {
+        for (controllers, point) in &self.v1 {
+            // A thread that moves only itself needs no global lock, unlike a process that writes to `cgroup.procs`.
+            match write(&below(point, cgroup).join("tasks"), 0) {
+                // Containers of 0.3.0 have no process in systemd's hierarchy, so systemd may have removed their folder.
+                Err(error) if error.kind() == ErrorKind::NotFound && controllers.starts_with("name=") => {}
+                other => other?,
+            }
+        }
+        match &self.v2 {
+            Some(point) if !is_in_unified => write(&below(point, cgroup).join("cgroup.procs"), 0),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Fills an empty list of processors or memory nodes from the parent cgroup, and returns the list. In version 1, a new
+/// cgroup has empty lists, and accepts no process.
+fn inherit(folder: &Path, name: &str) -> io::Result<String> {
+    let path = folder.join(name);
+    let own = fs::read_to_string(&path).map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))?;
+    let Some(parent) = folder.parent().filter(|_| own.trim().is_empty()) else { return Ok(own) };
+    let list = inherit(parent, name)?;
+    write(&path, &list).map(|()| list)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::tests::plan;
+    use crate::plan::{PlannedHost, PlannedResources};
+
+    #[test]
+    fn version_2_gets_only_the_limits_that_are_set() {
+        let root = tempfile::tempdir().unwrap();
+        let unified = Hierarchies { v1: Vec::new(), v2: Some(root.path().to_owned()) };
+        unified.limit_new("/", &plan()).unwrap();
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+        let resources = PlannedResources {
+            cpu_quota_us: 50_000,
+            memory_bytes: 200,
+            memory_reservation_bytes: 100,
+            processes: 9,
+            ..PlannedResources::default()
+        };
+        let host = PlannedHost { cpus: "1".into(), ..PlannedHost::default() };
+        let limited = ContainerPlan { resources, host, ..plan() };
+        unified.limit_new("/", &limited).unwrap();
+        let files = ["cpu.max", "memory.max", "memory.low", "pids.max", "cpuset.cpus"];
+        let texts = files.map(|file| fs::read_to_string(root.path().join(file)).unwrap());
+        assert_eq!(texts, ["50000 100000", "200", "100", "9", "1"]);
+        let resources = PlannedResources { processes: 9, ..PlannedResources::default() };
+        assert!(Hierarchies::default().limit_new("/", &ContainerPlan { resources, ..plan() }).is_err());
+    }
+
+    #[test]
+    fn empty_lists_of_processors_are_filled_from_the_nearest_parent() {
+        let root = tempfile::tempdir().unwrap();
+        let files = [("", "0-7\n"), ("a", "2-3\n"), ("a/b", "\n"), ("a/b/c", "\n")];
+        for (folder, list) in files {
+            fs::create_dir_all(root.path().join(folder)).unwrap();
+            fs::write(root.path().join(folder).join("cpus"), list).unwrap();
+        }
+        inherit(&root.path().join("a/b/c"), "cpus").unwrap();
+        let lists = files.map(|(folder, _)| fs::read_to_string(root.path().join(folder).join("cpus")).unwrap());
+        assert_eq!(lists, ["0-7\n", "2-3\n", "2-3\n", "2-3\n"]);
+    }
+}
