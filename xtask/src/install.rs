@@ -98,7 +98,7 @@ pub const SYSTEMD_VM: &[Package] =
     &[package("binutils", "strip"), package("mmdebstrap", "mmdebstrap"), package("openssh-client", "ssh")];
 
 /// Additional packages for the benchmark.
-pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
+pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load"), package("strace", "strace")];
 
 /// Packages for the long tests and the benchmark of volumes. Debian has pgbench only in the server's package.
 pub const DATABASE: &[Package] = &[package("postgresql-15", "/usr/lib/postgresql/15/bin/pgbench")];

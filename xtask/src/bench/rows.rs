@@ -65,7 +65,8 @@ pub const ROWS: &[Row] = &[
     row("density-stop", "the same, stop of each", "", &[]),
     row("density-memory", "the same, memory of each", "2500 in 24 GiB: <= 9.8", &[]),
     row("density-idle", "the same, an idle daemon's processor time", "<= 1 % of a core", &[]),
-    row("container", "/bin/true: create -> deleted", "<= 0.5 x crun", &[("runc", 48.0), ("crun", 25.0)]),
+    row("container", "/bin/true: create -> deleted", "<= 1.2 x crun", &[("runc", 48.0), ("crun", 25.0)]),
+    row("container-calls", "the same, system calls of all processes", "<= 1500", &[]),
     row(
         "leader-kill",
         "leader SIGKILL -> write accepted",

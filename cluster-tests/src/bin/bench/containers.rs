@@ -1,13 +1,16 @@
 //! Measures one container with /bin/true, from its creation to its removal. Without a service, an image or a network.
 
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use rswarm_cluster_tests::lab;
 use rswarm_image::ImageConfig;
 use rswarm_runtime::{Backend, Defaults, NetNs, NodePaths, Runtime, RuntimeConfig, Sandbox, container_plan};
@@ -15,10 +18,13 @@ use rswarm_types::spec::{LogDriver, ServiceSpec};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{OURS, note, times};
+use crate::{OURS, note, times, values};
 
 const ROUNDS: usize = 50;
+/// Number of further rounds whose system calls are counted. Counting makes them slow, so their time is not used.
+const COUNTED_ROUNDS: usize = 10;
 const KEY: &str = "container";
+const KEY_OF_CALLS: &str = "container-calls";
 /// Mount point of cgroup version 2 on hosts that also have version 1.
 const UNIFIED: &str = "/sys/fs/cgroup/unified";
 
@@ -56,8 +62,11 @@ async fn cycles(folder: &Path, root: &Path, parent: &str) -> Result<Vec<Duration
     };
     let volumes = folder.join("volumes");
     let mut exits = runtime.exits();
-    let mut measured = Vec::new();
-    for round in 0..=ROUNDS {
+    let (mut measured, mut counter) = (Vec::new(), None);
+    for round in 0..=ROUNDS + COUNTED_ROUNDS {
+        if round == ROUNDS + 1 {
+            counter = Some(Counter::start(folder)?);
+        }
         let id = format!("true{round}");
         let layers = [root.to_path_buf()];
         let node = NodePaths { volumes: &volumes, payloads: folder };
@@ -66,10 +75,11 @@ async fn cycles(folder: &Path, root: &Path, parent: &str) -> Result<Vec<Duration
         runtime.start(plan).await?;
         while exits.recv().await?.id != id {}
         runtime.delete(&id, true).await?;
-        if round > 0 {
+        if (1..=ROUNDS).contains(&round) {
             measured.push(began.elapsed());
         }
     }
+    counter.context("no round was counted")?.report(OURS)?;
     runtime.close().await;
     Ok(measured)
 }
@@ -104,7 +114,50 @@ pub fn theirs(program: &str) -> Result<()> {
         }
     }
     times(KEY, program, &measured);
-    Ok(())
+    let counter = Counter::start(folder.path())?;
+    (1..=COUNTED_ROUNDS).try_for_each(|round| cycle(ROUNDS + round))?;
+    counter.report(program)
+}
+
+/// Counts the system calls of this process and of all processes that it starts.
+struct Counter {
+    strace: Child,
+    summary: std::path::PathBuf,
+}
+
+impl Counter {
+    /// Returns when the counting has begun. `folder` is for a temporary file.
+    fn start(folder: &Path) -> Result<Self> {
+        let summary = folder.join("calls");
+        let mut command = Command::new("strace");
+        command.args(["-f", "-c", "-U", "calls,name", "-p", &std::process::id().to_string(), "-o"]).arg(&summary);
+        let mut strace = command.stderr(Stdio::piped()).spawn().context("strace is missing: apt-get install strace")?;
+        // The stream stays open, because strace also announces each new process there.
+        let mut said = String::new();
+        BufReader::new(strace.stderr.as_mut().context("strace has no output")?).read_line(&mut said)?;
+        let counter = Self { strace, summary };
+        ensure!(said.contains("attached"), "{}", said.trim());
+        Ok(counter)
+    }
+
+    /// Prints the average number of calls in a round.
+    fn report(self, who: &str) -> Result<()> {
+        let summary = self.summary.clone();
+        drop(self);
+        let table = std::fs::read_to_string(summary)?;
+        let total = table.lines().find_map(|line| line.strip_suffix("total")?.trim().parse::<f64>().ok());
+        let total = total.with_context(|| format!("strace reported no total: {table}"))?;
+        values(KEY_OF_CALLS, who, "calls", std::iter::once(total / COUNTED_ROUNDS as f64));
+        Ok(())
+    }
+}
+
+impl Drop for Counter {
+    fn drop(&mut self) {
+        // strace writes its table when it is interrupted.
+        let _ = kill(Pid::from_raw(self.strace.id().cast_signed()), Signal::SIGINT);
+        let _ = self.strace.wait();
+    }
 }
 
 /// Moves this process to a mount namespace in which an empty folder covers the cgroups of version 2.
