@@ -10,7 +10,6 @@ const FEATURES: &str = "rswarm-features";
 const LAYERS: &[(&str, u8)] = &[
     ("base2histogram", 1),
     ("display-more", 1),
-    ("rust-criu", 1),
     (FEATURES, 0),
     ("rswarm-types", 0),
     ("rswarm-copier", 1),
