@@ -98,7 +98,7 @@ pub const SYSTEMD_VM: &[Package] =
     &[package("binutils", "strip"), package("mmdebstrap", "mmdebstrap"), package("openssh-client", "ssh")];
 
 /// Additional packages for the benchmark.
-pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load")];
+pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load"), package("strace", "strace")];
 
 /// Additional packages for `cargo xtask prove`.
 pub const PROVE: &[Package] =
