@@ -3314,7 +3314,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -3544,6 +3544,12 @@ pub mod body {
         #[prost(message, repeated, tag = "3")]
         pub statuses: ::prost::alloc::vec::Vec<super::TaskReport>,
     }
+    /// Since 0.4.0. Bodies of different nodes that share one log entry.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Batch {
+        #[prost(message, repeated, tag = "1")]
+        pub bodies: ::prost::alloc::vec::Vec<super::Body>,
+    }
     /// version: the first rswarm version that supports the level. Older versions name it in their error message.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct RaiseLevel {
@@ -3622,6 +3628,8 @@ pub mod body {
         Volume(super::VolumeChange),
         #[prost(message, tag = "1750")]
         SetAlerts(super::Alerts),
+        #[prost(message, tag = "24")]
+        Batch(Batch),
         #[prost(message, tag = "1600")]
         Access(super::AccessChange),
         #[prost(message, tag = "1601")]
@@ -3924,7 +3932,7 @@ pub mod stack_outcome {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answer {
-    #[prost(oneof = "answer::Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 60")]
+    #[prost(oneof = "answer::Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 60")]
     pub answer: ::core::option::Option<answer::Answer>,
 }
 /// Nested message and enum types in `Answer`.
@@ -3955,6 +3963,11 @@ pub mod answer {
         #[prost(uint64, tag = "2")]
         pub latest: u64,
     }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Batch {
+        #[prost(message, repeated, tag = "1")]
+        pub results: ::prost::alloc::vec::Vec<super::AnswerOrRefusal>,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Answer {
         #[prost(message, tag = "1")]
@@ -3973,6 +3986,8 @@ pub mod answer {
         Tokens(super::JoinTokens),
         #[prost(message, tag = "8")]
         Place(Place),
+        #[prost(message, tag = "9")]
+        Batch(Batch),
         #[prost(message, tag = "60")]
         Payload(Payload),
     }
@@ -6274,6 +6289,50 @@ pub struct NeededImagesReply {
     #[prost(uint32, repeated, tag = "1")]
     pub needed: ::prost::alloc::vec::Vec<u32>,
 }
+/// Opaque to workers. 16 bytes each; all zero = no rows.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Digests {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub peers: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub endpoints: ::prost::bytes::Bytes,
+}
+/// Changes of the rows that many nodes get. Removals apply first. Managers encode each row once and concatenate the bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SharedRows {
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<AssignedService>,
+    #[prost(message, repeated, tag = "2")]
+    pub endpoints: ::prost::alloc::vec::Vec<Endpoint>,
+    #[prost(message, repeated, tag = "3")]
+    pub peers: ::prost::alloc::vec::Vec<Peer>,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub gone_services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub gone_endpoints: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub gone_peers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// kept: set if the orders start anew, with the digests of the tables that stay.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OwnOrders {
+    #[prost(message, optional, tag = "1")]
+    pub changes: ::core::option::Option<AssignmentChanges>,
+    #[prost(message, optional, tag = "2")]
+    pub digests: ::core::option::Option<Digests>,
+    #[prost(message, optional, tag = "3")]
+    pub kept: ::core::option::Option<Digests>,
+}
+/// Over all parts up to the last one, `shared` adds up to a SharedRows, and `own` to an OwnOrders.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OrdersPart {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub shared: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub own: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub is_last: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Open {
     #[prost(bytes = "bytes", tag = "1")]
@@ -6288,6 +6347,8 @@ pub struct Open {
     pub description: ::core::option::Option<NodeDescription>,
     #[prost(bool, tag = "6")]
     pub raft_lost: bool,
+    #[prost(message, optional, tag = "4410")]
+    pub digests: ::core::option::Option<Digests>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpMessage {
@@ -6343,28 +6404,40 @@ pub mod up_message {
 pub struct DownMessage {
     #[prost(
         oneof = "down_message::Down",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 13, 1500, 1501, 1600"
+        tags = "1, 1710, 2, 3, 4, 5, 6, 7, 8, 9, 12, 4410, 13, 1500, 1501, 1600"
     )]
     pub down: ::core::option::Option<down_message::Down>,
 }
 /// Nested message and enum types in `DownMessage`.
 pub mod down_message {
+    /// size_factor: multiplies the heartbeat period and the worker's timeouts. 0 = the manager does not answer heartbeats.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Opened {
         #[prost(uint64, tag = "1")]
         pub epoch: u64,
+        #[prost(uint32, tag = "1710")]
+        pub size_factor: u32,
+    }
+    /// Answers a heartbeat, and may also precede Opened. Only for workers of feature level 4.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Heartbeat {
+        #[prost(uint32, tag = "1")]
+        pub size_factor: u32,
     }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Behind {
         #[prost(message, optional, tag = "1")]
         pub at: ::core::option::Option<super::LogId>,
     }
+    /// retry_after: pause before the next attempt, in nanoseconds. 0 = the worker decides.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Closed {
         #[prost(enumeration = "super::CloseReason", tag = "1")]
         pub reason: i32,
         #[prost(string, tag = "2")]
         pub message: ::prost::alloc::string::String,
+        #[prost(uint64, tag = "1710")]
+        pub retry_after: u64,
     }
     /// heartbeat: time between two heartbeats, in nanoseconds. 0 = no change.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6413,6 +6486,8 @@ pub mod down_message {
     pub enum Down {
         #[prost(message, tag = "1")]
         Opened(Opened),
+        #[prost(message, tag = "1710")]
+        Heartbeat(Heartbeat),
         #[prost(message, tag = "2")]
         Behind(Behind),
         #[prost(message, tag = "3")]
@@ -6431,6 +6506,8 @@ pub mod down_message {
         GossipKeys(super::GossipKeys),
         #[prost(message, tag = "12")]
         Changes(super::AssignmentChanges),
+        #[prost(message, tag = "4410")]
+        Orders(super::OrdersPart),
         #[prost(message, tag = "13")]
         Examine(super::ExamineRequest),
         #[prost(message, tag = "1500")]
@@ -6893,6 +6970,7 @@ pub mod read_index_reply {
         NotLeader(::prost::alloc::string::String),
     }
 }
+/// is_waiting: the node waits for a new session. `epoch` is that of its last one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionFacts {
     #[prost(bytes = "bytes", tag = "1")]
@@ -6907,6 +6985,8 @@ pub struct SessionFacts {
     pub leaving: ::core::option::Option<i32>,
     #[prost(bool, tag = "6")]
     pub is_open: bool,
+    #[prost(bool, tag = "1710")]
+    pub is_waiting: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RelayRequest {
@@ -8998,6 +9078,7 @@ pub struct DomainList {
 /// is_whole: forget all earlier rows. removed: ids of nodes, services, tasks, networks, secrets and configs.
 /// cluster, troubles, domains, caller: absent = unchanged. `cluster` has no keys or tokens. Services have no `revisions`.
 /// wall: the manager's time. no_leader: why the rows may be outdated; empty = the manager hears from a leader.
+/// has_more: the next message continues this one, and the rows are not consistent before it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterRows {
     #[prost(bool, tag = "1")]
@@ -9026,6 +9107,8 @@ pub struct ClusterRows {
     pub caller: ::core::option::Option<CallerView>,
     #[prost(string, tag = "13")]
     pub no_leader: ::prost::alloc::string::String,
+    #[prost(bool, tag = "14")]
+    pub has_more: bool,
 }
 /// reserved_*: by all tasks on the node, in billionths of a processor and in bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9124,10 +9207,34 @@ pub struct NodeView {
     #[prost(bool, tag = "11")]
     pub awaits_certificate: bool,
 }
+/// Since 0.4.0, requests for lists can select objects and ask for pages. Older managers ignore this and return everything,
+/// so a client must still check its conditions.
+/// from: absent = the whole list; empty = the first page; otherwise, `next` of the previous page.
+/// next: absent = this is the whole list; empty = this is the last page.
+///
+/// Returns the nodes that meet one of the first four conditions, or all nodes if there is no condition.
+/// names: whole ids, hostnames or `self`. older_than: the nodes that do not support this feature level.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNodesRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub managers: bool,
+    #[prost(uint32, tag = "3")]
+    pub older_than: u32,
+    #[prost(bool, tag = "4")]
+    pub with_port_problems: bool,
+    #[prost(bool, tag = "5")]
+    pub without_images: bool,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub from: ::core::option::Option<::prost::bytes::Bytes>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeList {
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<NodeView>,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateNodeRequest {
@@ -9144,6 +9251,14 @@ pub struct RemoveNodeRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub force: bool,
+}
+/// Returns these networks, and the ingress network if `ingress` is set. An empty request returns all networks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNetworksRequest {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "2")]
+    pub ingress: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkList {
@@ -9236,13 +9351,29 @@ pub struct ServiceView {
     #[prost(uint64, tag = "4")]
     pub completed: u64,
 }
+/// A service must match one prefix of each list that is not empty, and all labels (`NAME` or `NAME=VALUE`).
+/// from, next: see ListNodesRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListServicesRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub id_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub name_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub from: ::core::option::Option<::prost::bytes::Bytes>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceList {
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<ServiceView>,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// Empty fields match everything.
 /// attachments_of: returns the standalone containers on this network instead of tasks.
+/// filter, from: since 0.4.0; see ListNodesRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTasksRequest {
     #[prost(string, tag = "1")]
@@ -9253,11 +9384,51 @@ pub struct ListTasksRequest {
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub attachments_of: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub filter: ::core::option::Option<TaskFilter>,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub from: ::core::option::Option<::prost::bytes::Bytes>,
 }
+/// A task must match one value of each list that is not empty, and all labels of its service's spec.
+/// name_prefixes: of `service.slot.id`. desired_states: in Docker's words.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskFilter {
+    #[prost(string, repeated, tag = "1")]
+    pub id_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub name_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub desired_states: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub networks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// The tasks of a page have no spec. `specs` has each encoded ServiceSpec once, and `spec_of` an index into it for each task.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskList {
     #[prost(message, repeated, tag = "1")]
     pub tasks: ::prost::alloc::vec::Vec<Task>,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub specs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub spec_of: ::prost::alloc::vec::Vec<u32>,
+}
+/// The content of `from` and `next` in lists of tasks. Only managers read it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskPosition {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub slot: ::core::option::Option<Slot>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub task: ::prost::bytes::Bytes,
 }
 /// details: one line each.
 /// advice: what to do about it, one line each.
@@ -9359,6 +9530,12 @@ pub struct LogsRequest {
     pub until_ns: ::core::option::Option<u64>,
     #[prost(bool, tag = "91")]
     pub with_details: bool,
+}
+/// only_links: since 0.4.0. Checks only the links between nodes, and only between a sample of a large cluster's nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiagnoseRequest {
+    #[prost(bool, tag = "1")]
+    pub only_links: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DiagnoseProgress {
@@ -10611,11 +10788,11 @@ pub mod control_api_client {
         }
         pub fn list_nodes(
             &mut self,
-            request: impl tonic::IntoRequest<super::Empty>,
+            request: impl tonic::IntoRequest<super::ListNodesRequest>,
         ) -> Reply<'static, super::NodeList> {
             fn call(
                 caller: &Caller<Channel>,
-                request: tonic::Request<super::Empty>,
+                request: tonic::Request<super::ListNodesRequest>,
             ) -> Reply<'static, super::NodeList> {
                 caller.unary("/rswarm.v1.ControlApi/ListNodes", request)
             }
@@ -10671,11 +10848,11 @@ pub mod control_api_client {
         }
         pub fn list_networks(
             &mut self,
-            request: impl tonic::IntoRequest<super::Empty>,
+            request: impl tonic::IntoRequest<super::ListNetworksRequest>,
         ) -> Reply<'static, super::NetworkList> {
             fn call(
                 caller: &Caller<Channel>,
-                request: tonic::Request<super::Empty>,
+                request: tonic::Request<super::ListNetworksRequest>,
             ) -> Reply<'static, super::NetworkList> {
                 caller.unary("/rswarm.v1.ControlApi/ListNetworks", request)
             }
@@ -10866,11 +11043,11 @@ pub mod control_api_client {
         }
         pub fn list_services(
             &mut self,
-            request: impl tonic::IntoRequest<super::Empty>,
+            request: impl tonic::IntoRequest<super::ListServicesRequest>,
         ) -> Reply<'static, super::ServiceList> {
             fn call(
                 caller: &Caller<Channel>,
-                request: tonic::Request<super::Empty>,
+                request: tonic::Request<super::ListServicesRequest>,
             ) -> Reply<'static, super::ServiceList> {
                 caller.unary("/rswarm.v1.ControlApi/ListServices", request)
             }
@@ -10995,11 +11172,11 @@ pub mod control_api_client {
         /// Reports progress after each examined node, and finally the problems in the cluster.
         pub fn diagnose(
             &mut self,
-            request: impl tonic::IntoRequest<super::Empty>,
+            request: impl tonic::IntoRequest<super::DiagnoseRequest>,
         ) -> Reply<'static, tonic::Streaming<super::DiagnoseProgress>> {
             fn call(
                 caller: &Caller<Channel>,
-                request: tonic::Request<super::Empty>,
+                request: tonic::Request<super::DiagnoseRequest>,
             ) -> Reply<'static, tonic::Streaming<super::DiagnoseProgress>> {
                 caller.server_streaming("/rswarm.v1.ControlApi/Diagnose", request)
             }
@@ -11389,7 +11566,7 @@ pub mod control_api_server {
         ) -> Result<tonic::Response<super::Alerts>, tonic::Status>;
         async fn list_nodes(
             &self,
-            request: tonic::Request<super::Empty>,
+            request: tonic::Request<super::ListNodesRequest>,
         ) -> Result<tonic::Response<super::NodeList>, tonic::Status>;
         async fn get_node(
             &self,
@@ -11409,7 +11586,7 @@ pub mod control_api_server {
         ) -> Result<tonic::Response<super::Ref>, tonic::Status>;
         async fn list_networks(
             &self,
-            request: tonic::Request<super::Empty>,
+            request: tonic::Request<super::ListNetworksRequest>,
         ) -> Result<tonic::Response<super::NetworkList>, tonic::Status>;
         async fn get_network(
             &self,
@@ -11476,7 +11653,7 @@ pub mod control_api_server {
         ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         async fn list_services(
             &self,
-            request: tonic::Request<super::Empty>,
+            request: tonic::Request<super::ListServicesRequest>,
         ) -> Result<tonic::Response<super::ServiceList>, tonic::Status>;
         async fn get_service(
             &self,
@@ -11542,7 +11719,7 @@ pub mod control_api_server {
         /// Reports progress after each examined node, and finally the problems in the cluster.
         async fn diagnose(
             &self,
-            request: tonic::Request<super::Empty>,
+            request: tonic::Request<super::DiagnoseRequest>,
         ) -> Result<tonic::Response<Self::DiagnoseStream>, tonic::Status>;
         type EventsStream: tokio_stream::Stream<
                 Item = Result<super::Event, tonic::Status>,
@@ -13278,6 +13455,7 @@ crate::grpc::coded!(ContainerList);
 crate::grpc::coded!(ContainersRequest);
 crate::grpc::coded!(CreateServiceRequest);
 crate::grpc::coded!(DiagnoseProgress);
+crate::grpc::coded!(DiagnoseRequest);
 crate::grpc::coded!(DisconnectNetworkRequest);
 crate::grpc::coded!(DomainList);
 crate::grpc::coded!(DownMessage);
@@ -13316,6 +13494,9 @@ crate::grpc::coded!(KillContainerRequest);
 crate::grpc::coded!(LeaveRequest);
 crate::grpc::coded!(ListBackupsRequest);
 crate::grpc::coded!(ListClusterVolumesRequest);
+crate::grpc::coded!(ListNetworksRequest);
+crate::grpc::coded!(ListNodesRequest);
+crate::grpc::coded!(ListServicesRequest);
 crate::grpc::coded!(ListTasksRequest);
 crate::grpc::coded!(Load);
 crate::grpc::coded!(LoadImageReply);
