@@ -1,0 +1,154 @@
+//! Requests that give a volume another owner: moves and failovers.
+
+use rswarm_api::pb::change_volume_request as asked;
+use rswarm_types::volume::{Phase, Purpose, Step, VolumeChange, VolumeGroup};
+use rswarm_types::{Bytes, NodeId, Refusal};
+
+use super::{Planner, age, step, time};
+use crate::volumes::{target, usage};
+
+impl Planner<'_> {
+    pub(super) fn begin_move(&mut self, wanted: &asked::Move) -> Result<Option<VolumeChange>, Refusal> {
+        let to = Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
+        let group = match self.state.group_of_volume(self.name).cloned() {
+            Some(group) => group,
+            None => match self.locate_latest("move")? {
+                (_, None) if usage::named(&self.state).contains(self.name) => {
+                    return Err(self.cannot("move", "no task has used it yet, so it has no data"));
+                }
+                (_, None) => return Err(self.unknown()),
+                (volumes, home) => self.adopt(volumes, home)?,
+            },
+        };
+        self.move_group(&group, to, Bytes(wanted.limit))
+    }
+
+    fn move_group(
+        &mut self,
+        group: &VolumeGroup,
+        to: Option<NodeId>,
+        limit: Bytes,
+    ) -> Result<Option<VolumeChange>, Refusal> {
+        let name = self.name;
+        if let Phase::Copying(moving) | Phase::Stopping(moving) = &group.phase {
+            let text = format!("already moving to {}", self.state.node_name(moving.to));
+            if to.is_some_and(|to| to != moving.to) || limit.0 > 0 && limit != moving.limit {
+                return Err(self.cannot(
+                    "move",
+                    &format!("it is {text}\n       cancel that first: rswarm volume move --cancel {name}"),
+                ));
+            }
+            self.note(format!("volume {name} is {text}"));
+            return Ok(None);
+        }
+        let Some(owner) = group.owner else {
+            return Err(
+                self.cannot("move", &format!("no node has its data\n       restore it: rswarm volume restore {name}"))
+            );
+        };
+        if to == Some(owner) && group.phase == Phase::Ready {
+            self.note(format!("volume {name} is already on {}", self.state.node_name(owner)));
+            self.plan.adoption = None;
+            self.plan.answer.is_unchanged = true;
+            return Ok(None);
+        }
+        self.check_owner("move", group)?;
+        let to = match to {
+            Some(to) => target::fits(&self.state, &group.volumes, to).map(|()| to),
+            None => target::choose(&self.state, &group.volumes, Some(owner)),
+        };
+        let to = to.map_err(|why| self.cannot("move", &why))?;
+        self.note_others(group, "move");
+        Ok(Some(step(group, Step::Begin { to, limit, is_drain: false })))
+    }
+
+    pub(super) fn cancel(&mut self) -> Result<Option<VolumeChange>, Refusal> {
+        let group = self.managed()?;
+        match &group.phase {
+            Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => {
+                let on = group.owner.map(|owner| format!("; it is on {}", self.state.node_name(owner)));
+                let why = format!("no move, restore or failover is under way{}", on.unwrap_or_default());
+                return Err(self.cannot("cancel the work on", &why));
+            }
+            Phase::Copying(moving) | Phase::Stopping(moving) if moving.is_drain => {
+                self.note("the drain will try again; to end it: rswarm node update --availability active NODE".into());
+            }
+            _ => {}
+        }
+        Ok(Some(step(&group, Step::Cancel { reason: "a user cancelled it".into() })))
+    }
+
+    pub(super) fn failover(&mut self, wanted: &asked::Failover) -> Result<Option<VolumeChange>, Refusal> {
+        let (group, name) = (self.managed()?, self.name);
+        let is_unconfirmed = matches!(group.phase, Phase::Unconfirmed { .. });
+        let is_fencing = matches!(group.phase, Phase::Fencing { .. });
+        let is_move = !is_unconfirmed && !is_fencing && group.owner.is_some_and(|owner| self.is_up(owner));
+        let owner = group.owner.map_or_else(|| "its former node".into(), |owner| self.state.node_name(owner));
+        // Otherwise, a repeated command would stop the tasks on their new node.
+        if is_move && wanted.is_owner_off {
+            let why = format!(
+                "it is on {owner}, which is up\n       if you have just switched {owner} off, try again in a few \
+                 seconds; to move the volume, leave out --owner-is-off"
+            );
+            return Err(self.cannot("fail over", &why));
+        }
+        let to = match &group.phase {
+            _ if !wanted.node.is_empty() => self.node(&wanted.node)?,
+            Phase::Fencing { to } => *to,
+            _ => self.best_standby(&group)?,
+        };
+        let node = self.state.node_name(to);
+        if is_move {
+            if group.owner != Some(to) {
+                self.note(format!("nothing will be lost: {owner} is up, so volume {name} moves to {node}"));
+            }
+            return self.move_group(&group, Some(to), Bytes(0));
+        }
+        let copy = group.usable_copy(to).filter(|_| self.is_up(to));
+        let copy = copy
+            .ok_or_else(|| self.cannot("fail over", &format!("node {node} is not ready, or has no complete copy")))?;
+        let loss = format!(
+            "writes after {} ({} ago) will be missing: the copy on {node} is of that time",
+            time(copy.wall),
+            age(copy.at, self.wish.call.now)
+        );
+        let has_stopped = group.owner.is_none_or(|owner| group.answer(owner).is_some());
+        let is_safe = wanted.is_owner_off || group.has_lease || has_stopped;
+        let advice =
+            format!("rswarm cannot stop the tasks on {owner}: switch that host off, and then add --owner-is-off");
+        if !is_safe && !self.wish.request.is_dry_run {
+            return Err(self.cannot("fail over", &format!("{advice}\n       {loss}")));
+        }
+        self.note(loss);
+        self.note(format!("if {owner} returns with later writes, they stay there as a kept copy"));
+        if let Err(why) = target::fits(&self.state, &group.volumes, to) {
+            self.note(format!("warning: the tasks may have to wait: {why}"));
+        }
+        if !is_safe {
+            self.note(advice);
+        }
+        let promote = Step::Promote { to, copy: copy.id, is_owner_off: wanted.is_owner_off || !is_safe };
+        Ok(match group.phase {
+            _ if wanted.is_owner_off || is_unconfirmed || !group.has_lease => Some(step(&group, promote)),
+            Phase::Fencing { to: chosen } if chosen == to => None,
+            _ => Some(step(&group, Step::Revoke { to })),
+        })
+    }
+
+    /// Returns the ready node with the newest copy. Of equal copies, prefers a standby that can run the tasks.
+    fn best_standby(&self, group: &VolumeGroup) -> Result<NodeId, Refusal> {
+        let others =
+            group.replicas.iter().filter(|replica| Some(replica.node) != group.owner && self.is_up(replica.node));
+        let ranked = others.filter_map(|replica| {
+            let fits = target::fits(&self.state, &group.volumes, replica.node).is_ok();
+            Some((group.usable_copy(replica.node)?.id, fits, replica.purpose == Purpose::Standby, replica.node))
+        });
+        ranked.max().map(|(.., node)| node).ok_or_else(|| {
+            let why = format!(
+                "no ready node has a complete copy\n       use a backup instead: rswarm volume restore {}",
+                self.name
+            );
+            self.cannot("fail over", &why)
+        })
+    }
+}

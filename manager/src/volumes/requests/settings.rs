@@ -1,0 +1,128 @@
+//! Requests that change the settings of a volume, end its management, or remove it.
+
+use rswarm_api::pb::change_volume_request as asked;
+use rswarm_api::{Wire, pb};
+use rswarm_types::command::Body;
+use rswarm_types::volume::{DrainPolicy, Step, VolumeChange, VolumePolicy, VolumeSettings};
+use rswarm_types::{NodeId, Refusal};
+
+use super::{Planner, step, try_out, violations};
+use crate::volumes::{adopt, usage};
+
+impl Planner<'_> {
+    pub(super) fn update(&mut self, wanted: &asked::Update) -> Result<VolumeChange, Refusal> {
+        let read = |settings: &Option<pb::VolumeSettings>| {
+            let settings = Option::<VolumeSettings>::from_pb(settings.clone());
+            settings.map(Option::unwrap_or_default).map_err(|error| Refusal::invalid("settings", error.to_string()))
+        };
+        let (name, old) = (self.name, self.state.volume_policy(self.name).cloned());
+        if old.as_ref().map(|old| old.settings.clone()).unwrap_or_default() != read(&wanted.before)? {
+            return Err(Refusal::Stale { kind: "volume".into(), name: name.into(), at: self.state.index(), from: 0 });
+        }
+        let policy = VolumePolicy { name: name.into(), stack: String::new(), settings: read(&wanted.after)? };
+        let found = violations(&self.state, &policy);
+        if !found.is_empty() {
+            return Err(Refusal::Invalid(found));
+        }
+        let settings = &policy.settings;
+        let is_empty = *settings == VolumeSettings::default();
+        match &old {
+            Some(old) if old.name != name && is_empty => {
+                let why = format!("it would have the settings of {} again; change them in the stack's file", old.name);
+                return Err(self.cannot("update", &why));
+            }
+            Some(old) if old.name == name && !old.stack.is_empty() => {
+                self.note(format!(
+                    "warning: the next deploy of stack {} replaces these settings with those in its file",
+                    old.stack
+                ));
+            }
+            _ => {}
+        }
+        match self.state.group_of_volume(name).cloned() {
+            Some(group) => self.note_others(&group, "are copied and backed up"),
+            None if is_empty && old.is_some() => {}
+            None if settings.drain == Some(DrainPolicy::Leave) && usage::named(&self.state).contains(name) => {}
+            None => match self.locate_latest("manage")? {
+                (_, None) if !usage::named(&self.state).contains(name) => return Err(self.unknown()),
+                (volumes, Some(home)) if !is_empty && settings.drain != Some(DrainPolicy::Leave) => {
+                    let group = self.adopt(volumes, Some(home))?;
+                    self.note_others(&group, "are copied and backed up");
+                }
+                _ => {}
+            },
+        }
+        self.note_overruled(&policy)?;
+        let others = self.state.nodes().count().saturating_sub(1);
+        if settings.standby.as_ref().is_some_and(|standby| standby.copies as usize > others) {
+            self.note(
+                "warning: the cluster has too few nodes for the standby copies; they start when nodes join".into(),
+            );
+        }
+        Ok(VolumeChange::SetPolicy(Box::new(policy)))
+    }
+
+    /// Warns about the settings that other volumes of the group would decide in spite of this policy.
+    fn note_overruled(&mut self, policy: &VolumePolicy) -> Result<(), Refusal> {
+        let (mut after, change) = (self.state.clone(), VolumeChange::SetPolicy(Box::new(policy.clone())));
+        try_out(&mut after, Body::Volume(Box::new(change)), self.wish.call.wall).result?;
+        let Some(group) = after.group_of_volume(self.name) else { return Ok(()) };
+        let own = policy.settings.listed();
+        let others = after.volume_settings(group).listed().into_iter().filter(|setting| !own.contains(setting));
+        let others: Vec<String> = others.map(|(key, value)| format!("{key}={value}")).collect();
+        if !others.is_empty() {
+            self.note(format!("warning: other volumes of its group decide these settings: {}", others.join(", ")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn unmanage(&mut self) -> Result<VolumeChange, Refusal> {
+        let name = self.name;
+        if self.state.group_of_volume(name).is_none()
+            && self.state.volume_policy(name).is_some_and(|own| own.name == name)
+        {
+            let change = VolumeChange::SetPolicy(Box::new(VolumePolicy { name: name.into(), ..Default::default() }));
+            return self.lasting(change, &[name.to_owned()], None);
+        }
+        let group = self.managed()?;
+        let mut policies = group.volumes.iter().filter_map(|name| self.state.volume_policy(name));
+        if let Some(policy) = policies.find(|policy| !policy.stack.is_empty())
+            && !usage::services(&self.state, &group.volumes).is_empty()
+        {
+            let why =
+                format!("stack {} has settings for it; remove x-rswarm from the volume and deploy first", policy.stack);
+            return Err(self.cannot("stop managing", &why));
+        }
+        self.note_others(&group, "become unmanaged");
+        self.lasting(step(&group, Step::Release { removes_data: false }), &group.volumes, group.owner)
+    }
+
+    /// Returns a change that ends the management of volumes, unless the leader would manage them again at once.
+    fn lasting(&self, change: VolumeChange, volumes: &[String], on: Option<NodeId>) -> Result<VolumeChange, Refusal> {
+        let mut after = self.state.clone();
+        try_out(&mut after, Body::Volume(Box::new(change.clone())), self.wish.call.wall).result?;
+        adopt::cause(&after, volumes, on).map_or(Ok(change), |why| Err(self.cannot("stop managing", &why)))
+    }
+
+    pub(super) fn remove(&mut self, named: &[String]) -> Result<VolumeChange, Refusal> {
+        let group = self.managed()?;
+        if group.volumes.iter().any(|name| !named.contains(name)) {
+            let all = group.volumes.join(" ");
+            let why =
+                format!("it is managed together with others\n       remove them all: rswarm volume rm --cluster {all}");
+            return Err(self.cannot("remove", &why));
+        }
+        let service = usage::services(&self.state, &group.volumes).first().map(|service| service.spec.name.clone());
+        let task =
+            group.volumes.iter().flat_map(|name| usage::users(&self.state, name)).next().map(|task| task.short_name());
+        match (group.owner, service, task) {
+            // This is how a user gives up data that is lost.
+            (None, Some(service), _) => self.note(format!("service {service} will start with an empty volume")),
+            (_, Some(service), _) => return Err(self.cannot("remove", &format!("service {service} uses it"))),
+            (Some(_), _, Some(task)) => return Err(self.cannot("remove", &format!("task {task} has not stopped yet"))),
+            _ => {}
+        }
+        self.check_owner("remove", &group)?;
+        Ok(step(&group, Step::Release { removes_data: true }))
+    }
+}

@@ -1,0 +1,126 @@
+use rswarm_api::Wire;
+use rswarm_api::pb::change_volume_request as asked;
+use rswarm_types::volume::{
+    BackupSettings, BackupTarget, DrainPolicy, FailoverSettings, StandbySettings, VolumeSettings,
+};
+
+use super::*;
+use crate::volumes::views::tests::{seen, with_database};
+
+fn planned(state: &State, name: &str, action: Action, seen: &Seen) -> Result<Plan, String> {
+    let request = pb::ChangeVolumeRequest { name: name.into(), is_dry_run: false, action: Some(action) };
+    let wish = Wish { request: &request, seen, call: Call::default(), new_group: GroupId(9) };
+    plan(state, wish).map_err(|refusal| refusal.to_string())
+}
+
+fn move_to(node: NodeId) -> Action {
+    Action::BeginMove(asked::Move { node: node.to_string(), limit: 0 })
+}
+
+#[test]
+fn the_first_move_records_where_the_data_is_unless_it_has_nothing_to_do() {
+    let (lab, home, other) = with_database();
+    let plan = planned(&lab.state, "pgdata", move_to(other), &Seen::default()).unwrap();
+    let adoption = VolumeChange::Adopt { id: GroupId(9), volumes: vec!["pgdata".into()], owner: Some(home) };
+    assert_eq!(plan.adoption, Some(adoption));
+    assert!(matches!(plan.change, Some(VolumeChange::Step { step: Step::Begin { to, .. }, .. }) if to == other));
+    let plan = planned(&lab.state, "pgdata", move_to(home), &Seen::default()).unwrap();
+    assert!(plan.adoption.is_none() && plan.change.is_none() && plan.answer.is_unchanged);
+}
+
+#[test]
+fn a_move_is_refused_with_the_reason() {
+    let (mut lab, home, other) = with_database();
+    let refused = |state: &State, name: &str, seen: &Seen| planned(state, name, move_to(other), seen).unwrap_err();
+    let text = refused(&lab.state, "pgdata", &seen(&[(home, "pgdata", 1, &["psql"])]));
+    assert!(text.contains("a standalone container uses volume pgdata") && text.ends_with("psql"), "{text}");
+    let silent = Seen { silent: [(home, "it does not answer".to_owned())].into(), ..Seen::default() };
+    assert!(refused(&lab.state, "pgdata", &silent).contains("which containers use it"));
+    assert!(refused(&lab.state, "pgdatta", &Seen::default()).contains("did you mean \"pgdata\""));
+    let backup = planned(&lab.state, "pgdatta", Action::Backup(asked::Plain {}), &Seen::default());
+    assert!(backup.unwrap_err().contains("did you mean \"pgdata\""));
+    let twice = seen(&[(home, "old", 1, &[]), (other, "old", 1, &[])]);
+    assert!(refused(&lab.state, "old", &twice).contains("all have a volume old"));
+    lab.lose(home);
+    assert!(refused(&lab.state, "pgdata", &Seen::default()).contains("is not ready"));
+}
+
+#[test]
+fn a_folder_is_not_taken_for_the_latest_data_while_a_node_is_silent() {
+    let (lab, home, other) = with_database();
+    let mut seen = seen(&[(home, "old", 1, &[])]);
+    assert!(planned(&lab.state, "old", move_to(home), &seen).is_ok());
+    seen.silent.insert(other, "it is down".into());
+    assert!(planned(&lab.state, "old", move_to(home), &seen).unwrap_err().contains("may have newer data"));
+    assert!(planned(&lab.state, "pgdata", move_to(home), &seen).is_ok());
+}
+
+#[test]
+fn an_update_says_which_settings_another_volume_of_the_group_decides() {
+    let (mut lab, home, _) = with_database();
+    let volumes = vec!["logs".into(), "pgdata".into()];
+    lab.run(Body::Volume(Box::new(VolumeChange::Adopt { id: GroupId(1), volumes, owner: Some(home) }))).unwrap();
+    let drain = |drain| VolumeSettings { drain: Some(drain), ..VolumeSettings::default() };
+    let policy = VolumePolicy { name: "logs".into(), stack: String::new(), settings: drain(DrainPolicy::Wait) };
+    lab.run(Body::Volume(Box::new(VolumeChange::SetPolicy(Box::new(policy))))).unwrap();
+    let is_warned = |wanted| {
+        let update = Action::Update(asked::Update { before: None, after: Some(drain(wanted).to_pb()) });
+        let notes = planned(&lab.state, "pgdata", update, &Seen::default()).unwrap().answer.notes;
+        notes.iter().any(|note| note.ends_with("these settings: drain=wait"))
+    };
+    assert!(is_warned(DrainPolicy::Move) && !is_warned(DrainPolicy::Wait));
+}
+
+#[test]
+fn settings_that_the_cluster_cannot_honour_are_refused_together() {
+    let (lab, ..) = with_database();
+    let settings = VolumeSettings {
+        backup: Some(BackupSettings::new("offsite".into())),
+        standby: Some(StandbySettings::new(1)),
+        failover: Some(FailoverSettings::DEFAULT),
+        ..VolumeSettings::default()
+    };
+    let update = Action::Update(asked::Update { before: None, after: Some(settings.to_pb()) });
+    let text = planned(&lab.state, "pgdata", update, &Seen::default()).unwrap_err();
+    assert!(text.contains("has no backup target") && text.contains("needs 3 managers"), "{text}");
+}
+
+#[test]
+fn a_failover_from_a_host_that_is_off_does_not_move_the_volume_from_one_that_is_up() {
+    let (mut lab, home, other) = with_database();
+    let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: Some(home) };
+    lab.run(Body::Volume(Box::new(adoption))).unwrap();
+    let failover = Action::Failover(asked::Failover { node: other.to_string(), is_owner_off: true });
+    let text = planned(&lab.state, "pgdata", failover, &Seen::default()).unwrap_err();
+    assert!(text.contains("which is up"), "{text}");
+}
+
+#[test]
+fn a_volume_that_a_service_uses_is_not_removed() {
+    let (mut lab, home, _) = with_database();
+    let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: Some(home) };
+    lab.run(Body::Volume(Box::new(adoption))).unwrap();
+    let remove = Action::Remove(asked::Remove { named: vec!["pgdata".into()] });
+    assert!(planned(&lab.state, "pgdata", remove, &Seen::default()).unwrap_err().ends_with("uses it"));
+}
+
+#[test]
+fn a_backup_of_some_paths_does_not_replace_a_volume_that_has_data() {
+    let restore = |path: &str, has_data: bool, new_name: &str| {
+        let (mut lab, home, _) = with_database();
+        let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+        let backup = Some(BackupSettings { paths: vec![path.into()], ..BackupSettings::new("far".into()) });
+        let settings = VolumeSettings { backup, ..VolumeSettings::default() };
+        for change in [
+            VolumeChange::SetTarget(Box::new(target)),
+            VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: has_data.then_some(home) },
+            VolumeChange::SetPolicy(Box::new(VolumePolicy { name: "pgdata".into(), stack: String::new(), settings })),
+        ] {
+            lab.run(Body::Volume(Box::new(change))).unwrap();
+        }
+        let wanted = asked::Restore { new_name: new_name.into(), node: home.to_string(), ..Default::default() };
+        planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default()).err()
+    };
+    assert!(restore("dump", true, "").unwrap().contains("only dump is backed up"));
+    assert_eq!([restore("./", true, ""), restore("dump", false, ""), restore("dump", true, "new")], [None, None, None]);
+}
