@@ -4,6 +4,7 @@ pub mod access;
 pub mod admission;
 mod alerts;
 pub mod announce;
+mod aside;
 mod assign;
 pub mod autolock;
 mod autoscale;

@@ -1,17 +1,15 @@
 //! Computes when scheduled jobs run, and starts them on the leader.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use jiff::civil::{Date, Time};
 use jiff::tz::{AmbiguousTimestamp, TimeZone};
 use jiff::{Timestamp, ToSpan};
 use rswarm_store::State;
-use rswarm_types::TimestampMs;
 use rswarm_types::command::Change;
 use rswarm_types::parse::cron::Cron;
-use rswarm_types::service::Service;
 use rswarm_types::spec::{Overlap, Schedule};
-use rswarm_types::task::Task;
+use rswarm_types::{ServiceId, TimestampMs};
 
 /// Number of days to search for the next run. There can be eight years between two 29ths of February.
 const DAYS_SEARCHED: i32 = 8 * 366 + 1;
@@ -79,16 +77,33 @@ fn next_on(date: Date, cron: &Cron, zone: &TimeZone, after: Timestamp) -> Option
     first.into_iter().chain(second).min()
 }
 
-/// Returns the jobs that are due at this wall-clock time.
-pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
-    let is_due = |service: &&Arc<Service>| {
-        let Some(schedule) = service.spec.schedule.as_ref().filter(|_| !service.removing) else { return false };
-        let is_at_work = || state.tasks_of_service(service.id).any(|task: &Arc<Task>| task.is_live());
-        let since = service.last_run.max(service.meta.updated_at);
-        next(schedule, since).is_some_and(|at| at <= wall) && (schedule.overlap == Overlap::Replace || !is_at_work())
-    };
-    let start = |service: &Arc<Service>| Change::StartRun { service: service.id, version: service.meta.version };
-    state.services().filter(is_due).map(start).collect()
+/// The next run of each scheduled job. Computing it takes up to a few hundred microseconds, and the leader looks every
+/// second.
+#[derive(Default)]
+pub struct Timetable {
+    next_runs: BTreeMap<Basis, Option<TimestampMs>>,
+}
+
+/// A job, the version of its record, and the time after which its next run comes.
+type Basis = (ServiceId, u64, TimestampMs);
+
+impl Timetable {
+    /// Returns the jobs that are due at this wall-clock time.
+    pub fn due(&mut self, state: &State, wall: TimestampMs) -> Vec<Change> {
+        let (known, mut changes) = (std::mem::take(&mut self.next_runs), Vec::new());
+        for service in state.services().filter(|service| !service.removing) {
+            let Some(schedule) = &service.spec.schedule else { continue };
+            let (version, since) = (service.meta.version, service.last_run.max(service.meta.updated_at));
+            let basis = (service.id, version, since);
+            let next_run = known.get(&basis).copied().unwrap_or_else(|| next(schedule, since));
+            self.next_runs.insert(basis, next_run);
+            let is_at_work = || state.tasks_of_service(service.id).any(|task| task.is_live());
+            if next_run.is_some_and(|at| at <= wall) && (schedule.overlap == Overlap::Replace || !is_at_work()) {
+                changes.push(Change::StartRun { service: service.id, version });
+            }
+        }
+        changes
+    }
 }
 
 #[cfg(test)]
@@ -137,8 +152,8 @@ mod tests {
         TimestampMs(1_700_000_000_000 + lab.now)
     }
 
-    fn start_what_is_due(lab: &mut Lab) -> usize {
-        let changes = due(&lab.state, wall(lab));
+    fn start(timetable: &mut Timetable, lab: &mut Lab) -> usize {
+        let changes = timetable.due(&lab.state, wall(lab));
         let count = changes.len();
         lab.run(Body::Reconcile(changes)).expect("never refused");
         count
@@ -146,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_scheduled_job_runs_at_its_times_once_and_not_before() {
-        let mut lab = Lab::new(2);
+        let (mut lab, mut timetable) = (Lab::new(2), Timetable::default());
+        let mut start_what_is_due = |lab: &mut Lab| start(&mut timetable, lab);
         let mode = ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 0 };
         let every_minute = Some(schedule("* * * * *", ""));
         let id = lab.create(50, ServiceSpec { mode, schedule: every_minute, ..replicated("job", 0) });

@@ -11,7 +11,6 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, ServiceId, TaskId};
 
 use crate::judge::Wants;
-use crate::pending::Pending;
 
 /// Index of a node in [`Cluster::slots`]. Decisions never depend on it, only on node ids.
 pub(crate) type Index = u32;
@@ -28,7 +27,6 @@ pub struct Cluster {
     /// Number of wanted tasks per service and node. Zeros have no entry.
     pub(crate) services: BTreeMap<ServiceId, BTreeMap<Index, u64>>,
     tasks: BTreeMap<TaskId, Placed>,
-    pub(crate) pending: Pending,
 }
 
 /// A node with the resources that its tasks use.
@@ -99,15 +97,7 @@ impl Cluster {
     /// Adds or updates a node.
     pub fn upsert_node(&mut self, node: &Arc<Node>) {
         let at = self.index_of(node.id);
-        let slot = &mut self.slots[at as usize];
-        if slot.node.as_ref() == Some(node) {
-            return;
-        }
-        let old_name = slot.node.replace(Arc::clone(node)).map(|old| old.display_name());
-        if old_name.is_some_and(|old| old != node.display_name()) {
-            // Cached explanations contain the node's old name, so discard them.
-            self.pending.clear();
-        }
+        self.slots[at as usize].node = Some(Arc::clone(node));
         self.touch(at);
     }
 
@@ -194,6 +184,35 @@ impl Cluster {
         takes
     }
 
+    /// Returns those of the nodes that can take another task of the service with this spec.
+    pub fn with_room(
+        &self,
+        service: ServiceId,
+        spec: &Arc<ServiceSpec>,
+        nodes: &[NodeId],
+    ) -> impl Iterator<Item = NodeId> {
+        let wants = Wants::new(spec);
+        nodes.iter().copied().filter(move |id| {
+            let takes = |at: &Index| wants.refused_by(&self.slots[*at as usize], self.tasks_of(service, *at)).is_none();
+            self.indexes.get(id).is_some_and(takes)
+        })
+    }
+
+    /// Returns the record of a node, as it was last added.
+    pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
+        self.slots[*self.indexes.get(&id)? as usize].node.as_ref()
+    }
+
+    /// Returns the number of nodes, including removed ones that still have tasks.
+    pub fn node_count(&self) -> usize {
+        self.indexes.len()
+    }
+
+    /// Returns the node whose resources a task uses, and whether the task should run.
+    pub fn node_of(&self, task: TaskId) -> Option<(NodeId, bool)> {
+        self.tasks.get(&task).map(|placed| (self.slots[placed.at as usize].id, placed.is_wanted))
+    }
+
     /// Returns the node of a task.
     pub(crate) fn place_of(&self, task: TaskId) -> Option<Index> {
         self.tasks.get(&task).map(|placed| placed.at)
@@ -243,7 +262,7 @@ impl Cluster {
         self.tasks.insert(task, placed);
     }
 
-    /// Updates a changed node's position in the order, and makes pending groups check the node again.
+    /// Updates a changed node's position in the order.
     pub(crate) fn touch(&mut self, at: Index) {
         let slot = &mut self.slots[at as usize];
         let is_schedulable = slot.node.as_ref().is_some_and(|node| node.is_schedulable());
@@ -257,7 +276,6 @@ impl Cluster {
             }
             slot.ordered = key;
         }
-        self.pending.node_changed(at, self.slots.len());
     }
 
     fn index_of(&mut self, id: NodeId) -> Index {
@@ -266,8 +284,6 @@ impl Cluster {
         }
         let slot = Slot { id, ..Slot::default() };
         let at = if let Some(at) = self.free.pop() {
-            // Cached explanations refer to the node that had this index before, so discard them.
-            self.pending.clear();
             self.slots[at as usize] = slot;
             at
         } else {

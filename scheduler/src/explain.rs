@@ -188,14 +188,14 @@ fn named(cluster: &Cluster, nodes: &[(Index, Reason)], print: impl Fn(&Node, Rea
 
 /// The free amount of a resource on a node. If two nodes have the same amount, the one with the lower id is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Free {
+struct Free {
     amount: u64,
-    pub node: std::cmp::Reverse<NodeId>,
+    node: std::cmp::Reverse<NodeId>,
 }
 
 impl Free {
     /// Returns `None` if the node was not rejected for lack of CPU or memory.
-    pub fn of(cluster: &Cluster, at: Index, reason: Reason) -> Option<Self> {
+    fn of(cluster: &Cluster, at: Index, reason: Reason) -> Option<Self> {
         let slot = &cluster.slots[at as usize];
         let description = &slot.node.as_ref()?.description;
         let amount = match reason {
@@ -208,7 +208,7 @@ impl Free {
 }
 
 /// Returns the largest free amount among the nodes that were rejected for this reason.
-pub(crate) fn most_free(cluster: &Cluster, nodes: &[(Index, Reason)], reason: Reason) -> Option<Free> {
+fn most_free(cluster: &Cluster, nodes: &[(Index, Reason)], reason: Reason) -> Option<Free> {
     let refused = nodes.iter().filter(|(_, why)| *why == reason);
     refused.filter_map(|(at, why)| Free::of(cluster, *at, *why)).max()
 }

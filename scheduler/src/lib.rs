@@ -21,5 +21,3 @@ mod explain;
 
 mod refusals;
 pub use refusals::{Refusal, Shortage};
-
-mod pending;

@@ -74,36 +74,26 @@ impl<'a> Pass<'a> {
 }
 
 impl Cluster {
-    /// Chooses a node for every task of the groups, in order, or explains why there is none. Pass all pending groups
-    /// each time: groups that found no node before are only checked against nodes that have changed.
+    /// Chooses a node for every task of the groups, in order, or explains why there is none. An explanation looks at
+    /// all nodes, so ask [`Self::with_room`] before you try a group again.
     ///
     /// The view counts the placed tasks immediately. Later groups therefore take them into account, and further calls
     /// do not decide about them again. When the log entry with these decisions has been applied or abandoned, call
     /// [`Self::upsert_task`] for each placed task with its record from the state.
     pub fn schedule(&mut self, groups: &[Group], now: TimestampMs) -> Vec<Decision> {
         let mut decisions = Vec::with_capacity(groups.iter().map(|g| g.tasks.len() + g.preassigned.len()).sum());
-        let mut pending = std::mem::take(&mut self.pending);
-        pending.begin();
         for group in groups {
-            let wants = match pending.still_unplaced(self, group) {
-                Ok(explanation) => {
-                    let tasks = group.tasks.iter().filter(|task| !self.is_counted(**task));
-                    decisions.extend(tasks.map(|task| unplaced(*task, &explanation)));
-                    continue;
-                }
-                Err(wants) => wants.unwrap_or_else(|| Wants::new(&group.spec)),
-            };
-            // `schedule_group` needs the cache in `self`, because it records there which nodes change.
-            self.pending = pending;
+            let wants = Wants::new(&group.spec);
             let left = self.schedule_group(group, &wants, now, &mut decisions);
-            pending = std::mem::take(&mut self.pending);
             if !left.is_empty() {
-                let explanation = pending.insert(self, group.service, wants);
+                // Every node has a reason, because the group has just filled all that could take its tasks.
+                let reasons = (0..).zip(&self.slots).filter_map(|(at, slot)| {
+                    wants.refused_by(slot, self.tasks_of(group.service, at)).map(|reason| (at, reason))
+                });
+                let explanation = explain::explain(self, &wants, &reasons.collect::<Vec<_>>());
                 decisions.extend(left.iter().map(|task| unplaced(*task, &explanation)));
             }
         }
-        pending.end();
-        self.pending = pending;
         decisions
     }
 

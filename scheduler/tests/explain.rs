@@ -106,7 +106,7 @@ fn a_global_task_names_its_node() {
     );
 }
 
-/// Checks that the cached explanation, after these changes, equals one computed from scratch.
+/// Checks that the explanation, after these changes, equals one computed from scratch.
 fn check_kept(edit: impl Fn(&mut Cluster)) -> String {
     let web = group(1, reserving(0, 6 << 30), [1]);
     let other = group(2, reserving(0, 3 << 30), []);
@@ -123,7 +123,7 @@ fn check_kept(edit: impl Fn(&mut Cluster)) -> String {
 }
 
 #[test]
-fn a_cached_explanation_follows_changes_of_the_nodes() {
+fn an_explanation_follows_changes_of_the_nodes() {
     let other = group(3, reserving(0, 1 << 30), []);
     let best = |text: &str| text.contains("best: n1 with 5GiB");
     assert!(best(&check_kept(|_| ())));

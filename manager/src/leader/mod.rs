@@ -2,6 +2,7 @@
 //! certificates and commit the time.
 
 mod canaries;
+mod passes;
 pub(crate) mod scaling;
 
 use std::time::Duration;
@@ -10,19 +11,18 @@ use rswarm_raft::in_step;
 use rswarm_store::Changed;
 use rswarm_types::command::{Body, Change};
 use rswarm_types::level;
-use rswarm_types::limits::{BATCH_CHANGES_MAX, HEARTBEAT_PERIOD_MS, TICK_PERIOD_MS};
+use rswarm_types::limits::{BATCH_CHANGES_MAX, FEATURE_LEVEL, HEARTBEAT_PERIOD_MS, TICK_PERIOD_MS};
 use rswarm_types::units::TimestampMs;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::aside::{aside, is_large};
 use crate::consensus::{Consensus, ProposeError};
 use crate::core::Core;
 use crate::edge::keep_certificates;
-use crate::feed::everything;
 use crate::gossip_keys;
 use crate::liveness::Liveness;
-use crate::machine::Snapshot;
-use crate::orchestrate::{self, Scope, rebalance};
+use crate::orchestrate::rebalance;
 use crate::roles;
 use crate::root_change;
 use crate::schedule;
@@ -37,11 +37,8 @@ const OVERSLEPT: Duration = Duration::from_millis(1_000);
 /// of the nodes.
 const LATE: Duration = Duration::from_millis(HEARTBEAT_PERIOD_MS);
 const _: () = assert!(LATE.as_millis() < OVERSLEPT.as_millis());
-/// Time between two passes over all objects. They should find nothing to do, because every change is handled
-/// immediately.
-const FULL_PASS_PERIOD: Duration = Duration::from_secs(10);
-/// Time before all objects are checked again after decisions could not be applied. It doubles with each failure.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Time in which a large cluster collects changes of nodes, before all groups of volumes are checked again.
+const VOLUMES_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two checks whether the rotation of the gossip keys continues.
 const KEYS_PERIOD: Duration = Duration::from_secs(1);
 /// Like `KEYS_PERIOD`, while the keys of a removed node are being replaced.
@@ -51,7 +48,9 @@ const KEYS_LOOK: Duration = Duration::from_millis(50);
 const ROUND_PERIOD: Duration = Duration::from_secs(1);
 /// Time between two checks whether tasks can move to nodes that joined or came back.
 const BALANCE_PERIOD: Duration = Duration::from_secs(10);
-/// Maximum time between two checks of the nodes' roles. A changed node causes a check immediately.
+/// Number of tasks that adds another such period, because a check tries to move each of them.
+const BALANCE_TASKS: usize = 10_000;
+/// Maximum time between two checks of the nodes' roles. A changed manager causes a check immediately.
 const ROLES_PERIOD: Duration = Duration::from_secs(1);
 /// Like `ROLES_PERIOD`, while a role change is waiting, for example until a new manager has received the log.
 const ROLES_LOOK: Duration = Duration::from_millis(50);
@@ -116,7 +115,7 @@ fn reigns(consensus: &Consensus, term: u64) -> bool {
 async fn reign(core: &Core, term: u64) {
     let Core { consensus, liveness, .. } = core;
     tokio::join!(
-        reconcile(consensus, term),
+        passes::reconcile(consensus, term),
         step_volumes(consensus, term),
         judge(consensus, liveness, term),
         move_roles(consensus, term),
@@ -130,54 +129,6 @@ async fn reign(core: &Core, term: u64) {
     );
 }
 
-/// Repeats orchestration, address allocation and scheduling until there is nothing left to decide.
-async fn reconcile(consensus: &Consensus, term: u64) {
-    let inbox = consensus.subscribe();
-    let mut scope = everything(&consensus.local().state);
-    let mut full_pass_at = Instant::now() + FULL_PASS_PERIOD;
-    let mut pause = RETRY_PAUSE;
-    let mut memory = orchestrate::Memory::default();
-    while reigns(consensus, term) {
-        let Snapshot { state, .. } = consensus.local();
-        let now = consensus.now();
-        let mut fresh = || consensus.environment().random();
-        let plan = orchestrate::reconcile(&state, &Scope::Dirty(&scope), now, &mut fresh, &mut memory);
-        // While a copy of the state exists, every log entry has to copy the parts that it changes.
-        drop(state);
-        let is_idle = plan.changes.is_empty();
-        let mut are_applied = true;
-        for batch in plan.changes.chunks(BATCH_CHANGES_MAX) {
-            are_applied = commit(consensus, batch.to_vec()).await;
-            if !are_applied {
-                break;
-            }
-        }
-        if !are_applied {
-            // The rest of the plan was not applied, so the inbox will not report its objects again. Check all objects
-            // to find them.
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(FULL_PASS_PERIOD);
-            scope = everything(&consensus.local().state);
-            continue;
-        }
-        pause = RETRY_PAUSE;
-        if !is_idle {
-            scope = inbox.take();
-            scope.merge(&plan.again);
-            continue;
-        }
-        tokio::select! {
-            changed = inbox.changed() => scope = changed,
-            // The scope can be empty, because `memory` knows for which objects the timer was set.
-            () = sleep_until(plan.wake_at, consensus.now()) => scope = Changed::default(),
-            () = tokio::time::sleep_until(full_pass_at) => {
-                scope = everything(&consensus.local().state);
-                full_pass_at = Instant::now() + FULL_PASS_PERIOD;
-            }
-        }
-    }
-}
-
 /// Takes the next step of each group of volumes as soon as it is possible, because tasks may be waiting for it.
 async fn step_volumes(consensus: &Consensus, term: u64) {
     let inbox = consensus.subscribe();
@@ -186,10 +137,14 @@ async fn step_volumes(consensus: &Consensus, term: u64) {
     while reigns(consensus, term) {
         let state = consensus.local().state;
         let changes = memory.decide(&state, &changed, consensus.now());
+        let collects = state.size_factor() > 1 && !changed.nodes.is_empty();
         drop(state);
         for batch in changes.chunks(BATCH_CHANGES_MAX) {
             // The memory repeats a step that had no effect.
             commit(consensus, batch.to_vec()).await;
+        }
+        if collects {
+            tokio::time::sleep(VOLUMES_PAUSE).await;
         }
         changed = tokio::select! {
             changed = inbox.changed() => changed,
@@ -253,10 +208,18 @@ async fn move_roles(consensus: &Consensus, term: u64) {
     while reigns(consensus, term) {
         match roles::step(consensus, &mut memory).await {
             roles::Looked::Took => {}
-            roles::Looked::Waits => tokio::time::sleep(ROLES_LOOK).await,
+            roles::Looked::Waits => tokio::time::sleep(ROLES_LOOK * consensus.peek(|at| at.state.size_factor())).await,
             roles::Looked::Idle => {
-                // Check again when a node has changed, or after the timeout.
-                let _ = tokio::time::timeout(in_step(ROLES_PERIOD), news.changed()).await;
+                let concerned = async {
+                    loop {
+                        let nodes = news.changed().await.nodes;
+                        if consensus.peek(|at| nodes.iter().any(|id| roles::concerns(&at.state, *id))) {
+                            return;
+                        }
+                    }
+                };
+                // A timeout is no error: some steps become due without a change.
+                let _ = tokio::time::timeout(in_step(ROLES_PERIOD), concerned).await;
             }
         }
     }
@@ -284,12 +247,13 @@ async fn rotate_gossip_keys(consensus: &Consensus, term: u64) {
 
 /// Performs periodic checks that do not depend on changes.
 async fn go_round(consensus: &Consensus, term: u64) {
+    let mut timetable = schedule::Timetable::default();
     while reigns(consensus, term) {
         raise_level(consensus).await;
         change_root(consensus).await;
         end_deploys(consensus).await;
         let wall = consensus.environment().wall();
-        let mut changes = schedule::due(&consensus.local().state, wall);
+        let mut changes = timetable.due(&consensus.local().state, wall);
         changes.extend(crate::volumes::backups::due(&consensus.local().state, wall));
         if !changes.is_empty() {
             commit(consensus, changes).await;
@@ -300,6 +264,9 @@ async fn go_round(consensus: &Consensus, term: u64) {
 
 async fn raise_level(consensus: &Consensus) {
     let state = consensus.local().state;
+    if state.level() >= FEATURE_LEVEL {
+        return;
+    }
     let level = level::common(state.nodes().map(AsRef::as_ref));
     if state.cluster().is_some() && level > state.level() {
         tracing::info!(level, "all nodes support this feature level; raising the cluster's level");
@@ -333,8 +300,10 @@ async fn change_root(consensus: &Consensus) {
 /// Moves tasks to nodes that joined or came back, if the cluster is configured to do so.
 async fn even_out(consensus: &Consensus, term: u64) {
     while reigns(consensus, term) {
-        tokio::time::sleep(BALANCE_PERIOD).await;
-        let changes = rebalance::due(&consensus.local().state, consensus.now());
+        let periods = 1 + consensus.peek(|at| at.state.task_count()) / BALANCE_TASKS;
+        tokio::time::sleep(in_step(BALANCE_PERIOD.saturating_mul(u32::try_from(periods).unwrap_or(u32::MAX)))).await;
+        let (state, now) = (consensus.local().state, consensus.now());
+        let changes = aside(is_large(&state), move || rebalance::due(&state, now)).await;
         if !changes.is_empty() && reigns(consensus, term) {
             commit(consensus, changes).await;
         }

@@ -9,6 +9,7 @@ use rswarm_types::command::Change;
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 
 use super::{commit, reigns};
+use crate::aside::{aside, is_large};
 use crate::autoscale::{self, Memory, Round};
 use crate::core::Core;
 use crate::load::{self, TaskLoads};
@@ -48,8 +49,10 @@ pub(super) async fn follow_load(core: &Core, term: u64) {
             true => TaskLoads::default(),
             false => load::of_tasks(core, consensus.peers().as_ref(), services).await,
         };
-        let Round { changes, verdicts } = memory.round(&state, &loads, consensus.now(), consensus.wall());
-        drop(state);
+        let (is_long, now, wall) = (is_large(&state), consensus.now(), consensus.wall());
+        let round = move || (memory.round(&state, &loads, now, wall), memory);
+        let (Round { changes, verdicts }, kept) = aside(is_long, round).await;
+        memory = kept;
         core.scaling.set(verdicts);
         for change in &changes {
             if let Change::Scale { service, from, to, reason, .. } = change {

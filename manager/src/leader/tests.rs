@@ -207,7 +207,7 @@ async fn waits(fate: Fate) -> Duration {
         began.elapsed()
     };
     let waited = tokio::select! {
-        () = reconcile(&consensus, TERM) => unreachable!(),
+        () = passes::reconcile(&consensus, TERM) => unreachable!(),
         waited = work => waited,
     };
     stop.cancel();

@@ -52,24 +52,26 @@ impl<'a> Placeable<'a> {
     }
 }
 
-/// Tasks whose node no longer has enough resources for them, with the reason.
+/// Finds tasks whose node no longer has enough resources for them. Judges each node once.
 #[derive(Debug, Default)]
 pub(super) struct Overload {
+    nodes: BTreeSet<NodeId>,
     tasks: BTreeMap<TaskId, String>,
 }
 
 impl Overload {
-    /// Checks these nodes. If a node is overloaded, its oldest tasks stay.
-    pub fn of(state: &State, nodes: &BTreeSet<NodeId>) -> Self {
-        let mut overload = Self::default();
-        for node in nodes.iter().filter_map(|id| state.node(*id)) {
-            let load = state.load(node.id);
-            let is_over = load.cpu > node.description.cpus || load.memory > node.description.memory;
-            if node.status.state == NodeState::Ready && is_over {
-                overload.judge(state, node);
-            }
+    /// Returns the reason for replacing a task, if its node is overloaded. The node's oldest tasks stay.
+    pub fn reason(&mut self, state: &State, node: &Node, task: &Task) -> Option<String> {
+        let wanted = &task.spec.task.resources;
+        if wanted.reserve_cpu.0 == 0 && wanted.reserve_memory.0 == 0 {
+            return None;
         }
-        overload
+        let load = state.load(node.id);
+        let is_over = load.cpu > node.description.cpus || load.memory > node.description.memory;
+        if node.status.state == NodeState::Ready && is_over && self.nodes.insert(node.id) {
+            self.judge(state, node);
+        }
+        self.tasks.get(&task.id).cloned()
     }
 
     fn judge(&mut self, state: &State, node: &Node) {
@@ -87,10 +89,5 @@ impl Overload {
                 memory -= wanted.reserve_memory.0;
             }
         }
-    }
-
-    /// Returns the reason for replacing a task, if its node is overloaded.
-    pub fn reason(&self, task: TaskId) -> Option<String> {
-        self.tasks.get(&task).cloned()
     }
 }

@@ -1,6 +1,7 @@
 //! Manages the slots of global services: one for each node that may run the service.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
@@ -13,14 +14,20 @@ use super::enforce::Placeable;
 use super::proposal::Proposal;
 use super::slots::SlotView;
 
-/// Ensures that there is a slot for each suitable node. Tasks on other nodes have already been told to stop.
-pub(super) fn cover(p: &mut Proposal<'_>, service: &Service, slots: &mut Vec<SlotView<'_>>) {
+/// Ensures that there is a slot for each of these nodes that is suitable. Tasks on other nodes have already been told to
+/// stop.
+pub(super) fn cover(
+    p: &mut Proposal<'_>,
+    service: &Service,
+    slots: &mut Vec<SlotView<'_>>,
+    nodes: &mut dyn Iterator<Item = &Arc<Node>>,
+) {
     let placeable = Placeable::of(service);
     for slot in slots.iter_mut() {
         slot.is_wanted = false;
     }
     let known: BTreeMap<Slot, usize> = slots.iter().enumerate().map(|(at, slot)| (slot.slot, at)).collect_tree();
-    for node in p.state.nodes().filter(|node| is_eligible(node) && placeable.matches(node)) {
+    for node in nodes.filter(|node| is_eligible(node) && placeable.matches(node)) {
         let slot = Slot::Node(node.id);
         // A paused node keeps its task. A node that has not connected yet gets a task when it does.
         let can_fill = node.is_schedulable();

@@ -60,6 +60,8 @@ pub(crate) struct Lab {
     pub batch: usize,
     /// Number of changes proposed so far.
     pub proposed: usize,
+    /// Work of all passes so far.
+    pub work: usize,
     pub wake_at: Option<TimestampMs>,
     pub watcher: Option<Watcher>,
     next_id: u128,
@@ -81,6 +83,7 @@ impl Lab {
             stubborn: BTreeSet::new(),
             batch: BATCH_CHANGES_MAX,
             proposed: 0,
+            work: 0,
             wake_at: None,
             watcher: None,
             next_id: 1 << 64,
@@ -252,10 +255,10 @@ impl Lab {
         let plan = reconcile(&self.state, &Scope::Dirty(&scope), TimestampMs(self.now), &mut ids, &mut self.memory);
         self.wake_at = plan.wake_at;
         self.proposed += plan.changes.len();
+        self.work += plan.work;
         for batch in plan.changes.chunks(self.batch) {
             self.run(Body::Reconcile(batch.to_vec())).expect("reconcilers are never refused");
         }
-        self.dirty.merge(&plan.again);
         !plan.changes.is_empty()
     }
 
@@ -335,7 +338,7 @@ impl Lab {
     /// Runs reconcilers and workers until there is nothing left to do.
     pub fn settle(&mut self) {
         for _ in 0..10_000 {
-            let decided = self.pass();
+            let decided = self.pass() || self.wake_at.is_some_and(|at| at.0 <= self.now);
             let spoke = self.agents();
             if !decided && !spoke {
                 return;
@@ -375,7 +378,7 @@ impl Lab {
     }
 
     pub fn new_leader(&mut self) {
-        self.memory = Memory::default();
+        self.memory = Memory::with_budget(self.memory.budget);
         self.dirty = everything(&self.state);
     }
 

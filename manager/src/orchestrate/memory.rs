@@ -1,38 +1,89 @@
 //! Data that a leader keeps between passes. It contains nothing that could not be computed from the state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rswarm_scheduler::Cluster;
 use rswarm_store::{Changed, State};
-use rswarm_types::task::Task;
+use rswarm_types::node::Node;
+use rswarm_types::spec::Availability;
+use rswarm_types::task::Slot;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{EntryId, VolumeGroup};
-use rswarm_types::{GroupId, NodeId, ServiceId, TaskId, TimestampMs};
+use rswarm_types::{GroupId, NetworkId, NodeId, ServiceId, TaskId, TimestampMs};
 
-/// A service and a version of its spec. Tasks with the same key are placed together.
-pub(super) type Batch = (ServiceId, u64);
+use super::agenda::Agenda;
+use super::budget::{self, Budget};
+use super::timers::Timers;
+use super::waitlist::{Waitlist, has_data};
 
 /// Indexes, the scheduler's view of the cluster, and timers. They can be dropped at any time, and are then rebuilt.
+///
+/// With the default value, each pass does all the work that there is.
 #[derive(Debug, Default)]
 pub struct Memory {
-    is_built: bool,
+    pub(super) budget: Budget,
+    /// Tasks that are not in the indexes yet. Nothing is decided until all are. `None` before the first pass.
+    unread: Option<Vec<TaskId>>,
+    pub(super) agenda: Agenda,
+    /// What the last check of each whole service has found.
+    pub(super) known: BTreeMap<ServiceId, Known>,
+    /// Number of slots of the largest service so far.
+    pub(super) largest: usize,
+    /// The timers of slots, and those of whole services.
+    pub(super) timers: Timers<(ServiceId, Option<Slot>)>,
+    pub(super) node_timers: Timers<NodeId>,
+
     pub(super) cluster: Cluster,
-    /// Tasks that need a node.
-    pub(super) pending: BTreeMap<Batch, BTreeSet<TaskId>>,
-    batches: BTreeMap<TaskId, Batch>,
-    /// Tasks that need addresses.
-    unallocated: BTreeSet<TaskId>,
     /// Tasks that the scheduler's view shows as if the last plan had been applied. The next pass updates them from the
     /// state.
     pub(super) presumed: Vec<TaskId>,
+    /// Placeholders in the scheduler's view, which keep room for moving volumes. Each pass adds them again.
+    pub(super) reserved: Vec<TaskId>,
+    /// Nodes that have changed or got room since the last placement.
+    pub(super) freed: BTreeSet<NodeId>,
+    /// Whether the scheduler's view has changed in any way since the last placement.
+    pub(super) is_view_changed: bool,
+    /// Tasks that need a node.
+    pub(super) unplaced: Waitlist,
+    /// Tasks that need addresses.
+    pub(super) unallocated: Waitlist,
+    /// Whether an address may have become free since the last allocation.
+    pub(super) has_free_addresses: bool,
     /// New tasks that may not be needed, by service: the node of the task that they replace has just come back. They
     /// get no node until the next pass over their service.
     pub(super) undecided: BTreeMap<ServiceId, BTreeSet<TaskId>>,
-    service_wakes: BTreeMap<ServiceId, TimestampMs>,
-    /// Services that wait for other services. Every pass checks them.
-    dependent: BTreeSet<ServiceId>,
-    node_wakes: BTreeMap<NodeId, TimestampMs>,
+    /// Live tasks that replace another live task, with that task.
+    replacing: BTreeMap<(ServiceId, TaskId), TaskId>,
+    /// The keys of `replacing` by either task.
+    replacements: BTreeSet<(TaskId, ServiceId, TaskId)>,
+    /// The slots of the tasks that the last plan removes. The state no longer tells them afterwards.
+    pub(super) removed: Vec<(ServiceId, Slot)>,
+
+    /// Services, each with a service that waits for it.
+    pub(super) awaited: BTreeSet<(ServiceId, ServiceId)>,
+    globals: BTreeSet<ServiceId>,
+    /// Services that mount volumes or folders with data.
+    pub(super) with_data: BTreeSet<ServiceId>,
+    pub(super) drained: BTreeSet<NodeId>,
+    /// Cluster time before which no volume begins to leave a drained node.
+    pub(super) drains_rest_until: TimestampMs,
+    pub(super) removing_networks: BTreeSet<NetworkId>,
     groups: BTreeMap<GroupId, Gist>,
+    /// The cluster's settings that matter to tasks: the feature level and the limit of the history.
+    settings: (u32, Option<i64>),
+    /// Services that the current sweep has not reached yet.
+    unswept: Vec<ServiceId>,
+}
+
+/// The result of checking a whole service.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Known {
+    pub slots: usize,
+    /// No slot waits for another one, so each can be checked alone.
+    pub is_calm: bool,
+    /// Cluster time before which changes of tasks and nodes cause no further check of the whole service.
+    pub rests_until: TimestampMs,
 }
 
 /// The parts of a group's record that matter to tasks. Most changes of a record are only reports about copies.
@@ -42,155 +93,272 @@ fn gist(group: &VolumeGroup) -> Gist {
     (group.entry, group.owner, group.may_start(), group.is_marked, group.volumes.len())
 }
 
-/// The objects that a pass checks.
-#[derive(Debug, Default)]
-pub(super) struct Look {
-    pub nodes: BTreeSet<NodeId>,
-    pub services: BTreeSet<ServiceId>,
+/// Returns whether two records of a node lead to the same decisions. Most changes of a node, such as a new session or
+/// another list of images, concern no task.
+fn is_alike(old: &Node, new: &Node) -> bool {
+    let (was, is) = (&old.description, &new.description);
+    (&old.spec, old.membership.role, old.status.state, old.status.since, old.status.address)
+        == (&new.spec, new.membership.role, new.status.state, new.status.since, new.status.address)
+        && (&was.hostname, &was.platform, was.cpus, was.memory, &was.engine_labels, was.is_leaving)
+            == (&is.hostname, &is.platform, is.cpus, is.memory, &is.engine_labels, is.is_leaving)
+        && (&was.volume_plugins, &was.generic_resources, &was.devices, &was.former)
+            == (&is.volume_plugins, &is.generic_resources, &is.devices, &is.former)
 }
 
 impl Memory {
-    /// Updates the indexes for the changed objects, and returns the objects to check.
-    pub(super) fn follow(&mut self, state: &State, changed: &Changed, now: TimestampMs) -> Look {
-        if !self.is_built || changed.cluster {
-            *self = Self::of(state);
-            return Look {
-                nodes: state.nodes().map(|node| node.id).collect(),
-                services: state.services().map(|service| service.id).collect(),
-            };
+    /// Returns a memory with which each pass does a limited amount of work, and leaves the rest to the following ones.
+    pub fn paced() -> Self {
+        Self::with_budget(Budget::LEADER)
+    }
+
+    pub(super) fn with_budget(budget: Budget) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    /// Returns whether a pass may take long, because it cannot divide the check of a service.
+    pub fn has_huge_service(&self) -> bool {
+        self.largest > budget::HUGE_SLOTS
+    }
+
+    /// Reads the next few services again, and lets the next pass check them. This finds nothing to do, unless a change
+    /// was missed or the explanation of a waiting task is outdated. Returns the time until the next call.
+    pub fn sweep(&mut self, state: &State) -> Duration {
+        if self.unswept.is_empty() {
+            self.unswept.extend(state.services().map(|service| service.id));
+            for node in state.nodes().filter(|node| node.is_lost()) {
+                self.node_timers.set(node.id, TimestampMs(0));
+            }
+        }
+        let mut work = 0;
+        while work < budget::SWEEP_WORK
+            && let Some(service) = self.unswept.pop()
+        {
+            let mut is_waiting = false;
+            for task in state.tasks_of_service(service) {
+                self.note_task(state, task.id);
+                is_waiting |= task.is_unplaced();
+                // This function and the pass both look at the task.
+                work += 2;
+            }
+            work += 1 + if is_waiting { self.search_work() } else { 0 };
+            self.agenda.add_to_backlog(service, None);
+        }
+        budget::sweep_pause(work) + if self.unswept.is_empty() { budget::SWEEP_PAUSE } else { Duration::ZERO }
+    }
+
+    /// Returns the work of searching all nodes for one batch.
+    pub(super) fn search_work(&self) -> usize {
+        self.cluster.node_count() / budget::NODES_PER_WORK
+    }
+
+    /// Updates the indexes for the changed objects, and adds those that need a check to the agenda. Returns whether the
+    /// indexes are complete.
+    pub(super) fn follow(&mut self, state: &State, changed: &Changed, now: TimestampMs) -> bool {
+        if self.unread.is_none() {
+            self.begin(state);
+        } else {
+            self.follow_tasks(state, changed);
+            self.follow_services(state, changed);
+            changed.nodes.iter().for_each(|id| self.follow_node(state, *id));
+            self.follow_volumes(state, changed);
+            changed.networks.iter().for_each(|id| self.note_network(state, *id));
+            self.has_free_addresses |= changed.cluster || !changed.networks.is_empty() || !changed.services.is_empty();
+        }
+        let settings = (state.level(), state.cluster().map(|cluster| cluster.spec.task_history_limit));
+        if std::mem::replace(&mut self.settings, settings) != settings {
+            state.services().for_each(|service| self.agenda.add_to_backlog(service.id, None));
+            self.drained.iter().for_each(|node| self.node_timers.set(*node, now));
+        }
+        while let Some((service, slot)) = self.timers.take_due(now) {
+            self.agenda.add(service, slot);
+        }
+        let mut unread = self.unread.take().unwrap_or_default();
+        for id in unread.split_off(unread.len().saturating_sub(self.budget.work)) {
+            self.note_task(state, id);
+        }
+        let is_complete = unread.is_empty();
+        self.unread = Some(if is_complete { Vec::new() } else { unread });
+        is_complete
+    }
+
+    /// Builds the indexes, except those of tasks.
+    fn begin(&mut self, state: &State) {
+        self.unread = Some(state.tasks().map(|task| task.id).collect());
+        self.cluster = Cluster::from_scratch(state.nodes(), []);
+        for node in state.nodes() {
+            self.note_node(node.id, Some(node));
+        }
+        for service in state.services() {
+            self.note_service(state, service.id);
+            self.agenda.add_to_backlog(service.id, None);
+        }
+        state.networks().for_each(|network| self.note_network(state, network.id));
+        self.groups.extend(state.volume_groups().map(|group| (group.id, gist(group))));
+    }
+
+    fn follow_tasks(&mut self, state: &State, changed: &Changed) {
+        for id in std::mem::take(&mut self.reserved) {
+            self.cluster.remove_task(id);
         }
         for id in std::mem::take(&mut self.presumed) {
             self.note_task(state, id);
         }
-        for id in &changed.nodes {
-            match state.node(*id) {
-                Some(node) => self.cluster.upsert_node(node),
-                None => self.cluster.remove_node(*id),
-            }
-        }
+        let mut slots = std::mem::take(&mut self.removed);
         for id in &changed.tasks {
             self.note_task(state, *id);
+            let task = state.task(*id);
+            slots.extend(task.map(|task| (task.service, task.slot)));
+            self.has_free_addresses |= task.is_none_or(|task| task.status.sandbox_gone || task.is_attachment());
         }
-        let mut look = self.look(state, changed, now);
-        let mut has_volume_changes = changed.policies;
+        let mut unlocated = changed.task_services.clone();
+        for (service, slot) in slots {
+            self.agenda.add(service, Some(slot));
+            unlocated.remove(&service);
+        }
+        unlocated.into_iter().for_each(|service| self.agenda.add(service, None));
+    }
+
+    fn follow_services(&mut self, state: &State, changed: &Changed) {
+        for id in &changed.services {
+            self.note_service(state, *id);
+            // Users wait for the effects of their changes, so these end a rest.
+            self.known.entry(*id).and_modify(|known| known.rests_until = TimestampMs(0));
+            self.agenda.add(*id, None);
+        }
+        for id in changed.services.union(&changed.task_services) {
+            while let Some(pair) = self.awaited.range((*id, ServiceId(0))..=(*id, ServiceId(u128::MAX))).next().copied()
+            {
+                self.awaited.remove(&pair);
+                self.agenda.add(pair.1, None);
+            }
+        }
+    }
+
+    fn follow_node(&mut self, state: &State, id: NodeId) {
+        let (old, new) = (self.cluster.node(id).cloned(), state.node(id));
+        match new {
+            Some(node) => self.cluster.upsert_node(node),
+            None => self.cluster.remove_node(id),
+        }
+        if old.as_ref().zip(new).is_some_and(|(old, new)| is_alike(old, new)) {
+            return;
+        }
+        self.note_node(id, new.map(AsRef::as_ref));
+        self.note_room(id);
+        self.has_free_addresses |= new.is_none();
+        // If a host has joined again as another node, tasks no longer wait for the old node.
+        let former = old.iter().chain(new).flat_map(|node| &node.description.former);
+        for task in former.chain([&id]).flat_map(|node| state.tasks_on_node(*node)) {
+            if !task.status.state.is_terminal() {
+                self.agenda.add(task.service, Some(task.slot));
+            }
+        }
+        for service in &self.globals {
+            self.agenda.add(*service, Some(Slot::Node(id)));
+        }
+    }
+
+    fn follow_volumes(&mut self, state: &State, changed: &Changed) {
+        let mut has_changes = changed.policies;
         for id in &changed.groups {
             let new = state.volume_group(*id).map(|group| gist(group));
-            has_volume_changes |= self.groups.get(id) != new.as_ref();
-            set(&mut self.groups, *id, new);
+            let old = match new {
+                Some(new) => self.groups.insert(*id, new),
+                None => self.groups.remove(id),
+            };
+            has_changes |= old != new;
         }
-        if has_volume_changes {
-            let users = state.services().filter(|service| service.spec.named_volumes().next().is_some());
-            look.services.extend(users.map(|service| service.id));
-            // An old task may mount a volume that the service's current spec no longer has.
-            let nodes = changed.groups.iter().filter_map(|id| state.volume_group(*id)).flat_map(|group| group.nodes());
-            let tasks = nodes.flat_map(|node| state.tasks_on_node(node)).filter(|task| task.is_live());
-            let users = tasks.filter(|task| task.spec.named_volumes().next().is_some());
-            look.services.extend(users.map(|task| task.service));
+        if !changed.groups.is_empty() {
+            self.unplaced.retry_those_with_data();
         }
-        look
+        if !has_changes {
+            return;
+        }
+        // A move that has ended keeps no more room on its target.
+        self.unplaced.retry_all();
+        self.with_data.iter().for_each(|service| self.agenda.add(*service, None));
+        // An old task may mount a volume that the service's current spec no longer has.
+        let nodes = changed.groups.iter().filter_map(|id| state.volume_group(*id)).flat_map(|group| group.nodes());
+        let tasks = nodes.flat_map(|node| state.tasks_on_node(node)).filter(|task| task.is_live());
+        let users = tasks.filter(|task| task.spec.named_volumes().next().is_some());
+        users.for_each(|task| self.agenda.add(task.service, None));
     }
 
-    fn of(state: &State) -> Self {
-        let mut memory = Self { is_built: true, ..Self::default() };
-        memory.cluster = Cluster::from_scratch(state.nodes(), state.tasks());
-        memory.groups = state.volume_groups().map(|group| (group.id, gist(group))).collect();
-        for task in state.tasks().filter(|task| task.status.state <= TaskState::Pending) {
-            memory.note_waiting(task);
-        }
-        memory
+    fn note_node(&mut self, id: NodeId, node: Option<&Node>) {
+        include(&mut self.drained, id, node.is_some_and(|node| node.spec.availability == Availability::Drain));
+        self.node_timers.set(id, TimestampMs(0));
     }
 
-    fn look(&self, state: &State, changed: &Changed, now: TimestampMs) -> Look {
-        let mut look = Look { nodes: changed.nodes.clone(), ..Look::default() };
-        look.nodes.extend(self.node_wakes.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id));
-        look.services.extend(&changed.services);
-        look.services.extend(&changed.task_services);
-        look.services.extend(&self.dependent);
-        look.services.extend(self.service_wakes.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id));
-        // If a host has joined again as another node, tasks no longer wait for the old node. Check their services.
-        let former = changed.nodes.iter().filter_map(|id| state.node(*id)).flat_map(|node| &node.description.former);
-        for node in changed.nodes.iter().chain(former) {
-            let tasks = state.tasks_on_node(*node).filter(|task| !task.status.state.is_terminal());
-            look.services.extend(tasks.map(|task| task.service));
-        }
-        if !changed.nodes.is_empty() {
-            let globals = state.services().filter(|service| service.spec.mode.is_global());
-            look.services.extend(globals.map(|service| service.id));
-        }
-        look
+    fn note_service(&mut self, state: &State, id: ServiceId) {
+        let spec = state.service(id).map(|service| &service.spec);
+        include(&mut self.globals, id, spec.is_some_and(|spec| spec.mode.is_global()));
+        include(&mut self.with_data, id, spec.is_some_and(|spec| has_data(spec)));
+    }
+
+    fn note_network(&mut self, state: &State, id: NetworkId) {
+        include(&mut self.removing_networks, id, state.network(id).is_some_and(|network| network.removing));
+    }
+
+    /// Notes that a node may take tasks that it has refused so far.
+    pub(super) fn note_room(&mut self, node: NodeId) {
+        self.freed.insert(node);
+        self.is_view_changed = true;
     }
 
     fn note_task(&mut self, state: &State, id: TaskId) {
-        self.unallocated.remove(&id);
-        if let Some(batch) = self.batches.remove(&id)
-            && let Some(tasks) = self.pending.get_mut(&batch)
-        {
-            tasks.remove(&id);
-            if tasks.is_empty() {
-                self.pending.remove(&batch);
-            }
-        }
-        match state.task(id) {
-            Some(task) => {
-                self.cluster.upsert_task(task);
-                self.note_waiting(task);
-            }
+        let (task, before) = (state.task(id), self.cluster.node_of(id));
+        match task {
+            Some(task) => self.cluster.upsert_task(task),
             None => self.cluster.remove_task(id),
         }
-    }
-
-    fn note_waiting(&mut self, task: &Task) {
-        if !task.is_live() {
-            return;
+        if self.cluster.node_of(id) != before {
+            self.freed.extend(before.map(|(node, _)| node));
+            self.is_view_changed = true;
+        }
+        self.unallocated.remove(id);
+        self.unplaced.remove(id);
+        let Some(task) = task.filter(|task| task.is_live()) else { return self.end_replacements(id) };
+        if let Some(old) = task.replaces.filter(|old| state.task(*old).is_some_and(|old| old.is_live())) {
+            self.replacing.insert((task.service, id), old);
+            self.replacements.extend([(id, task.service, id), (old, task.service, id)]);
         }
         match task.status.state {
-            TaskState::New => {
-                self.unallocated.insert(task.id);
-            }
-            TaskState::Pending => {
-                let batch = (task.service, task.spec_version);
-                self.pending.entry(batch).or_default().insert(task.id);
-                self.batches.insert(task.id, batch);
-            }
+            TaskState::New => self.unallocated.insert(task),
+            TaskState::Pending => self.unplaced.insert(task),
             _ => {}
         }
     }
 
-    pub(super) fn unallocated(&self) -> &BTreeSet<TaskId> {
-        &self.unallocated
-    }
-
-    pub(super) fn wake_for_service(&mut self, service: ServiceId, at: Option<TimestampMs>) {
-        set(&mut self.service_wakes, service, at);
-    }
-
-    /// Sets a timer for the service, unless it has an earlier one.
-    pub(super) fn wake_for_service_by(&mut self, service: ServiceId, at: TimestampMs) {
-        let known = self.service_wakes.entry(service).or_insert(at);
-        *known = at.min(*known);
-    }
-
-    pub(super) fn wake_with_others(&mut self, service: ServiceId, is_dependent: bool) {
-        if is_dependent {
-            self.dependent.insert(service);
-        } else {
-            self.dependent.remove(&service);
+    /// Forgets the replacements that a task takes part in.
+    fn end_replacements(&mut self, task: TaskId) {
+        let all = (task, ServiceId(0), TaskId(0))..=(task, ServiceId(u128::MAX), TaskId(u128::MAX));
+        while let Some((_, service, new)) = self.replacements.range(all.clone()).next().copied() {
+            let old = self.replacing.remove(&(service, new));
+            for either in old.into_iter().chain([new, task]) {
+                self.replacements.remove(&(either, service, new));
+            }
         }
     }
 
-    pub(super) fn wake_for_node(&mut self, node: NodeId, at: Option<TimestampMs>) {
-        set(&mut self.node_wakes, node, at);
+    /// Returns the live tasks of a service that replace another live task, each with that task.
+    pub(super) fn replacements_of(&self, service: ServiceId) -> impl Iterator<Item = (TaskId, TaskId)> {
+        let all = (service, TaskId(0))..=(service, TaskId(u128::MAX));
+        self.replacing.range(all).map(|((_, new), old)| (*new, *old))
     }
 
-    /// Returns the time of the earliest timer.
-    pub(super) fn next_wake(&self) -> Option<TimestampMs> {
-        self.service_wakes.values().chain(self.node_wakes.values()).min().copied()
+    /// Returns the time of the next pass, if nothing changes before.
+    pub(super) fn next_wake(&self, now: TimestampMs) -> Option<TimestampMs> {
+        let mut awake = self.unplaced.awake().chain(self.unallocated.awake());
+        let waiting = awake.any(|(service, _)| self.agenda.get(service).is_none()).then_some(now);
+        let times = [waiting, self.agenda.wake_at(now), self.timers.earliest(), self.node_timers.earliest()];
+        times.into_iter().flatten().min()
     }
 }
 
-fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
-    match value {
-        Some(value) => map.insert(key, value),
-        None => map.remove(&key),
-    };
+fn include<K: Ord>(set: &mut BTreeSet<K>, key: K, is_included: bool) {
+    if is_included {
+        set.insert(key);
+    } else {
+        set.remove(&key);
+    }
 }

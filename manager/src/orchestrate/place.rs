@@ -3,78 +3,188 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 use std::sync::Arc;
+use std::time::Duration;
 
-use rswarm_scheduler::{Decision, Group, Outcome};
+use rswarm_scheduler::{Cluster, Decision, Group, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::RestartHistory;
 use rswarm_types::limits::FAULT_THRESHOLD;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::ServiceSpec;
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 
+use super::budget::{self, CHEAP_WORK};
 use super::home::{self, Bond};
-use super::memory::{Batch, Memory};
+use super::memory::Memory;
 use super::proposal::{Born, Proposal};
 use super::volumes::Tie;
+use super::waitlist::Batch;
 
-/// A batch of tasks that is being collected.
-struct Waiting {
-    /// Creation time of the oldest task. The batch with the oldest task is placed first.
-    since: TimestampMs,
-    group: Group,
+/// A task that needs a node. It is in the state, or this pass creates it.
+struct Candidate<'a> {
+    id: TaskId,
+    batch: Batch,
+    slot: Slot,
+    node: Option<NodeId>,
+    spec: &'a Arc<ServiceSpec>,
+    created: TimestampMs,
 }
 
-/// Decides on a node for every waiting task, including those that this pass creates.
-pub(super) fn place(p: &Proposal<'_>, memory: &mut Memory) -> Vec<Decision> {
+impl<'a> Candidate<'a> {
+    fn of(task: &'a Task) -> Self {
+        let Task { id, service, spec_version, slot, node, ref spec, created, .. } = *task;
+        Self { id, batch: (service, spec_version), slot, node, spec, created }
+    }
+}
+
+/// The placements of one pass.
+#[derive(Default)]
+struct Round {
+    groups: BTreeMap<Batch, Group>,
+    /// Tasks that wait for the node with their data: the slot, the end of the wait, and the text for users.
+    bound: BTreeMap<TaskId, (ServiceId, Slot, TimestampMs, String)>,
+    decisions: Vec<Decision>,
+}
+
+/// Decides on a node for the tasks that this pass creates, and for the waiting tasks that may have a new chance.
+pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> {
     presume_stopped(p, memory);
-    let mut batches: BTreeMap<Batch, Waiting> = BTreeMap::new();
-    let mut bound: BTreeMap<TaskId, (ServiceId, TimestampMs, String)> = BTreeMap::new();
-    let mut bond_of = |task, service, slot, created| {
-        let bond = home::bond(p.state, p.now, service, slot, created);
-        if let Bond::Waits { until, why, .. } = &bond {
-            bound.insert(task, (service, *until, why.clone()));
+    wake(p.state, memory);
+    let (state, budget, search) = (p.state, memory.budget, memory.search_work());
+    // A service's own check comes first, because it may remove waiting tasks.
+    let list = &memory.unplaced;
+    let mut order = list.by_age(&mut list.awake().filter(|batch| memory.agenda.get(batch.0).is_none()));
+    let (mut round, mut tried, mut work) = (Round::default(), BTreeSet::new(), 0);
+    for (_, batch) in &order {
+        if tried.len() >= budget.changes || work >= budget.work {
+            break;
         }
-        bond
-    };
-    // Tasks with managed volumes are placed first, because only one node can take them.
-    let mut decisions = Vec::new();
-    for (batch, tasks) in &memory.pending {
-        let mut tasks: Vec<_> = tasks.iter().filter_map(|id| p.state.task(*id)).collect();
-        let undecided = memory.undecided.get(&batch.0);
-        let is_undecided = |id: &TaskId| undecided.is_some_and(|undecided| undecided.contains(id));
-        tasks.retain(|task| !p.stopped.contains(&task.id) && !is_undecided(&task.id));
-        tasks.sort_by_key(|task| (task.created, task.slot, task.id));
-        for task in tasks {
-            if let Some(tie) = Tie::of(p.state, task) {
-                decisions.push(tie.place(&mut memory.cluster, (task.id, task.service), &task.spec, task.node));
-                continue;
+        let due = memory.unplaced.take_due(*batch, budget.changes - tried.len());
+        work += if due.is_empty() { 0 } else { due.len() + search };
+        for task in due.iter().filter_map(|id| state.task(*id)) {
+            if is_needed(p, memory, task) {
+                round.add(p, &mut memory.cluster, Candidate::of(task));
             }
-            let bond = bond_of(task.id, task.service, task.slot, task.created);
-            batch_of(p, &mut batches, *batch, task.created, &task.spec).add(task.id, task.node, &bond);
         }
+        tried.extend(due);
     }
+    let mut listed: BTreeSet<Batch> = order.iter().map(|(_, batch)| *batch).collect_tree();
     for Born { task, spec, spec_version } in &p.born {
-        if let Some(tie) = Tie::new(p.state, task.service, task.slot, spec) {
-            decisions.push(tie.place(&mut memory.cluster, (task.id, task.service), spec, task.node));
-            continue;
-        }
         let batch = (task.service, *spec_version);
-        let bond = bond_of(task.id, task.service, task.slot, p.now);
-        batch_of(p, &mut batches, batch, p.now, spec).add(task.id, task.node, &bond);
+        if listed.insert(batch) {
+            order.push((p.now, batch));
+        }
+        let candidate = Candidate { id: task.id, batch, slot: task.slot, node: task.node, spec, created: p.now };
+        round.add(p, &mut memory.cluster, candidate);
     }
-    let mut waiting: Vec<(Batch, Waiting)> = batches.into_iter().collect();
-    waiting.sort_by_key(|(batch, waiting)| (waiting.since, *batch));
-    let groups: Vec<Group> = waiting.into_iter().map(|(_, waiting)| waiting.group).collect();
-    decisions.extend(memory.cluster.schedule(&groups, p.now));
-    for Decision { task, outcome } in &mut decisions {
-        if let (Outcome::Unplaced { explanation }, Some((service, until, why))) = (outcome, bound.get(task)) {
-            *explanation = format!("{why}: {explanation}").into();
-            memory.wake_for_service_by(*service, *until);
+    // The batch with the oldest task is placed first. A younger batch is only tried if that one leaves room.
+    order.order();
+    let (mut unparked, mut extra) = (BTreeSet::<TaskId>::new(), 0);
+    for (_, batch) in order {
+        let may_unpark = unparked.len() < budget.changes && extra < budget.work && memory.agenda.get(batch.0).is_none();
+        if may_unpark && memory.unplaced.has_room(batch, &memory.cluster) {
+            let parked = memory.unplaced.parked(batch).filter(|id| !tried.contains(id)).filter_map(|id| state.task(id));
+            let tasks: Vec<&Arc<Task>> =
+                parked.filter(|task| is_needed(p, memory, task)).take(budget.changes - unparked.len()).collect();
+            if tasks.is_empty() {
+                memory.unplaced.close(batch);
+            }
+            unparked.extend(tasks.iter().map(|task| task.id));
+            extra += tasks.len() + search;
+            tasks.into_iter().for_each(|task| round.add(p, &mut memory.cluster, Candidate::of(task)));
+        }
+        let Some(mut group) = round.groups.remove(&batch) else { continue };
+        if !group.tasks.is_empty() {
+            (group.replaced, group.failures) = (replaced(p, memory, batch.0), failures(state, batch.0));
+        }
+        let decisions = memory.cluster.schedule(&[group], p.now);
+        if decisions.iter().any(|decision| matches!(decision.outcome, Outcome::Unplaced { .. })) {
+            memory.unplaced.close(batch);
+        }
+        round.decisions.extend(decisions);
+    }
+    p.work += work + extra;
+    // A task that was only offered the room keeps its explanation, or each offer would write hundreds to the log.
+    round
+        .decisions
+        .retain(|decision| matches!(decision.outcome, Outcome::Node(_)) || !unparked.contains(&decision.task));
+    for Decision { task, outcome } in &mut round.decisions {
+        match (outcome, round.bound.get(task)) {
+            (Outcome::Node(_), _) => {
+                memory.presumed.push(*task);
+                memory.is_view_changed = true;
+            }
+            (Outcome::Unplaced { explanation }, Some((service, slot, until, why))) => {
+                *explanation = format!("{why}: {explanation}").into();
+                memory.timers.set((*service, Some(*slot)), *until);
+            }
+            (Outcome::Unplaced { .. }, None) => {}
         }
     }
-    let placed = decisions.iter().filter(|decision| matches!(decision.outcome, Outcome::Node(_)));
-    memory.presumed.extend(placed.map(|decision| decision.task));
-    decisions
+    round.decisions
+}
+
+/// Returns the work of trying all waiting tasks, unless it is small.
+fn high_cost(memory: &Memory) -> Option<usize> {
+    let (tasks, batches) = memory.unplaced.counts();
+    Some(tasks + batches * memory.search_work()).filter(|work| *work > CHEAP_WORK)
+}
+
+/// Returns how long a waiting task keeps its explanation. The text counts the nodes, so each new node would otherwise
+/// write all waiting tasks to the log again.
+pub(super) fn explanations_last(memory: &Memory) -> Duration {
+    high_cost(memory).map_or(Duration::ZERO, budget::sweep_pause)
+}
+
+/// Wakes the parked tasks that the changes since the last placement concern. A few tasks are all tried again, which
+/// keeps their explanations current. For many, the sweep does that.
+fn wake(state: &State, memory: &mut Memory) {
+    let freed: Vec<NodeId> = std::mem::take(&mut memory.freed).into_iter().collect();
+    if std::mem::take(&mut memory.is_view_changed) && high_cost(memory).is_none() {
+        memory.unplaced.retry_all();
+    } else if !freed.is_empty() {
+        memory.unplaced.offer(state, &memory.cluster, &freed);
+    }
+}
+
+fn is_needed(p: &Proposal<'_>, memory: &Memory, task: &Task) -> bool {
+    !p.stopped.contains(&task.id) && memory.undecided.get(&task.service).is_none_or(|tasks| !tasks.contains(&task.id))
+}
+
+impl Round {
+    fn add(&mut self, p: &Proposal<'_>, cluster: &mut Cluster, candidate: Candidate<'_>) {
+        let Candidate { id, batch, slot, node, spec, created } = candidate;
+        let service = batch.0;
+        // Tasks with managed volumes are placed first, because only one node can take them.
+        if let Some(tie) = Tie::new(p.state, service, slot, spec) {
+            self.decisions.push(tie.place(cluster, (id, service), spec, node));
+            return;
+        }
+        let group = self.groups.entry(batch).or_insert_with(|| Group {
+            service,
+            spec: Arc::clone(spec),
+            tasks: Vec::new(),
+            preassigned: Vec::new(),
+            homes: BTreeMap::new(),
+            replaced: Vec::new(),
+            failures: Vec::new(),
+        });
+        let bond = home::bond(p.state, p.now, service, slot, created);
+        match (node, &bond) {
+            (Some(node), _) => group.preassigned.push((id, node)),
+            (None, Bond::Waits { home, .. }) => group.preassigned.push((id, *home)),
+            (None, Bond::Prefers(home)) => {
+                group.tasks.push(id);
+                group.homes.insert(id, *home);
+            }
+            (None, Bond::Free) => group.tasks.push(id),
+        }
+        if let Bond::Waits { until, why, .. } = bond {
+            self.bound.insert(id, (service, slot, until, why));
+        }
+    }
 }
 
 /// Updates the scheduler's view for the tasks that this pass stops, so that they no longer influence the placement of
@@ -86,37 +196,18 @@ fn presume_stopped(p: &Proposal<'_>, memory: &mut Memory) {
         task.desired = task.desired.max(DesiredState::Shutdown);
         memory.cluster.upsert_task(&task);
         memory.presumed.push(*id);
+        task.node.into_iter().for_each(|node| memory.note_room(node));
     }
 }
 
-fn batch_of<'b>(
-    p: &Proposal<'_>,
-    batches: &'b mut BTreeMap<Batch, Waiting>,
-    batch: Batch,
-    since: TimestampMs,
-    spec: &Arc<ServiceSpec>,
-) -> &'b mut Waiting {
-    batches.entry(batch).or_insert_with(|| Waiting {
-        since,
-        group: Group {
-            service: batch.0,
-            spec: Arc::clone(spec),
-            tasks: Vec::new(),
-            preassigned: Vec::new(),
-            homes: BTreeMap::new(),
-            replaced: replaced(p, batch.0),
-            failures: failures(p.state, batch.0),
-        },
-    })
-}
-
 /// Returns the tasks of a service that have a replacement, including the replacements that this pass creates.
-fn replaced(p: &Proposal<'_>, service: ServiceId) -> Vec<TaskId> {
-    let stored = p.state.tasks_of_service(service).filter(|task| task.is_live() && !p.stopped.contains(&task.id));
-    let born = p.born.iter().map(|born| &born.task).filter(|task| task.service == service);
-    let all: BTreeSet<TaskId> =
-        stored.filter_map(|task| task.replaces).chain(born.filter_map(|task| task.replaces)).collect();
-    all.into_iter().collect()
+fn replaced(p: &Proposal<'_>, memory: &Memory, service: ServiceId) -> Vec<TaskId> {
+    let stored = memory.replacements_of(service).filter(|(new, _)| !p.stopped.contains(new)).map(|(_, old)| old);
+    let born = p.born.iter().filter(|born| born.task.service == service).filter_map(|born| born.task.replaces);
+    let mut all: Vec<TaskId> = stored.chain(born).collect();
+    all.order();
+    all.dedup();
+    all
 }
 
 /// Returns the failures of a service's tasks, with their nodes and cluster times.
@@ -127,18 +218,4 @@ pub(super) fn failures(state: &State, service: ServiceId) -> Vec<(NodeId, Timest
         history.failures.iter().copied().chain(full).collect::<Vec<_>>()
     };
     state.restarts_of_service(service).flat_map(of_slot).collect()
-}
-
-impl Waiting {
-    fn add(&mut self, task: TaskId, node: Option<NodeId>, bond: &Bond) {
-        match (node, bond) {
-            (Some(node), _) => self.group.preassigned.push((task, node)),
-            (None, Bond::Waits { home, .. }) => self.group.preassigned.push((task, *home)),
-            (None, Bond::Prefers(home)) => {
-                self.group.tasks.push(task);
-                self.group.homes.insert(task, *home);
-            }
-            (None, Bond::Free) => self.group.tasks.push(task),
-        }
-    }
 }

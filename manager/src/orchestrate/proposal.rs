@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rswarm_scheduler::{Decision, Outcome};
 use rswarm_store::{State, kept_spec};
@@ -32,8 +33,16 @@ pub(super) struct Proposal<'a> {
     /// New tasks of the current service that may not be needed, because the node of the task that they replace has just
     /// come back. They get no node until the next pass over the service.
     pub undecided: BTreeSet<TaskId>,
-    /// Time of the next pass over the current service.
-    pub wake_at: Option<TimestampMs>,
+    /// The slot whose own rules are being applied. `None`: the rules concern the whole service.
+    pub slot: Option<Slot>,
+    /// Time of the next pass over each slot of the current service, and over all of it.
+    wakes: BTreeMap<Option<Slot>, TimestampMs>,
+    /// Number of changes at which the current service has used up its share of the plan.
+    limit: usize,
+    /// Whether the plan lacks the later decisions about the current service, because of that limit.
+    pub is_cut: bool,
+    /// The work so far, in the unit of [`super::budget`].
+    pub work: usize,
     /// What new tasks of the current service wait for after they have been prepared.
     pub waits_for: Option<String>,
     /// Whether the current service's update waits or fails. Slots that it has not reached then keep their version.
@@ -69,21 +78,46 @@ impl<'a> Proposal<'a> {
             born: Vec::new(),
             stopped: BTreeSet::new(),
             undecided: BTreeSet::new(),
-            wake_at: None,
+            slot: None,
+            wakes: BTreeMap::new(),
+            limit: usize::MAX,
+            is_cut: false,
+            work: 0,
             waits_for: None,
             is_halted: false,
         }
     }
 
-    pub fn push(&mut self, change: Change) {
-        self.changes.push(change);
+    /// Begins the turn of a service, which may add about this many changes.
+    pub fn begin_service(&mut self, share: usize) {
+        self.limit = self.changes.len().saturating_add(share);
+        (self.waits_for, self.is_halted) = (None, false);
     }
 
-    /// Requests another pass over the current service. Ignores times in the past, because this pass has already
+    /// Ends the turn of a service, and returns its timers.
+    pub fn end_service(&mut self) -> BTreeMap<Option<Slot>, TimestampMs> {
+        (self.limit, self.is_cut) = (usize::MAX, false);
+        std::mem::take(&mut self.wakes)
+    }
+
+    /// Returns the number of changes so far.
+    pub fn count(&self) -> usize {
+        self.changes.len()
+    }
+
+    pub fn push(&mut self, change: Change) {
+        self.is_cut |= self.changes.len() >= self.limit;
+        if !self.is_cut {
+            self.changes.push(change);
+        }
+    }
+
+    /// Requests another pass over the current slot or service. Ignores times in the past, because this pass has already
     /// considered them.
     pub fn wake(&mut self, at: TimestampMs) {
         if at > self.now {
-            self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
+            let known = self.wakes.entry(self.slot).or_insert(at);
+            *known = at.min(*known);
         }
     }
 
@@ -96,7 +130,7 @@ impl<'a> Proposal<'a> {
             self.remove(view);
         } else if desired > view.desired {
             self.set_desired(view, desired, reason);
-            self.stopped.insert(view.task.id);
+            self.stopped.extend((!self.is_cut).then_some(view.task.id));
         }
     }
 
@@ -109,13 +143,19 @@ impl<'a> Proposal<'a> {
     /// Removes a task's record.
     pub fn remove(&mut self, view: &mut TaskView<'_>) {
         self.push(Change::RemoveTask { task: view.task.id });
-        self.stopped.insert(view.task.id);
+        self.stopped.extend((!self.is_cut).then_some(view.task.id));
         view.desired = DesiredState::Remove;
         view.is_removed = true;
     }
 
     /// Creates a task in a slot. The task starts immediately, or is prepared and waits if it must not start yet.
     pub fn create(&mut self, service: &Service, slot: &mut SlotView<'_>, birth: Birth<'_>) {
+        // One more change is allowed here, so that the limit never separates a stop from the replacement.
+        self.is_cut |= self.changes.len() > self.limit;
+        if self.is_cut {
+            slot.is_filled = true;
+            return;
+        }
         let Birth { start_after, replaces, is_restart, is_start_first, spec_of } = birth;
         let waits = start_after > self.now || slot.is_stopping() || self.waits_for.is_some() && spec_of.is_none();
         let desired = if waits && !is_start_first { DesiredState::Ready } else { DesiredState::Running };
@@ -140,7 +180,7 @@ impl<'a> Proposal<'a> {
         };
         self.wake(start_after);
         slot.is_filled = true;
-        self.push(Change::CreateTask(Box::new(task.clone())));
+        self.changes.push(Change::CreateTask(Box::new(task.clone())));
         self.born.push(match spec_of {
             Some(former) => {
                 Born { task, spec: kept_spec(&former.spec, &service.spec), spec_version: former.spec_version }
@@ -150,8 +190,8 @@ impl<'a> Proposal<'a> {
     }
 
     /// Returns the changes in order. The changes for a new task follow each other, so that one log entry can contain
-    /// all of them.
-    pub fn assemble(self, unallocated: Vec<TaskId>, decisions: Vec<Decision>) -> Vec<Change> {
+    /// all of them. An explanation that is younger than `kept_for` is not replaced.
+    pub fn assemble(self, unallocated: Vec<TaskId>, decisions: Vec<Decision>, kept_for: Duration) -> Vec<Change> {
         let mut outcomes: BTreeMap<TaskId, Outcome> = decisions.into_iter().map(|d| (d.task, d.outcome)).collect_tree();
         let mut out = Vec::with_capacity(self.changes.len() + 2 * self.born.len() + outcomes.len());
         for change in self.changes {
@@ -172,7 +212,10 @@ impl<'a> Proposal<'a> {
             let Some(task) = self.state.task(id) else { continue };
             let is_news = match &outcome {
                 Outcome::Node(_) => true,
-                Outcome::Unplaced { explanation } => task.status.error != **explanation,
+                Outcome::Unplaced { explanation } => {
+                    let is_kept = task.is_unplaced() && self.now.since(task.status.applied) < kept_for;
+                    !is_kept && task.status.error != **explanation
+                }
             };
             if is_news {
                 out.push(placed(id, task.meta.version, outcome));

@@ -1,5 +1,8 @@
 //! Removes records that are no longer needed: old tasks, removed services and removed networks.
 
+use std::collections::BTreeSet;
+
+use rswarm_types::NetworkId;
 use rswarm_types::command::Change;
 use rswarm_types::limits::TASK_HISTORY_LIMIT;
 use rswarm_types::service::Service;
@@ -75,10 +78,10 @@ fn is_free(view: &TaskView<'_>) -> bool {
 }
 
 /// Removes the records of removed networks whose addresses are all free.
-pub(super) fn forget_networks(p: &mut Proposal<'_>) {
-    for network in p.state.networks().filter(|network| network.removing) {
-        if p.state.addresses(network.id).all(|(_, holder)| holder.is_network()) {
-            p.push(Change::ForgetNetwork { network: network.id });
+pub(super) fn forget_networks(p: &mut Proposal<'_>, removing: &BTreeSet<NetworkId>) {
+    for &network in removing {
+        if p.state.addresses(network).all(|(_, holder)| holder.is_network()) {
+            p.push(Change::ForgetNetwork { network });
         }
     }
 }

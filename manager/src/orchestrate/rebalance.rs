@@ -3,12 +3,14 @@
 //!
 //! The progress is derived from the service's tasks. The state only stores the limit and the number of moves.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_scheduler::{Cluster, Group};
 use rswarm_store::State;
 use rswarm_types::command::Change;
+use rswarm_types::limits::FAULT_THRESHOLD;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::{Rebalance, Service, UpdateState};
 use rswarm_types::sort::SortExt;
@@ -57,6 +59,10 @@ pub(crate) fn objection(service: &Service) -> Option<&'static str> {
 
 /// Returns the tasks to move if these services are rebalanced.
 pub(crate) fn plan(state: &State, services: &[ServiceId], now: TimestampMs) -> Vec<Move> {
+    plan_up_to(state, services, now, usize::MAX)
+}
+
+fn plan_up_to(state: &State, services: &[ServiceId], now: TimestampMs, limit: usize) -> Vec<Move> {
     let mut cluster = Cluster::from_scratch(state.nodes(), state.tasks());
     let mut moves: Vec<Move> = Vec::new();
     for service in services.iter().filter_map(|id| state.service(*id)).filter(|service| objection(service).is_none()) {
@@ -64,7 +70,9 @@ pub(crate) fn plan(state: &State, services: &[ServiceId], now: TimestampMs) -> V
         // Each task moves at most once.
         let mut left: Vec<&Arc<Task>> =
             state.tasks_of_service(service.id).filter(|task| can_move(service, task)).collect();
-        while let Some((at, to)) = next(&mut cluster, &group, now, &left) {
+        while moves.len() < limit
+            && let Some((at, to)) = next(&mut cluster, &group, now, &left)
+        {
             let task = left.remove(at);
             moves.extend(task.node.map(|from| Move { task: Arc::clone(task), from, to }));
         }
@@ -75,17 +83,18 @@ pub(crate) fn plan(state: &State, services: &[ServiceId], now: TimestampMs) -> V
 /// Returns the index of a task that should move, and its new node. Checks the most crowded nodes first.
 fn next(cluster: &mut Cluster, group: &Group, now: TimestampMs, tasks: &[&Arc<Task>]) -> Option<(usize, NodeId)> {
     let mut order: Vec<usize> = (0..tasks.len()).collect();
-    order.order_by_key(|at| std::cmp::Reverse(cluster.company(tasks[*at].id)));
+    order.order_by_cached_key(|at| std::cmp::Reverse(cluster.company(tasks[*at].id)));
+    let counts_only_tasks = group.spec.task.placement.preferences.is_empty() && group.failures.len() < FAULT_THRESHOLD;
     // All tasks on one node have the same result, so check only one of them.
-    let mut seen: Vec<Option<NodeId>> = Vec::new();
-    for at in order {
+    let mut seen: BTreeSet<Option<NodeId>> = BTreeSet::new();
+    for at in order.into_iter().filter(|at| seen.insert(tasks[*at].node)) {
         let task = tasks[at];
-        if seen.contains(&task.node) {
-            continue;
-        }
-        seen.push(task.node);
         if let Some(to) = cluster.move_to_better(task.id, group, now) {
             return Some((at, to));
+        }
+        // If the most crowded node has no better one, the others have none either.
+        if counts_only_tasks && task.node.and_then(|id| cluster.node(id)).is_some_and(|node| node.is_schedulable()) {
+            break;
         }
     }
     None
@@ -234,7 +243,7 @@ pub(crate) fn due(state: &State, now: TimestampMs) -> Vec<Change> {
     if left == 0 {
         return changes;
     }
-    let moves = plan(state, &services, now);
+    let moves = plan_up_to(state, &services, now, usize::try_from(left).unwrap_or(usize::MAX));
     for service in services.iter().filter_map(|id| state.service(*id)) {
         let wanted = moves.iter().filter(|one| one.task.service == service.id).count() as u64;
         let own = wanted.min(left);

@@ -1,46 +1,120 @@
 //! Reconciles one service: stops tasks, determines its slots, and creates missing tasks.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_scheduler::Cluster;
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::OLD_TASK_WAIT_MS;
-use rswarm_types::service::Service;
+use rswarm_types::service::{Service, UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceMode;
+use rswarm_types::task::Slot;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::enforce::{Overload, Placeable};
 use super::proposal::{Birth, Proposal};
 use super::restart::{self, Verdict};
-use super::slots::{self, SlotView, TaskView};
+use super::slots::{SlotView, TaskView};
+use super::update::Rollout;
 use super::volumes::Tie;
 use super::{drain, global, heal, health, home, job, leaving, reap, rebalance, replicated, stateful, update};
 
 /// Time within which a node that came back reports which of its containers have ended.
 const RETURN_CHECK: Duration = Duration::from_secs(1);
 
-pub(super) fn reconcile(p: &mut Proposal<'_>, service: &Arc<Service>, overload: &Overload, cluster: &mut Cluster) {
-    let mut slots = slots::of_service(p.state, service.id);
+/// Checks all slots of a service. Returns whether it is calm: no slot waits for another one or for another service.
+pub(super) fn reconcile(
+    p: &mut Proposal<'_>,
+    service: &Service,
+    slots: &mut Vec<SlotView<'_>>,
+    overload: &mut Overload,
+    cluster: &mut Cluster,
+) -> bool {
     if service.removing {
-        reap::remove_service(p, service, &mut slots);
-        return;
+        reap::remove_service(p, service, slots);
+        return false;
     }
-    stop_misplaced(p, service, overload, &mut slots);
+    let state = p.state;
+    stop_misplaced(p, service, overload, slots);
     match service.spec.mode {
-        ServiceMode::Replicated { replicas } if service.spec.is_stateful => stateful::scale(p, replicas, &mut slots),
-        ServiceMode::Replicated { replicas } => replicated::scale(p, service, replicas, &mut slots),
-        ServiceMode::Global => global::cover(p, service, &mut slots),
+        ServiceMode::Replicated { replicas } if service.spec.is_stateful => stateful::scale(p, replicas, slots),
+        ServiceMode::Replicated { replicas } => replicated::scale(p, service, replicas, slots),
+        ServiceMode::Global => global::cover(p, service, slots, &mut state.nodes()),
         ServiceMode::ReplicatedJob { completions, max_concurrent } => {
-            job::open(p, service, completions, max_concurrent, &mut slots);
+            job::open(p, service, completions, max_concurrent, slots);
         }
         ServiceMode::GlobalJob => {
-            global::cover(p, service, &mut slots);
-            job::end_former_runs(p, service, &mut slots);
+            global::cover(p, service, slots, &mut state.nodes());
+            job::end_former_runs(p, service, slots);
         }
     }
+    keep_filled(p, service, slots);
+    let is_calm = p.waits_for.is_none() && !has_turns(service, slots);
+    drain::roll(p, service, slots);
+    if !service.spec.mode.is_job() && p.waits_for.is_none() {
+        update::roll(p, service, slots);
+        rebalance::roll(p, service, slots, cluster);
+    }
+    reap::reap_history(p, service, slots);
+    is_calm
+}
+
+/// Like [`reconcile`], for some slots of a calm service. `slots` are those of `due` that have tasks, and must pass
+/// [`are_independent`].
+pub(super) fn reconcile_slots(
+    p: &mut Proposal<'_>,
+    service: &Service,
+    due: &[Slot],
+    mut slots: Vec<SlotView<'_>>,
+    overload: &mut Overload,
+) {
+    let state = p.state;
+    stop_misplaced(p, service, overload, &mut slots);
+    if service.spec.mode.is_global() {
+        let mut nodes = due.iter().filter_map(|slot| match slot {
+            Slot::Node(node) => state.node(*node),
+            Slot::Number(_) => None,
+        });
+        global::cover(p, service, &mut slots, &mut nodes);
+    }
+    keep_filled(p, service, &mut slots);
+    reap::reap_history(p, service, &mut slots);
+}
+
+/// Returns whether the decisions about these slots of a calm service concern no other slot.
+pub(super) fn are_independent(service: &Service, due: &[Slot], slots: &[SlotView<'_>]) -> bool {
+    let is_current =
+        |slot: &SlotView<'_>| slot.live().chain(slot.last()).all(|view| view.task.spec_version == service.spec_version);
+    let placeable = Placeable::of(service);
+    // A slot closes if its only task is removed, and that changes the number of replicas.
+    let stays = |slot: &SlotView<'_>| {
+        slot.is_kept()
+            && slot.version() == Some(service.spec_version)
+            && !slot.live().any(|view| view.is_drained || placeable.outdated(view.task).is_some())
+    };
+    slots.iter().all(is_current)
+        && (service.spec.mode.is_global() || slots.len() == due.len() && slots.iter().all(stays))
+}
+
+/// Returns whether slots may have to take turns, as in an update, a drain or a job.
+fn has_turns(service: &Service, slots: &[SlotView<'_>]) -> bool {
+    let is_over = |status: &UpdateStatus| {
+        matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted) && status.failures.is_empty()
+    };
+    let rollout = Rollout::of(service);
+    let must_move = |slot: &SlotView<'_>| rollout.must_replace(slot) || slot.live().any(|view| view.is_drained);
+    service.spec.mode.is_job()
+        || service.spec.is_stateful
+        || service.canary().is_some()
+        || service.update.as_ref().is_some_and(|status| !is_over(status))
+        || service.rebalance.as_ref().is_some_and(|rebalance| !rebalance.is_over)
+        || slots.iter().any(must_move)
+}
+
+/// Gives each wanted slot one task that runs.
+fn keep_filled(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
     for slot in slots.iter_mut().filter(|slot| slot.is_wanted) {
+        p.slot = Some(slot.slot);
         settle(p, service, slot);
         relieve(p, slot);
         if !heal::fill(p, service, slot) {
@@ -49,19 +123,15 @@ pub(super) fn reconcile(p: &mut Proposal<'_>, service: &Arc<Service>, overload: 
         acknowledge_ends(p, slot);
         promote(p, service, slot);
     }
-    drain::roll(p, service, &mut slots);
-    if !service.spec.mode.is_job() && p.waits_for.is_none() {
-        update::roll(p, service, &mut slots);
-        rebalance::roll(p, service, &mut slots, cluster);
-    }
-    reap::reap_history(p, service, &mut slots);
+    p.slot = None;
 }
 
 /// Stops tasks that must not run on their node any more. Marks tasks for replacement if their node is down or shutting
 /// down.
-fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &Overload, slots: &mut [SlotView<'_>]) {
-    let placeable = Placeable::of(service);
+fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overload, slots: &mut [SlotView<'_>]) {
+    let (state, placeable) = (p.state, Placeable::of(service));
     for slot in slots {
+        p.slot = Some(slot.slot);
         let can_move = leaving::can_move(service, slot);
         slot.is_held = Tie::new(p.state, service.id, slot.slot, &service.spec).is_some_and(|tie| tie.is_blocked());
         for view in slot.views.iter_mut().filter(|view| view.is_live()) {
@@ -79,7 +149,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &Overload, 
                 Some((_, Some(node))) => drain::reason(node)
                     .filter(|_| view.is_drained && !drain::takes_turns(service, view))
                     .or_else(|| placeable.reason(node))
-                    .or_else(|| overload.reason(view.task.id))
+                    .or_else(|| overload.reason(state, node, view.task))
                     .map(|reason| home::with_data(reason, view.task, node)),
                 None => None,
             };
@@ -111,6 +181,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &Overload, 
             }
         }
     }
+    p.slot = None;
 }
 
 /// Ensures that a slot has one live task, or two during a start-first update.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use rswarm_store::State;
-use rswarm_types::ServiceId;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::task::{Slot, Task};
@@ -118,10 +117,10 @@ impl<'a> SlotView<'a> {
     }
 }
 
-/// Returns the slots of a service that have tasks, in order.
-pub(super) fn of_service(state: &State, service: ServiceId) -> Vec<SlotView<'_>> {
-    let mut slots: Vec<SlotView<'_>> = Vec::new();
-    for task in state.tasks_of_service(service) {
+/// Returns the slots of these tasks, which must belong to one service and be ordered by slot.
+pub(super) fn of_tasks<'a>(state: &State, tasks: &mut dyn Iterator<Item = &'a Arc<Task>>) -> Vec<SlotView<'a>> {
+    let mut slots: Vec<SlotView<'a>> = Vec::new();
+    for task in tasks {
         let node = task.node.map(|node| state.node(node));
         let is_lost = node.is_some_and(|node| node.is_none_or(|node| node.is_lost()));
         let is_drained = node.flatten().is_some_and(|node| node.spec.availability == Availability::Drain);

@@ -198,7 +198,7 @@ impl<'a> Rollout<'a> {
         let mut candidates: Vec<(bool, bool, usize, usize)> = Vec::new();
         let mut moving_on = Vec::new();
         for (at, slot) in slots.iter().enumerate() {
-            if !slot.is_wanted || !slot.can_fill || slot.is_held || !self.is_outdated(slot) {
+            if !self.must_replace(slot) {
                 continue;
             }
             let has_failed = self.failed.contains_key(&slot.slot);
@@ -236,6 +236,11 @@ impl<'a> Rollout<'a> {
             }
         }
         is_left
+    }
+
+    /// Returns whether a slot waits for its turn in the update.
+    pub fn must_replace(&self, slot: &SlotView<'_>) -> bool {
+        slot.is_wanted && slot.can_fill && !slot.is_held && self.is_outdated(slot)
     }
 
     /// Returns whether the slot has no task of the current version, and will not get one in this pass.

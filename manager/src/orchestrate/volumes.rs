@@ -1,6 +1,6 @@
 //! Ties tasks to the owner of their managed volumes: they run only there, stop for a move, and wait without a limit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_scheduler::{Cluster, Decision, Outcome};
@@ -15,7 +15,7 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{DrainPolicy, Phase, VolumeGroup};
 use rswarm_types::{NodeId, ServiceId, TaskId};
 
-use super::memory::Look;
+use super::memory::Memory;
 use super::proposal::Proposal;
 use super::{drain, health};
 use crate::volumes::adopt::{self, Adoptions};
@@ -144,19 +144,21 @@ pub(super) fn has_its_data(state: &State, task: &Task) -> bool {
     last_away.is_some_and(|other| is_reason(&other.desired_reason)) || Tie::of(state, task).is_some()
 }
 
-/// Creates and extends groups, if the objects that this pass checks may need that.
-pub(super) fn adopt_existing(state: &State, look: &Look, ids: &mut dyn FnMut() -> u128) -> Adoptions {
+/// Creates and extends groups, if these changed nodes or the services on the agenda may need that.
+pub(super) fn adopt_existing(
+    state: &State,
+    memory: &Memory,
+    nodes: &BTreeSet<NodeId>,
+    ids: &mut dyn FnMut() -> u128,
+) -> Adoptions {
     let has_volumes = |spec: &ServiceSpec| spec.named_volumes().next().is_some();
-    let mut services = look.services.iter().filter_map(|id| state.service(*id));
-    let is_due = !look.nodes.is_empty() || services.any(|service| has_volumes(&service.spec));
-    let may_have_data = |node: &Node| {
-        node.spec.availability == Availability::Drain
-            && (look.nodes.contains(&node.id) || state.tasks_on_node(node.id).any(|task| has_volumes(&task.spec)))
-    };
+    let is_due = memory.with_data.iter().any(|service| !nodes.is_empty() || memory.agenda.get(*service).is_some());
+    let may_have_data =
+        |node: &NodeId| nodes.contains(node) || state.tasks_on_node(*node).any(|task| has_volumes(&task.spec));
     let is_needed = || {
         state.volume_policies().next().is_some()
             || state.volume_groups().next().is_some()
-            || state.nodes().any(|node| may_have_data(node))
+            || memory.drained.iter().any(may_have_data)
     };
     if state.level() >= VOLUMES_LEVEL && is_due && is_needed() {
         adopt::existing(state, ids)

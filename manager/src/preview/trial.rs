@@ -130,7 +130,6 @@ impl Trial {
             // The state drops outdated changes of reconcilers, and refuses none.
             let _ = self.apply(Body::Reconcile(batch.to_vec()));
         }
-        self.dirty.merge(&plan.again);
         plan.wake_at
     }
 

@@ -96,7 +96,7 @@ impl View<'_> {
     /// Returns the next step for each node that has not reached its desired role.
     fn plan(&self) -> Vec<(String, Next)> {
         let name = |node: &Node| format!("{} ({})", node.display_name(), node.id.short());
-        let of_nodes = self.state.nodes().filter_map(|node| Some((name(node), self.of_node(node)?)));
+        let of_nodes = self.state.nodes().filter_map(|node| self.of_node(node).map(|next| (name(node), next)));
         let known = |member: &RaftMember| self.state.nodes().any(|node| node.membership.member.0 == member.0);
         let members = self.status.voters.keys().chain(self.status.learners.keys()).copied();
         // Members that belong to no node. They remain if a leader fails before it has committed the entry that belongs
@@ -231,6 +231,11 @@ pub struct Memory {
     told: BTreeMap<String, String>,
     /// The planned steps, with the time since which each one has been due.
     due: Vec<(Step, Instant)>,
+}
+
+/// Returns whether a change of this node may make a step due at once. That never applies to a plain worker.
+pub fn concerns(state: &State, node: NodeId) -> bool {
+    state.node(node).is_some_and(|node| node.spec.role == Role::Manager || node.membership.role == Role::Manager)
 }
 
 /// Performs the first step that is possible now. Steps that have to wait do not delay others.

@@ -7,6 +7,7 @@ mod home;
 mod job;
 pub(crate) mod random;
 mod rollback;
+mod scale;
 mod sleep;
 mod update;
 mod volumes;

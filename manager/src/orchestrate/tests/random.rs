@@ -110,8 +110,19 @@ pub(crate) fn take(lab: &mut Lab, step: Step) {
     }
 }
 
+/// Returns a cluster with one service of each kind.
+pub(super) fn cluster() -> Lab {
+    let mut lab = Lab::new(NODES);
+    lab.create(WEB.0, replicated("web", 3));
+    lab.create(AGENT.0, global("agent"));
+    lab.create(DB.0, database(2));
+    let mode = ServiceMode::ReplicatedJob { completions: 3, max_concurrent: 2 };
+    lab.create(JOB.0, ServiceSpec { mode, ..replicated("job", 0) });
+    lab
+}
+
 /// Repairs all nodes, and checks that exactly the desired tasks run.
-fn heal_and_check(lab: &mut Lab) {
+pub(super) fn heal_and_check(lab: &mut Lab) {
     lab.fate = Box::new(|task| if task.spec.mode.is_job() { Fate::Ends(100, TaskState::Complete) } else { Fate::Runs });
     for node in 2..2 + NODES {
         lab.connect(NodeId(node));
@@ -145,11 +156,7 @@ proptest! {
 
     #[test]
     fn any_random_history_converges(steps in proptest::collection::vec(step(), 1..120)) {
-        let mut lab = Lab::new(NODES);
-        lab.create(WEB.0, replicated("web", 3));
-        lab.create(AGENT.0, global("agent"));
-        lab.create(DB.0, database(2));
-        lab.create(JOB.0, ServiceSpec { mode: ServiceMode::ReplicatedJob { completions: 3, max_concurrent: 2 }, ..replicated("job", 0) });
+        let mut lab = cluster();
         for step in steps {
             take(&mut lab, step);
         }
