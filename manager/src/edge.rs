@@ -1,6 +1,7 @@
 //! Connects the edge's certificate keeper to the replicated state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rswarm_domains::Edge;
 use rswarm_domains::acme::Acme;
@@ -12,6 +13,9 @@ use rswarm_types::edge::certificate::EdgeChange;
 
 use crate::consensus::Consensus;
 use crate::feed::Inbox;
+
+/// Time for which changes are collected, for each step of the cluster's size factor above 1.
+const COLLECT: Duration = Duration::from_millis(100);
 
 /// Obtains and renews certificates until it is dropped. Only the leader calls it.
 pub async fn keep_certificates(consensus: &Consensus) {
@@ -39,6 +43,11 @@ impl Cluster for Replicated<'_> {
     }
 
     async fn changed(&self) {
+        // The keeper reads all nodes and routes after each change, so a large cluster collects some first.
+        let steps = self.consensus.peek(|snapshot| snapshot.state.size_factor()) - 1;
+        if steps > 0 {
+            tokio::time::sleep(COLLECT * steps).await;
+        }
         loop {
             let changed = self.inbox.changed().await;
             if changed.concerns_edge() || !changed.nodes.is_empty() {

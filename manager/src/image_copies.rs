@@ -18,13 +18,15 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::{NodeId, ServiceId};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::aside::{aside, is_large};
 use crate::core::Core;
 use crate::grpc_peers::GrpcPeers;
 use crate::image_names::{Holdings, order_node};
 
 /// Number of nodes that must have an image.
 const COPIES: usize = 2;
-/// Minimum time between two checks, and the time between them while an image lacks a copy.
+/// Minimum time between two checks, and the time between them while an image lacks a copy. It grows with the
+/// cluster.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of copies that are made at the same time.
 const COPIES_AT_ONCE: usize = 4;
@@ -59,9 +61,14 @@ pub fn shortages(state: &State) -> Vec<Shortage> {
         let held = state.nodes().flat_map(|node| node.description.images.iter().map(move |image| (node, image)));
         held.filter(|(_, image)| image.is_local)
     };
+    if local().next().is_none() {
+        return Vec::new();
+    }
     let names_of = local().flat_map(|(_, image)| image.names.iter().chain(image.namings.iter().map(|it| &it.name)));
     let (local_names, holdings): (BTreeSet<&String>, _) = (names_of.collect(), Holdings::listed(state));
     let mut needed: BTreeMap<String, Shortage> = BTreeMap::new();
+    // The search for a name reads the images of all nodes, and many services use the same name.
+    let mut digests: BTreeMap<String, Option<String>> = BTreeMap::new();
     for service in state.services().filter(|service| !service.removing) {
         for (spec, is_current) in
             [(&service.spec, true)].into_iter().chain(service.previous.iter().map(|it| (it, false)))
@@ -72,7 +79,8 @@ pub fn shortages(state: &State) -> Vec<Shortage> {
                     local_names.contains(&wanted.name).then(|| holdings.newest(&wanted, NodeId::default()))??;
                 newest.naming.is_local.then(|| newest.image.digest.clone())
             };
-            let Some(digest) = wanted.digest.clone().or_else(newest) else { continue };
+            let known = || digests.entry(wanted.name.clone()).or_insert_with(newest).clone();
+            let Some(digest) = wanted.digest.clone().or_else(known) else { continue };
             let new = || Shortage { name: wanted.name, digest: digest.clone(), ..Shortage::default() };
             let shortage = needed.entry(digest.clone()).or_insert_with(new);
             shortage.services.insert(service.id);
@@ -132,7 +140,11 @@ pub async fn keep_copies(core: Core, peers: GrpcPeers) {
         changes.mark_unchanged();
         let state = core.consensus.local().state;
         let is_due = core.consensus.leads() && state.level() >= IMAGE_NAMES_LEVEL;
-        let short = if is_due { shortages(&state) } else { Vec::new() };
+        let (mut short, pause) = (Vec::new(), CHECK_PAUSE * state.size_factor());
+        if is_due {
+            let state = state.clone();
+            short = aside(is_large(&state), move || shortages(&state)).await;
+        }
         attempts.retain(|digest, _| short.iter().any(|shortage| shortage.digest == *digest));
         for shortage in short.iter().filter(|shortage| !shortage.holders.is_empty()) {
             let (now, tried) = (Instant::now(), attempts.entry(shortage.digest.clone()).or_default());
@@ -152,7 +164,7 @@ pub async fn keep_copies(core: Core, peers: GrpcPeers) {
             if is_idle && changes.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
-            sleep(CHECK_PAUSE).await;
+            sleep(pause).await;
         };
         // Cancel safe: the orders stay in their set, and the next turn reads the state again.
         tokio::select! {

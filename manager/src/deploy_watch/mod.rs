@@ -13,7 +13,7 @@ use rswarm_types::command::Body;
 use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::limits::{DEPLOY_DEADLINE_MS, DEPLOY_RESTARTS_MAX, UPDATE_STALL_MS};
 use rswarm_types::service::{Service, UpdateState};
-use rswarm_types::spec::{DependencyCondition, FailureAction, STACK_LABEL, ServiceMode, ServiceSpec};
+use rswarm_types::spec::{DependencyCondition, FailureAction, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::Phase;
@@ -41,7 +41,7 @@ fn verdict(state: &State, deploy: &Deploy, now: TimestampMs) -> Option<Result<()
     let is_new = |spec: &Arc<ServiceSpec>| !former.is_some_and(|former| former.has(spec));
     let deadline = Duration::from_millis(DEPLOY_DEADLINE_MS);
     let mut look = Look { state, deploy, now, progress: deploy.started, deadline, findings: Vec::new() };
-    for service in state.services().filter(|service| service.spec.labels.get(STACK_LABEL) == Some(&deploy.stack)) {
+    for service in state.services_labelled_with_stack(&deploy.stack) {
         // New tasks may need the resources or ports of those that are stopping.
         let is_stopping = |task: &Arc<Task>| {
             let is_heard = task.node.and_then(|node| state.node(node)).is_some_and(|node| !node.is_lost());

@@ -4,7 +4,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::command::{Record, StackChange, StackService};
 use rswarm_types::parse::parse_canary;
 use rswarm_types::service::{ROLLED_BACK, RegistryAuth};
-use rswarm_types::spec::{Dependency, RestartCondition, UpdateConfig};
+use rswarm_types::spec::{Dependency, RestartCondition, STACK_LABEL, UpdateConfig};
 use rswarm_types::volume::DrainPolicy;
 
 use super::*;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rswarm_raft::in_step;
 use rswarm_store::State;
 use rswarm_types::GroupId;
 use rswarm_types::volume::{BackupTarget, Origin, Phase, VolumeGroup};
@@ -102,7 +103,7 @@ fn changes(state: &State, old: &VolumeGroup, new: &VolumeGroup) -> Vec<Happened>
 pub(crate) async fn tell_overdue(core: Core) {
     let (mut told, mut told_targets) = (BTreeSet::new(), BTreeSet::new());
     loop {
-        tokio::time::sleep(OVERDUE_PERIOD).await;
+        tokio::time::sleep(in_step(OVERDUE_PERIOD)).await;
         // Without a leader, the state may lack the latest backups.
         if !core.consensus.hears_leader() {
             continue;

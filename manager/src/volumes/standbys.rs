@@ -1,5 +1,7 @@
 //! Chooses the nodes that have copies of a group. Pure.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_store::State;
@@ -32,18 +34,16 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
         false => node.spec.availability == Availability::Active && node.status.state == NodeState::Ready,
     };
     let wanted = settings.standby.as_ref().map_or(0, |standby| standby.copies as usize);
-    let mut nodes = settings.standby.as_ref().map_or_else(Vec::new, |standby| allowed(state, group, standby));
-    // A drained or unreachable standby is better than none.
-    nodes.retain(|node| is_good(node) || is_standby(node));
-    if nodes.iter().filter(|node| is_standby(node) && is_good(node)).count() == wanted {
+    let mut nodes: Vec<&Node> = Vec::new();
+    if let Some(standby) = &settings.standby {
+        nodes = allowed(group, standby, group.replicas.iter().filter_map(|replica| state.node(replica.node)).collect());
         nodes.retain(|node| is_standby(node) && is_good(node));
-    } else {
-        nodes.order_by_cached_key(|node| {
-            let misfits = target::fits(state, &group.volumes, node.id).is_err();
-            let load = state.volume_groups().filter(|other| other.replica(node.id).is_some()).count();
-            (!is_good(node), !is_standby(node), misfits, group.usable_copy(node.id).is_none(), load, node.id)
-        });
-        nodes.truncate(wanted);
+        if nodes.len() != wanted {
+            nodes = allowed(group, standby, state.nodes().collect());
+            // A drained or unreachable standby is better than none.
+            nodes.retain(|node| is_good(node) || is_standby(node));
+            nodes = best(state, group, nodes, wanted, &|node| (!is_good(node), !is_standby(node)));
+        }
     }
 
     let mut replicas: Vec<_> = nodes.iter().map(|node| (node.id, Purpose::Standby)).collect();
@@ -67,9 +67,42 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
     Choice { replicas, wake_at: wakes.into_iter().min() }
 }
 
-/// Returns the other nodes that meet the constraints.
-fn allowed<'a>(state: &'a State, group: &VolumeGroup, standby: &StandbySettings) -> Vec<&'a Node> {
+/// Returns the best of these nodes. `flaws` matters most, and then whether a node could run the group's tasks.
+fn best<'a>(
+    state: &State,
+    group: &VolumeGroup,
+    mut nodes: Vec<&'a Node>,
+    wanted: usize,
+    flaws: &dyn Fn(&Node) -> (bool, bool),
+) -> Vec<&'a Node> {
+    if nodes.len() <= wanted {
+        return nodes;
+    }
+    let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for replica in state.volume_groups().flat_map(|other| &other.replicas) {
+        *loads.entry(replica.node).or_default() += 1;
+    }
+    nodes.order_by_cached_key(|node| {
+        (flaws(node), group.usable_copy(node.id).is_none(), loads.get(&node.id).copied(), node.id)
+    });
+    // Trying a node is expensive, so stop as soon as enough of them fit.
+    let (fit, mut fitting) = (target::Fit::new(state, &group.volumes), 0);
+    let mut tried: Vec<(&Node, bool)> = Vec::new();
+    for node in nodes {
+        if fitting == wanted {
+            break;
+        }
+        let fits = fit.check(node.id).is_ok();
+        fitting += usize::from(fits);
+        tried.push((node, fits));
+    }
+    tried.order_by_key(|(node, fits)| (flaws(node), !*fits));
+    tried.into_iter().take(wanted).map(|(node, _)| node).collect()
+}
+
+/// Returns those of the nodes that meet the constraints, except the owner.
+fn allowed<'a>(group: &VolumeGroup, standby: &StandbySettings, nodes: Vec<&'a Arc<Node>>) -> Vec<&'a Node> {
     let constraints: Result<Vec<_>, _> = standby.constraints.iter().map(|text| Constraint::parse(text)).collect();
     let is_met = |node: &Node| constraints.as_ref().is_ok_and(|all| all.iter().all(|one| one.matches(node)));
-    state.nodes().map(|node| &**node).filter(|node| group.owner != Some(node.id) && is_met(node)).collect()
+    nodes.into_iter().map(|node| &**node).filter(|node| group.owner != Some(node.id) && is_met(node)).collect()
 }

@@ -1,5 +1,6 @@
 //! Decides whether volumes can move to a node, chooses that node, and keeps room there for their tasks. Pure.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -24,10 +25,34 @@ const NODES_NAMED: usize = 3;
 /// # Errors
 /// Returns the reason why it cannot.
 pub(crate) fn fits(state: &State, volumes: &[String], node: NodeId) -> Result<(), String> {
-    let record = state.node(node).ok_or_else(|| format!("node {} no longer exists", node.short()))?;
-    takes(&mut view(state, volumes), &demands(state, volumes), record)?;
-    let is_owner = volumes.iter().all(|name| state.group_of_volume(name).is_some_and(|g| g.owner == Some(node)));
-    if is_owner { Ok(()) } else { is_whole(state, volumes) }
+    Fit::new(state, volumes).check(node)
+}
+
+/// Does the work of [`fits`] for several nodes. Each check reads only the tasks of its node.
+pub(super) struct Fit<'a> {
+    state: &'a State,
+    volumes: &'a [String],
+    demands: Vec<Demand<'a>>,
+    is_whole: OnceCell<Result<(), String>>,
+}
+
+impl<'a> Fit<'a> {
+    pub fn new(state: &'a State, volumes: &'a [String]) -> Self {
+        Self { state, volumes, demands: demands(state, volumes), is_whole: OnceCell::new() }
+    }
+
+    pub fn check(&self, node: NodeId) -> Result<(), String> {
+        let (state, volumes) = (self.state, self.volumes);
+        let record = state.node(node).ok_or_else(|| format!("node {} no longer exists", node.short()))?;
+        let mut cluster = Cluster::from_scratch([record], state.tasks_on_node(node));
+        let arriving = state.volume_groups().filter(|group| destination(group) == Some(node));
+        for group in arriving.filter(|group| !group.volumes.iter().any(|name| volumes.contains(name))) {
+            reserve(state, &mut cluster, &group.volumes, node);
+        }
+        takes(&mut cluster, &self.demands, record)?;
+        let is_owner = volumes.iter().all(|name| state.group_of_volume(name).is_some_and(|g| g.owner == Some(node)));
+        if is_owner { Ok(()) } else { self.is_whole.get_or_init(|| is_whole(state, volumes)).clone() }
+    }
 }
 
 /// Chooses a node for these volumes, other than `except`. Prefers nodes that already have a copy, and then those with
