@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rswarm_manager::in_step;
 use tokio::time::sleep;
 
 use crate::life::{Event, Facts, Life, MembershipError, State, Step, next};
@@ -62,7 +63,7 @@ async fn carry_out(shell: &mut dyn Shell, steps: Vec<Step>) -> Event {
 async fn wait(shell: &mut dyn Shell, pause: Option<Duration>) -> Event {
     let timer = async {
         match pause {
-            Some(pause) => sleep(pause).await,
+            Some(pause) => sleep(in_step(pause)).await,
             None => std::future::pending().await,
         }
     };

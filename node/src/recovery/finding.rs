@@ -24,7 +24,7 @@ const LOOK_UP: Duration = Duration::from_secs(2);
 /// node looks up the manager's host name again. A manager also tries its own address and those of managers that called
 /// from a new address, because both sides need each other's address.
 pub async fn look_up_managers(daemon: Arc<Daemon>, stop: CancellationToken) {
-    while stop.run_until_cancelled(sleep(LOOK_UP)).await.is_some() {
+    while stop.run_until_cancelled(sleep(rswarm_manager::in_step(LOOK_UP))).await.is_some() {
         let view = daemon.membership.view();
         let Some(member) = view.member.as_ref().filter(|member| has_no_session(member)) else { continue };
         let mut others = Vec::new();

@@ -39,7 +39,10 @@ pub async fn save_to_targets(daemon: Arc<Daemon>, stop: CancellationToken) {
             if let Some((node, consensus)) = manager(&daemon)
                 && consensus.peek(|snapshot| snapshot.state.backup_targets().next().is_some())
             {
+                // A look compares all settings with those in the last backup, which takes longer in a large cluster.
+                let pause = LOOK * (consensus.peek(|snapshot| snapshot.state.size_factor()) - 1);
                 Box::pin(look(&daemon, node, consensus, &mut watch)).await;
+                sleep(pause).await;
             }
         }
     };
