@@ -1,14 +1,18 @@
 //! The protobuf messages, their conversions to the crate `types`, and the identities of callers.
 
+mod accept;
 pub mod caller;
 mod convert;
 pub mod events;
 pub mod expired;
 pub mod grpc;
 pub mod identity;
+pub mod lists;
 pub mod notice;
+pub mod orders;
 pub mod reason;
 pub mod roots;
+pub mod source;
 pub mod status;
 pub mod tls;
 pub mod wire;

@@ -354,6 +354,7 @@ fn secrets_and_configs_survive() {
     let outcome = StackOutcome::Payload { kind: PayloadKind::Secret, name: "a".into(), id, fate };
     check(&Ok::<_, Refusal>(Answer::Stack(vec![outcome])));
     check(&Ok::<_, Refusal>(Answer::Payload { id, latest: 3 }));
+    check(&Ok::<_, Refusal>(Answer::Batch(vec![Ok(Answer::Epoch(7)), Err(Refusal::Conflict("no".into()))])));
 }
 
 fn root() -> RootCa {
@@ -419,6 +420,7 @@ fn commands_survive() {
             is_deploy: true,
         },
         Body::RemovePayload { id: PayloadId(1) },
+        Body::Batch(vec![Body::Report { node: NodeId(1), epoch: 2, statuses: Vec::new() }, Body::Tick]),
         Body::SetNodeState {
             node: NodeId(1),
             epoch: 2,
@@ -561,8 +563,9 @@ fn sessions_survive() {
         check(&up);
     }
     for down in [
-        Down::Opened { epoch: 1 },
-        Down::Closed { reason: CloseReason::Clone, message: "m".into() },
+        Down::Opened { epoch: 1, size_factor: 2 },
+        Down::Heartbeat { size_factor: 10 },
+        Down::Closed { reason: CloseReason::Clone, message: "m".into(), retry_after: Duration::from_secs(3) },
         Down::Node {
             role: Role::Manager,
             member: MemberId(3),

@@ -117,11 +117,8 @@ impl pb::ca_server::Ca for CaService {
         self.pass(&request)?;
         let hash: [u8; 32] = Wire::from_pb(request.into_inner().key_hash).map_err(status::from_wire)?;
         let snapshot = self.core.consensus.local();
-        let node = snapshot
-            .state
-            .nodes()
-            .find(|n| n.key_hash == hash)
-            .ok_or_else(|| Status::not_found("no node has joined with this key"))?;
+        let node =
+            snapshot.state.node_of_key(&hash).ok_or_else(|| Status::not_found("no node has joined with this key"))?;
         Ok(Response::new(pb::IssueCertificateReply {
             node: node.id.to_pb(),
             cluster: snapshot.state.cluster().map(|c| c.id).unwrap_or_default().to_pb(),
@@ -219,7 +216,8 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
             }
         });
         self.core.serve(Arrival { identity, address, up: up_receiver, down });
-        Ok(Response::new(ReceiverStream::new(down_receiver).map(|d| Ok(d.to_pb())).boxed()))
+        let parts = |message: Down| futures::stream::iter(rswarm_api::orders::split(message));
+        Ok(Response::new(ReceiverStream::new(down_receiver).flat_map(parts).map(Ok).boxed()))
     }
 
     async fn stream(&self, request: Request<Streaming<pb::StreamData>>) -> Answer<pb::StreamEnd> {

@@ -6,9 +6,12 @@
 mod state;
 
 mod find;
+mod lookups;
 
 mod basis;
 mod history;
+
+mod heartbeat;
 
 mod home;
 
@@ -32,6 +35,7 @@ mod changed;
 mod digest;
 mod indexes;
 mod rows;
+mod tags;
 
 pub use audit::Audit;
 pub use changed::Changed;

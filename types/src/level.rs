@@ -39,6 +39,9 @@ pub const ACCESS_LEVEL: u32 = 4;
 /// Feature level of nodes that keep samples of their load.
 pub const LOAD_LEVEL: u32 = 4;
 
+/// Level from which the reports and sessions of many nodes share one log entry.
+pub const BATCH_LEVEL: u32 = 4;
+
 /// Level from which the cluster sends alerts.
 pub const ALERTS_LEVEL: u32 = 4;
 
@@ -71,6 +74,10 @@ pub const EDGE_LEVEL: u32 = 3;
 
 /// Feature level from which nodes end the connections to a node that stays down by themselves.
 pub const SILENCE_LEVEL: u32 = 4;
+
+/// Feature level from which the heartbeat period grows with the cluster, and of nodes that understand answers to their
+/// heartbeats.
+pub const HEARTBEAT_LEVEL: u32 = 4;
 
 /// Feature level from which nodes attach programs with tcx.
 pub const TCX_LEVEL: u32 = 4;
@@ -193,6 +200,7 @@ impl Body {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
+            Self::Batch(_) => BATCH_LEVEL,
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::PromoteService { .. } => CANARY_LEVEL,

@@ -34,6 +34,9 @@ pub const HOST_PORTS: std::ops::RangeInclusive<u16> = 32_768..=60_999;
 
 /// Time between two heartbeats of a worker, in milliseconds.
 pub const HEARTBEAT_PERIOD_MS: u64 = 500;
+/// Number of nodes for each [`HEARTBEAT_PERIOD_MS`] of the shortest heartbeat period. Together, the managers then get at
+/// most 1,000 heartbeats per second.
+pub const NODES_PER_HEARTBEAT_PERIOD: usize = 500;
 /// How long a node may be silent before its tasks are replaced, in milliseconds, if gossip has no information about it.
 ///
 /// Allows for six missed heartbeats, because a busy host may send them late.
@@ -41,11 +44,9 @@ pub const HEARTBEAT_TIMEOUT_MS: u64 = 3_000;
 const _: () = assert!(6 * HEARTBEAT_PERIOD_MS <= HEARTBEAT_TIMEOUT_MS);
 /// Maximum heartbeat period that users can set, in milliseconds. The minimum is the default.
 pub const HEARTBEAT_PERIOD_MAX_MS: u64 = 3_600 * 1_000;
-/// How long a worker waits for a message from its manager before it sends a ping, in milliseconds.
-pub const SESSION_PING_PERIOD_MS: u64 = 500;
-/// How long a worker waits for the answer to a ping before it switches to another manager, in milliseconds.
-pub const SESSION_PING_TIMEOUT_MS: u64 = 1_000;
-const _: () = assert!(SESSION_PING_PERIOD_MS + SESSION_PING_TIMEOUT_MS < HEARTBEAT_TIMEOUT_MS);
+/// How long a worker waits for the answer to a heartbeat before it switches to another manager, in milliseconds.
+pub const HEARTBEAT_ANSWER_MS: u64 = 1_000;
+const _: () = assert!(HEARTBEAT_PERIOD_MS + HEARTBEAT_ANSWER_MS < HEARTBEAT_TIMEOUT_MS);
 /// How long a manager may be without contact to a leader before it closes its sessions, in milliseconds.
 pub const MANAGER_STALE_MS: u64 = 1_500;
 const _: () = assert!(MANAGER_STALE_MS < HEARTBEAT_TIMEOUT_MS);

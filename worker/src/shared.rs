@@ -1,10 +1,11 @@
 //! Shared state of the worker's parts. Each field has one writer, which its comment names.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, Mutex};
 
 use ipnet::IpNet;
+use rswarm_api::orders::Received;
 use rswarm_types::NodeId;
 use rswarm_types::assignment::LogId;
 use rswarm_types::cluster::GossipKeys;
@@ -27,6 +28,8 @@ pub struct Shared {
     pub reports: Reports,
     /// Log position up to which other nodes have updated their load balancing; written by the session.
     pub settled: watch::Sender<Settled>,
+    /// The last orders as managers sent them, which the next session continues; written by the session.
+    pub received: Mutex<Received>,
     /// Keys with which this node gossips; written by the session.
     pub gossip_keys: watch::Sender<GossipKeys>,
     /// Position of the orders that were applied to the kernel; written by the agent.
@@ -41,6 +44,8 @@ pub struct Shared {
     pub networks: watch::Sender<Vec<(String, Vec<IpNet>)>>,
     /// Feature level of the cluster in the latest orders; written by the agent.
     pub level: AtomicU32,
+    /// See [`rswarm_types::session::size_factor`]; written by the session, and at the start from the ledger.
+    pub size_factor: AtomicU32,
     /// Written by the session.
     pub news: watch::Sender<News>,
     /// Written by the agent. Callers that wait for a container set marks.
@@ -66,6 +71,7 @@ impl Shared {
             raft_lost: AtomicBool::new(raft_lost),
             reports: Reports::default(),
             settled: watch::Sender::default(),
+            received: Mutex::default(),
             gossip_keys: watch::Sender::default(),
             applied: watch::Sender::new(LogId::default()),
             seen: watch::Sender::new(LogId::default()),
@@ -73,6 +79,7 @@ impl Shared {
             managers: watch::Sender::new(managers),
             networks: watch::Sender::default(),
             level: AtomicU32::new(0),
+            size_factor: AtomicU32::new(1),
             news: watch::Sender::new(News::default()),
             board: Arc::default(),
             checks: Checks::default(),

@@ -1,19 +1,18 @@
 //! A worker's session, from `Open` to its end. It uses channels and does not depend on a transport.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rswarm_api::identity::Identity;
 use rswarm_api::roots;
-use rswarm_raft::in_step;
+use rswarm_metrics::recorded::{SESSIONS_DEFERRED, SESSIONS_OPENED};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::command::{Answer, Body};
-use rswarm_types::delta::Delta;
-use rswarm_types::level::VOLUMES_LEVEL;
-use rswarm_types::limits::MANAGER_STALE_MS;
+use rswarm_types::level::{HEARTBEAT_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::node::{Node, NodeDescription, NodeState, Roots};
 use rswarm_types::session::{CloseReason, Down, Open, Up};
+use rswarm_types::spec::Role;
 use rswarm_types::validate::node_hostname;
 use rswarm_types::volume::{VolumeChange, VolumeReport};
 use rswarm_types::{MemberId, NodeId, Refusal, TimestampMs};
@@ -21,19 +20,16 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Sessions, delay};
+use super::door::{Pass, Visitor};
+use super::listener::{Listener, size_factor};
+use super::orders::Subscription;
+use super::reporter::{Report, Reporter};
+use super::{PASS_TIMEOUT, Sessions};
 use crate::access::{self, Denied};
-use crate::assign::SentTable;
 use crate::consensus::{Consensus, ProposeError};
-use crate::feed::Inbox;
 use crate::liveness::{HEARTBEATS_MISSED_MAX, Liveness};
 use crate::machine::Snapshot;
 use crate::volumes::steps;
-
-/// Time without a message after which a session is closed. The leader decides separately whether the node is down.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Time between two checks whether this manager still has contact with the leader.
-const CHECK_PERIOD: Duration = Duration::from_millis(500);
 
 /// A worker that has connected.
 pub struct Arrival {
@@ -45,7 +41,16 @@ pub struct Arrival {
 }
 
 /// Why a session ended. The worker receives it if it is still connected.
-struct End(CloseReason, String);
+pub(super) struct End(pub CloseReason, pub String);
+
+/// The permission to open a session.
+#[derive(Default)]
+struct Turn {
+    /// `None` for managers, which never wait behind workers, and for unknown nodes, which are refused.
+    pass: Option<Pass>,
+    /// See [`Listener::is_favoured`].
+    is_favoured: bool,
+}
 
 /// Serves a worker until one of the two sides ends the session.
 pub async fn serve(
@@ -57,10 +62,32 @@ pub async fn serve(
 ) {
     let Some(Up::Open(open)) = arrival.up.recv().await else { return };
     let node = open.node;
-    let end = match admit(&consensus, &sessions, &liveness, &arrival, *open).await {
-        Ok(session) => {
+    let wants_answers = open.description.feature_range.1 >= HEARTBEAT_LEVEL;
+    let opening = async {
+        let turn = line_up(&consensus, &sessions, &liveness, &arrival, &open).await?;
+        admit(&consensus, &sessions, &liveness, &arrival, *open).await.map(|session| (session, turn))
+    };
+    let opened = tokio::select! {
+        biased;
+        () = stop.cancelled() => Err(Some(shutting_down())),
+        // The worker has given up. An entry that was already proposed does no harm: the next session replaces it.
+        () = arrival.down.closed() => Err(None),
+        opened = opening => opened,
+    };
+    let end = match opened {
+        Ok((session, Turn { pass, is_favoured })) => {
             let epoch = session.epoch;
-            let end = session.run(&mut arrival, stop).await;
+            let size_factor = if wants_answers { consensus.peek(|at| size_factor(&at.state, is_favoured)) } else { 0 };
+            let (rest, receiver) = mpsc::channel(arrival.up.max_capacity());
+            let up = std::mem::replace(&mut arrival.up, receiver);
+            let (is_favoured, down) = (AtomicBool::new(is_favoured), arrival.down.clone());
+            let listener =
+                Listener { consensus: &consensus, sessions: &sessions, node, epoch, wants_answers, is_favoured, down };
+            let end = tokio::select! {
+                biased;
+                end = listener.run(up, rest) => end,
+                end = session.run(&mut arrival, size_factor, pass, stop) => end,
+            };
             sessions.close(node, epoch);
             end
         }
@@ -68,11 +95,60 @@ pub async fn serve(
     };
     if let Some(End(reason, message)) = end {
         tracing::info!(node.id = %node, ?reason, message, "session ended");
+        let closed = Down::Closed { reason, message, retry_after: Duration::ZERO };
         // Sending fails if the worker is gone.
-        let _ = arrival.down.send(Down::Closed { reason, message }).await;
+        let _ = arrival.down.send_timeout(closed, PASS_TIMEOUT).await;
     }
 }
 
+/// Waits until this manager has the latest state, and time for another session.
+async fn line_up(
+    consensus: &Consensus,
+    sessions: &Sessions,
+    liveness: &Liveness,
+    arrival: &Arrival,
+    open: &Open,
+) -> Result<Turn, Option<End>> {
+    let stale = |text: String| Some(End(CloseReason::Stale, text));
+    let (node, arrived) = (open.node, Instant::now());
+    if arrival.identity.node != node {
+        let text = format!("the certificate belongs to node {}, but the session to node {node}", arrival.identity.node);
+        return Err(stale(text));
+    }
+    seek(consensus, sessions, liveness, open);
+    let is_new = open.description.feature_range.1 >= HEARTBEAT_LEVEL;
+    let (is_manager, is_favoured, size_factor) = {
+        let state = consensus.local().state;
+        let is_manager = state.node(node).is_some_and(|known| known.membership.role == Role::Manager);
+        let is_favoured = is_manager || !steps::leases(&state, node).is_empty();
+        (is_manager, is_favoured, if is_new { size_factor(&state, is_favoured) } else { 1 })
+    };
+    if size_factor > 1 {
+        send(arrival, Down::Heartbeat { size_factor }).await?;
+    }
+    // This manager's state may be old after a restart, so read the latest one.
+    let epoch = {
+        let state = sessions.read.latest(consensus).await.map_err(|e| stale(e.to_string()))?.state;
+        let Some(known) = state.node(node) else { return Ok(Turn::default()) };
+        // An older leader takes the report for a heartbeat of the last session, and a rebooted host for a copy.
+        (state.level() >= HEARTBEAT_LEVEL || known.boot_id == open.boot_id).then_some(known.session_epoch)
+    };
+    if is_manager {
+        return Ok(Turn { pass: None, is_favoured });
+    }
+    let door = if is_favoured { &sessions.owners_door } else { &sessions.door };
+    match door.enter(Visitor { node, epoch, arrived, size_factor, random: consensus.environment().random() }).await {
+        Ok(pass) => Ok(Turn { pass: Some(pass), is_favoured }),
+        Err(retry_after) => {
+            SESSIONS_DEFERRED.fetch_add(1, Ordering::Relaxed);
+            let message = "this manager is busy with other new sessions".to_owned();
+            send(arrival, Down::Closed { reason: CloseReason::Stale, message, retry_after }).await?;
+            Err(None)
+        }
+    }
+}
+
+/// Opens the session in the replicated state. The worker must have passed [`line_up`].
 async fn admit(
     consensus: &Consensus,
     sessions: &Sessions,
@@ -82,13 +158,7 @@ async fn admit(
 ) -> Result<Session, Option<End>> {
     let stale = |text: String| Some(End(CloseReason::Stale, text));
     let node = open.node;
-    if arrival.identity.node != node {
-        let text = format!("the certificate belongs to node {}, but the session to node {node}", arrival.identity.node);
-        return Err(stale(text));
-    }
-    seek(consensus, sessions, liveness, &open);
-    // This manager's state may be old after a restart, so read the latest one.
-    let snapshot = consensus.read().await.map_err(|e| stale(e.to_string()))?;
+    let snapshot = consensus.local();
     if snapshot.state.cluster().is_none() {
         return Err(stale("this manager does not have the cluster's state yet".into()));
     }
@@ -120,7 +190,7 @@ async fn admit(
         raft_lost: open.raft_lost,
         sandboxes: open.sandboxes,
     };
-    let epoch = match consensus.propose_own(body).await {
+    let epoch = match consensus.propose_collected(body).await {
         Ok((_, Answer::Epoch(epoch))) => epoch,
         Ok((index, _)) => index,
         Err(ProposeError::Refused(Refusal::NotFound { .. })) => return Err(Some(removed(node))),
@@ -133,19 +203,19 @@ async fn admit(
         Err(error) => return Err(stale(error.to_string())),
     };
     sessions.insert(node, epoch, open.boot_id, applied, arrival.down.clone());
+    sessions.note_contact();
+    SESSIONS_OPENED.fetch_add(1, Ordering::Relaxed);
     tracing::info!(node.id = %node, epoch, "session opened");
     Ok(Session {
         consensus: consensus.clone(),
         sessions: sessions.clone(),
         node,
         epoch,
-        sent: None,
-        inbox: consensus.subscribe(),
-        acked: 0,
+        orders: Subscription::open(consensus, sessions, node, epoch, open.digests),
         keys: GossipKeys::default(),
-        silence_max: SILENCE_MAX,
         roots: (None, None),
         described,
+        reporter: Reporter::default(),
     })
 }
 
@@ -170,7 +240,7 @@ fn keep_plain_name(description: &mut NodeDescription, known: &Node) {
 /// Returns whether another daemon with the same node identity is sending heartbeats.
 fn is_clone(consensus: &Consensus, sessions: &Sessions, liveness: &Liveness, open: &Open) -> bool {
     let snapshot = consensus.local();
-    let window = HEARTBEATS_MISSED_MAX * heartbeat(&snapshot);
+    let window = HEARTBEATS_MISSED_MAX * snapshot.state.heartbeat_period();
     sessions.is_alive_elsewhere(open.node, &open.boot_id, window.as_millis())
         || consensus.leads() && liveness.hears_another(&snapshot, open.node, &open.boot_id)
 }
@@ -198,6 +268,10 @@ fn heartbeat(snapshot: &Snapshot) -> Duration {
     snapshot.state.cluster().map(|cluster| cluster.spec.heartbeat_period()).unwrap_or_default()
 }
 
+fn shutting_down() -> End {
+    End(CloseReason::Stale, "this manager is shutting down".into())
+}
+
 fn removed(node: NodeId) -> End {
     End(CloseReason::Removed, format!("node {node} was removed from the cluster"))
 }
@@ -207,72 +281,49 @@ struct Session {
     sessions: Sessions,
     node: NodeId,
     epoch: u64,
-    /// The desired state that was last sent to the worker, and the latest log index for which it was still correct.
-    sent: Option<(SentTable, u64)>,
-    inbox: Arc<Inbox>,
-    /// The log index that the worker has applied, as it last reported.
-    acked: u64,
+    orders: Subscription,
     /// The gossip keys that the worker has.
     keys: GossipKeys,
-    /// Maximum time without a message from the worker.
-    silence_max: Duration,
     /// The root certificates that the node should use, and the root change for which they were computed.
     roots: (Option<(u64, bool)>, Option<Roots>),
     /// The node's last description with the feature level at which it was stored. It is stored again at the next level.
     described: Option<(u32, Box<NodeDescription>)>,
+    reporter: Reporter,
 }
 
 impl Session {
-    async fn run(mut self, arrival: &mut Arrival, stop: CancellationToken) -> Option<End> {
-        let mut settled = self.sessions.settled();
-        let mut check_at = Instant::now();
-        let mut heard = Instant::now();
-        let mut contact = Instant::now();
+    async fn run(
+        mut self,
+        arrival: &mut Arrival,
+        size_factor: u32,
+        pass: Option<Pass>,
+        stop: CancellationToken,
+    ) -> Option<End> {
+        let mut level = self.sessions.level.subscribe();
+        level.mark_changed();
         let mut told = None;
-        if arrival.down.send(Down::Opened { epoch: self.epoch }).await.is_err() {
+        if arrival.down.send(Down::Opened { epoch: self.epoch, size_factor }).await.is_err() {
             return None;
         }
         if let Err(end) = self.push(arrival, &mut told).await {
             return end;
         }
+        if let Some(pass) = pass {
+            pass.hand_over(&arrival.down).await;
+        }
         loop {
             let step = tokio::select! {
                 biased;
-                () = stop.cancelled() => return Some(End(CloseReason::Stale, "this manager is shutting down".into())),
+                () = stop.cancelled() => return Some(shutting_down()),
                 up = arrival.up.recv() => match up {
                     None => return None,
-                    Some(up) => {
-                        heard = Instant::now();
-                        // Some messages need the leader. Stop handling this one if this manager has lost contact with
-                        // the leader.
-                        let deaf = until_deaf(self.consensus.clone());
-                        tokio::select! {
-                            taken = self.take(up, arrival) => taken,
-                            () = deaf => Err(Some(End(CloseReason::Stale, "this manager has no contact with a leader".into()))),
-                        }
-                    }
+                    Some(up) => self.take(up, arrival).await,
                 },
-                () = self.inbox.filled() => self.push(arrival, &mut told).await,
-                Ok(()) = settled.changed() => {
-                    let settled = settled.borrow_and_update().clone();
-                    send(arrival, Down::Settled(settled)).await
-                }
-                () = tokio::time::sleep_until(check_at) => {
-                    check_at = Instant::now() + in_step(CHECK_PERIOD);
-                    if self.consensus.hears_leader() {
-                        contact = Instant::now();
-                    }
-                    if heard.elapsed() > self.silence_max {
-                        return None;
-                    }
-                    if contact.elapsed() > Duration::from_millis(MANAGER_STALE_MS) {
-                        let text = "this manager has no contact with a leader".to_owned();
-                        return Some(End(CloseReason::Stale, text));
-                    }
+                () = self.orders.due(&arrival.down) => self.push(arrival, &mut told).await,
+                Ok(()) = level.changed(), if self.described.is_some() => {
                     let is_outdated = |(level, _): &mut (u32, _)| *level < self.consensus.peek(|now| now.state.level());
                     if let Some((_, description)) = self.described.take_if(is_outdated) {
                         self.describe(description).await;
-                        heard = Instant::now();
                     }
                     Ok(())
                 }
@@ -284,13 +335,15 @@ impl Session {
     }
 
     async fn take(&mut self, up: Up, arrival: &Arrival) -> Result<(), Option<End>> {
-        self.sessions.heard(self.node, self.epoch);
+        // Other messages must not overtake a report. For example, the session ends soon after `GoingAway`.
+        if !matches!(up, Up::Heartbeat | Up::Applied { .. } | Up::Statuses { .. }) {
+            self.reporter.finish().await;
+        }
         match up {
             Up::Heartbeat => Ok(()),
             Up::Open(_) => Err(Some(End(CloseReason::Stale, "the session is already open".into()))),
             Up::Applied { index } => {
-                self.acked = self.acked.max(index);
-                self.note_applied(index);
+                self.orders.confirm(index);
                 Ok(())
             }
             Up::GoingAway(leaving) => {
@@ -298,19 +351,9 @@ impl Session {
                 Ok(())
             }
             Up::Statuses { number, statuses } => {
-                let started = delay::started(&self.consensus.local().state, &statuses);
-                let body = Body::Report { node: self.node, epoch: self.epoch, statuses };
-                match self.consensus.propose_own(body).await {
-                    Ok(_) => {
-                        delay::record(&self.consensus.local().state, &started);
-                        send(arrival, Down::Reported { number }).await
-                    }
-                    // The worker sends the report again, so nothing is lost.
-                    Err(error) => {
-                        tracing::warn!(node.id = %self.node, %error, "cannot store a worker's report");
-                        Ok(())
-                    }
-                }
+                let report = Report { node: self.node, epoch: self.epoch, number, statuses };
+                self.reporter.start(self.consensus.clone(), report, arrival.down.clone());
+                Ok(())
             }
             Up::Volumes { number, reports } => match self.store_volumes(reports).await {
                 Some(at) => send(arrival, Down::VolumesReported { number, at }).await,
@@ -318,7 +361,7 @@ impl Session {
                 None => Ok(()),
             },
             // A read with a majority sees every `Revoke` that was committed before the worker asked.
-            Up::AskLeases { uptime } => match self.consensus.read().await {
+            Up::AskLeases { uptime } => match self.sessions.read.latest(&self.consensus).await {
                 Ok(snapshot) => {
                     self.node(&snapshot)?;
                     let leases = steps::leases(&snapshot.state, self.node);
@@ -358,31 +401,16 @@ impl Session {
     async fn describe(&mut self, description: Box<NodeDescription>) {
         self.described = self.consensus.peek(|snapshot| below_top_level(snapshot, &description));
         let body = Body::DescribeNode { node: self.node, description };
-        if let Err(error) = self.consensus.propose_own(body).await {
+        if let Err(error) = self.consensus.propose_collected(body).await {
             tracing::warn!(node.id = %self.node, %error, "cannot store a node's description");
         }
     }
 
-    /// Records the worker's progress. A worker that has applied everything that was sent is also up to date with later
-    /// log entries, if they did not change its desired state.
-    fn note_applied(&self, index: u64) {
-        let effective = match &self.sent {
-            Some((_, computed)) if self.acked >= self.last_sent_index() => (*computed).max(index),
-            _ => index,
-        };
-        self.sessions.applied(self.node, self.epoch, effective, self.consensus.local().state.last_stop());
-    }
-
-    fn last_sent_index(&self) -> u64 {
-        self.sent.as_ref().map_or(u64::MAX, |(told, _)| told.assignments.log_id.index)
-    }
-
     /// Sends orders about the node itself, and the changes of its desired state. The first call sends the whole state.
     async fn push(&mut self, arrival: &Arrival, ordered: &mut Option<Down>) -> Result<(), Option<End>> {
-        let (snapshot, changed) = self.consensus.take(&self.inbox);
+        let (snapshot, messages) = self.orders.take();
         let node = self.node(&snapshot)?;
         let heartbeat = heartbeat(&snapshot);
-        self.silence_max = SILENCE_MAX.max(HEARTBEATS_MISSED_MAX * heartbeat);
         let (role, member) = (node.membership.role, node.membership.member);
         let is_leaving = node.description.is_leaving;
         let cluster = snapshot.state.cluster();
@@ -401,25 +429,10 @@ impl Session {
             send(arrival, Down::GossipKeys(keys.clone())).await?;
             self.keys = keys;
         }
-        let at = snapshot.log_id().index;
-        let Some((told, found_right)) = &mut self.sent else {
-            let told = SentTable::new(&snapshot, node);
-            let assignments = told.assignments.clone();
-            self.sent = Some((told, at));
-            return send(arrival, Down::Assignments(Box::new(assignments))).await;
-        };
-        let last = told.assignments.clone();
-        told.follow(&snapshot, node, &changed);
-        *found_right = at;
-        let delta = Delta::between(&last, &told.assignments);
-        if !delta.is_empty(&last) {
-            return send(arrival, Down::Changes(Box::new(delta))).await;
+        let unreadable = |error| Some(End(CloseReason::Stale, format!("this manager cannot read its orders: {error}")));
+        for message in messages.map_err(unreadable)? {
+            send(arrival, message).await?;
         }
-        if self.acked >= last.log_id.index {
-            self.sessions.applied(self.node, self.epoch, at, snapshot.state.last_stop());
-        }
-        // No message was sent, so the worker still knows the previous log position.
-        told.assignments = last;
         Ok(())
     }
 
@@ -441,17 +454,6 @@ impl Session {
 
 async fn send(arrival: &Arrival, message: Down) -> Result<(), Option<End>> {
     arrival.down.send(message).await.map_err(|_| None)
-}
-
-/// Returns when this manager has had no contact with a leader for so long that it must not serve workers any more.
-async fn until_deaf(consensus: Consensus) {
-    let mut contact = Instant::now();
-    while contact.elapsed() <= Duration::from_millis(MANAGER_STALE_MS) {
-        tokio::time::sleep(CHECK_PERIOD).await;
-        if consensus.hears_leader() {
-            contact = Instant::now();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod stack_rollback;
 mod task;
 mod volume;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_types::access::AccessChange;
@@ -128,8 +129,8 @@ impl State {
     fn apply_body(&mut self, index: u64, command: &Command, author: Option<&Author>) -> Applied {
         // Commands from reconcilers and agents are never refused as a whole; outdated parts are dropped. They change
         // the state in place, which avoids copying parts of the tables.
-        let never_refused =
-            author.is_none() && matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Tick);
+        let never_refused = author.is_none()
+            && matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Batch(_) | Body::Tick);
         let state = if never_refused { std::mem::take(self) } else { self.clone() };
         let name = author.map(|author| printable(&author.name)).unwrap_or_default();
         let mut draft =
@@ -165,9 +166,9 @@ impl State {
         {
             self.remove_request(caller, request);
         }
-        let rested: Vec<u16> =
-            self.retired.values().filter(|row| row.record.until <= now).map(|row| row.record.number).collect();
-        for number in rested {
+        while let Some((until, number)) = self.indexes.retired_by_time.get_min().copied()
+            && until <= now
+        {
             self.remove_retired(number);
         }
     }
@@ -266,7 +267,22 @@ impl Draft {
                 self.report(*node, *epoch, statuses);
                 Ok(Answer::Done)
             }
+            Body::Batch(bodies) => Ok(Answer::Batch(self.run_batch(bodies))),
         }
+    }
+
+    /// Runs the bodies of a batch on this one draft. That is safe because each of the allowed bodies makes all its
+    /// checks before its first change.
+    ///
+    /// A node gets only one body, because two of its sessions would otherwise have the same epoch.
+    fn run_batch(&mut self, bodies: &[Body]) -> Vec<Result<Answer, Refusal>> {
+        let mut nodes = BTreeSet::new();
+        let run = |body: &Body| match body.batched_node() {
+            Some(node) if nodes.insert(node) => self.run(body),
+            Some(node) => Err(Refusal::Conflict(format!("this log entry already has a command for node {node}"))),
+            None => Err(Refusal::Unsupported("this command cannot share a log entry with others".into())),
+        };
+        bodies.iter().map(run).collect()
     }
 
     /// Returns the metadata of an object that this entry creates.
@@ -298,10 +314,12 @@ impl Draft {
     fn put_service(&mut self, service: Service) {
         self.changed.services.insert(service.id);
         // A route can name any service for its logins, so it matters whether a service without labels exists or
-        // has canaries.
+        // has canaries. That needs a route, and so a service with labels.
         let is_plain =
             |service: &Service| !service.removing && !has_labels(&service.spec) && service.traffic_split().is_none();
-        self.changed.routes |= !(is_plain(&service) && self.state.service(service.id).is_some_and(|old| is_plain(old)));
+        let stays_plain = is_plain(&service) && self.state.service(service.id).is_some_and(|old| is_plain(old));
+        let has_routes = has_labels(&service.spec) || self.state.edge_services().next().is_some();
+        self.changed.routes |= has_routes && !stays_plain;
         self.state.put_service(service);
     }
 
