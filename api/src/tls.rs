@@ -182,7 +182,7 @@ impl Credentials {
     /// Returns an error if the other side has no certificate of this cluster.
     pub async fn accept_node(&self, tcp: TcpStream) -> io::Result<(TlsStream<TcpStream>, rswarm_types::NodeId)> {
         let config = self.server_config().map_err(io::Error::other)?;
-        let tls = TlsAcceptor::from(config).accept(tcp).await?;
+        let tls = tokio_rustls::TlsAcceptor::from(config).accept(tcp).await?;
         let node = node_of(&tls).ok_or(io::ErrorKind::PermissionDenied)?;
         Ok((tls, node))
     }
