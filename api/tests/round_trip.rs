@@ -421,6 +421,7 @@ fn commands_survive() {
         },
         Body::RemovePayload { id: PayloadId(1) },
         Body::Batch(vec![Body::Report { node: NodeId(1), epoch: 2, statuses: Vec::new() }, Body::Tick]),
+        Body::SetEdgeVersion { node: NodeId(1), version: 7 },
         Body::SetNodeState {
             node: NodeId(1),
             epoch: 2,
@@ -555,6 +556,7 @@ fn sessions_survive() {
     for up in [
         Up::Open(Box::new(Open { node: NodeId(1), description, sandboxes: vec![TaskId(2)], ..Default::default() })),
         Up::Heartbeat,
+        Up::EdgeVersion(7),
         Up::GoingAway(Leaving::Shutdown),
         Up::Volumes { number: 3, reports: vec![Default::default()] },
         Up::AskLeases { uptime: std::time::Duration::from_secs(7) },
@@ -587,6 +589,12 @@ fn sessions_survive() {
                 payloads: vec![(PayloadId(6), 7)],
                 volumes: vec![GroupId(8)],
             },
+            edge: Some(std::sync::Arc::new(rswarm_types::edge::changes::EdgeChanges {
+                from: 9,
+                added: rswarm_types::edge::table::EdgeTable { version: 10, ..Default::default() },
+                routes: vec![rswarm_types::edge::changes::Run { start: 1, kept: 2, added: 3 }],
+                ..Default::default()
+            })),
         })),
         Down::Settled(Settled { everywhere: u64::MAX, networks: vec![(NetworkId(1), 7), (NetworkId(2), 0)] }),
     ] {

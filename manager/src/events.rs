@@ -30,7 +30,7 @@ pub fn is_told(body: &Body) -> bool {
         is_of_service || matches!(change, Change::Scale { .. } | Change::ForgetNetwork { .. } | Change::Volume(_))
     };
     match body {
-        Body::Report { .. } | Body::DescribeNode { .. } | Body::Tick => false,
+        Body::Report { .. } | Body::DescribeNode { .. } | Body::SetEdgeVersion { .. } | Body::Tick => false,
         Body::Batch(bodies) => bodies.iter().any(is_told),
         Body::Reconcile(changes) => changes.iter().any(is_object),
         _ => true,

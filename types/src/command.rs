@@ -134,6 +134,12 @@ pub enum Body {
         node: NodeId,
         description: Box<NodeDescription>,
     },
+    /// Updates only the version of the edge's table in a node's description. All edges report it after each change of a
+    /// route, and hundreds of these bodies fit into one [`Body::Batch`].
+    SetEdgeVersion {
+        node: NodeId,
+        version: u64,
+    },
     /// Sets a node's state as determined by the leader. Ignored if the node has opened a newer session than `epoch`.
     SetNodeState {
         node: NodeId,
@@ -249,6 +255,7 @@ impl Body {
         match self {
             Self::OpenSession { node, .. }
             | Self::DescribeNode { node, .. }
+            | Self::SetEdgeVersion { node, .. }
             | Self::SetNodeState { node, .. }
             | Self::Report { node, .. } => Some(*node),
             _ => None,

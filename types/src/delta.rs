@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use crate::assignment::{Assignments, LogId};
+use crate::edge::changes::EdgeChanges;
 use crate::id::{GroupId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::table::{Change, Row, Table};
 
@@ -17,6 +18,8 @@ pub struct Delta {
     /// set if it has changed.
     pub changed: Assignments,
     pub gone: Gone,
+    /// Changes of the edge's table. From feature level 4, managers send them instead of [`Gone::edge`].
+    pub edge: Option<Arc<EdgeChanges>>,
 }
 
 /// Ids of removed rows.
@@ -54,6 +57,8 @@ pub struct Digests {
     pub peers: u128,
     /// Covers the services and the endpoints.
     pub endpoints: u128,
+    /// Version of the edge's table.
+    pub edge: u64,
 }
 
 impl Delta {
@@ -74,7 +79,7 @@ impl Delta {
             managers: to.managers.clone(),
             now: to.now,
         };
-        Self { from: from.log_id, changed, gone }
+        Self { from: from.log_id, changed, gone, edge: None }
     }
 
     /// Returns whether nothing changes except the log position and the time. `from` must be the table that the changes
@@ -102,6 +107,7 @@ impl Delta {
             && payloads.is_empty()
             && volumes.is_empty()
             && self.gone == Gone::default()
+            && self.edge.is_none()
             && *node == from.node
             && *managers == from.managers
     }
@@ -111,7 +117,12 @@ impl Delta {
         if to.log_id != self.from {
             return None;
         }
-        let Self { changed, gone, .. } = self;
+        let Self { changed, gone, edge, .. } = self;
+        let edge = match edge {
+            Some(changes) => Arc::new(changes.apply(&to.edge)?),
+            None if gone.edge => changed.edge,
+            None => to.edge,
+        };
         Some(Assignments {
             tasks: merged(to.tasks, &changed.tasks, &gone.tasks),
             networks: merged(to.networks, &changed.networks, &gone.networks),
@@ -120,7 +131,7 @@ impl Delta {
             peers: merged(to.peers, &changed.peers, &gone.peers),
             payloads: merged(to.payloads, &changed.payloads, &gone.payloads),
             volumes: merged(to.volumes, &changed.volumes, &gone.volumes),
-            edge: if gone.edge { changed.edge } else { to.edge },
+            edge,
             ..changed
         })
     }

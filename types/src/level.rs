@@ -41,6 +41,8 @@ pub const LOAD_LEVEL: u32 = 4;
 
 /// Level from which the reports and sessions of many nodes share one log entry.
 pub const BATCH_LEVEL: u32 = 4;
+/// Level from which edges get their table as changes, and confirm it with only its version.
+pub const EDGE_CHANGES_LEVEL: u32 = 4;
 
 /// Level from which the cluster sends alerts.
 pub const ALERTS_LEVEL: u32 = 4;
@@ -201,6 +203,7 @@ impl Body {
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::Batch(_) => BATCH_LEVEL,
+            Self::SetEdgeVersion { .. } => EDGE_CHANGES_LEVEL,
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::PromoteService { .. } => CANARY_LEVEL,

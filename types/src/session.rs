@@ -42,6 +42,8 @@ pub enum Up {
         statuses: Vec<(TaskId, TaskStatus)>,
     },
     Describe(Box<NodeDescription>),
+    /// Replaces [`Up::Describe`] if only the version of the edge's table has changed. Needs feature level 4.
+    EdgeVersion(u64),
     GoingAway(Leaving),
     /// Latest report about each changed group of volumes. The worker repeats the message until
     /// [`Down::VolumesReported`] confirms its number. Older managers read it as a heartbeat.

@@ -26,7 +26,7 @@ wire_struct!(NodeOrders => pb::NodeOrders {
 wire_struct!(Assignments => pb::Assignments {
     tasks, payloads, networks, services, endpoints, peers, edge, volumes, managers, now; log_id, node
 });
-wire_struct!(Digests => pb::Digests { peers, endpoints });
+wire_struct!(Digests => pb::Digests { peers, endpoints, edge });
 
 impl Wire for Delta {
     type Pb = pb::AssignmentChanges;
@@ -43,6 +43,7 @@ impl Wire for Delta {
             gone_payloads: payloads.to_pb(),
             gone_volumes: volumes.to_pb(),
             gone_edge: *edge,
+            edge: self.edge.to_pb(),
         }
     }
     fn from_pb(pb: pb::AssignmentChanges) -> Result<Self, WireError> {
@@ -59,6 +60,7 @@ impl Wire for Delta {
                 volumes: Wire::from_pb(pb.gone_volumes)?,
                 edge: pb.gone_edge,
             },
+            edge: Wire::from_pb(pb.edge)?,
         })
     }
 }

@@ -106,6 +106,9 @@ impl Wire for Body {
             Self::DescribeNode { node, description } => {
                 Pb::DescribeNode(m::DescribeNode { node: node.to_pb(), description: Some(description.to_pb()) })
             }
+            Self::SetEdgeVersion { node, version } => {
+                Pb::SetEdgeVersion(m::SetEdgeVersion { node: node.to_pb(), version: *version })
+            }
             Self::SetNodeState { node, epoch, state, message, grace_until } => Pb::SetNodeState(m::SetNodeState {
                 node: node.to_pb(),
                 epoch: *epoch,
@@ -223,6 +226,7 @@ impl Wire for Body {
                 node: Wire::from_pb(m.node)?,
                 description: required(m.description, "DescribeNode.description")?,
             },
+            Pb::SetEdgeVersion(m) => Self::SetEdgeVersion { node: Wire::from_pb(m.node)?, version: m.version },
             Pb::SetNodeState(m) => Self::SetNodeState {
                 node: Wire::from_pb(m.node)?,
                 epoch: m.epoch,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rswarm_types::ServiceId;
 use rswarm_types::access::ui::UiSpec;
 use rswarm_types::edge::certificate::*;
+use rswarm_types::edge::changes::{EdgeChanges, Run};
 use rswarm_types::edge::settings::{AcmeSpec, EdgeSpec};
 use rswarm_types::edge::table::*;
 use rswarm_types::service::Split;
@@ -121,6 +122,9 @@ impl Wire for EdgeTable {
 }
 
 /// The default value is omitted from the message.
+wire_struct!(Run => pb::EdgeRun { start, kept, added });
+wire_struct!(EdgeChanges => pb::EdgeChanges { from, added, routes, certificates, challenges });
+
 impl Wire for EdgeStatus {
     type Pb = Option<pb::EdgeStatus>;
     fn to_pb(&self) -> Self::Pb {

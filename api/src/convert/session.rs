@@ -137,6 +137,7 @@ impl Wire for Up {
                 Pb::Statuses(Statuses { number: *number, statuses: statuses.to_pb() })
             }
             Self::Describe(description) => Pb::Describe(description.to_pb()),
+            Self::EdgeVersion(version) => Pb::EdgeVersion(*version),
             Self::GoingAway(leaving) => Pb::GoingAway(leaving.to_pb()),
         };
         pb::UpMessage { up: Some(up) }
@@ -153,6 +154,7 @@ impl Wire for Up {
             Pb::Applied(applied) => Self::Applied { index: applied.index },
             Pb::Statuses(s) => Self::Statuses { number: s.number, statuses: Wire::from_pb(s.statuses)? },
             Pb::Describe(description) => Self::Describe(Wire::from_pb(description)?),
+            Pb::EdgeVersion(version) => Self::EdgeVersion(version),
             Pb::GoingAway(leaving) => Self::GoingAway(Wire::from_pb(leaving)?),
         })
     }

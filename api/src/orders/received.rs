@@ -51,6 +51,9 @@ impl Received {
             let is_known = kept.endpoints == self.digests.endpoints;
             (base.services, base.endpoints) = is_known.then_some((last.services, last.endpoints))?;
         }
+        if kept.edge != 0 {
+            base.edge = (kept.edge == last.edge.version).then_some(last.edge)?;
+        }
         Some(base)
     }
 }

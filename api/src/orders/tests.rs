@@ -3,7 +3,7 @@ use rswarm_types::delta::Digests;
 
 use super::*;
 
-const DIGESTS: Digests = Digests { peers: 7, endpoints: 8 };
+const DIGESTS: Digests = Digests { peers: 7, endpoints: 8, edge: 0 };
 
 fn service(id: u128) -> AssignedService {
     AssignedService { id: ServiceId(id), name: format!("service{id}"), ..AssignedService::default() }
@@ -78,6 +78,7 @@ fn a_worker_keeps_only_the_tables_that_the_manager_names() {
     assert_eq!(second(DIGESTS), (Some(3), DIGESTS));
     assert_eq!(second(Digests { endpoints: 0, ..DIGESTS }), (Some(0), DIGESTS));
     assert_eq!(second(Digests { endpoints: 9, ..DIGESTS }), (None, Digests::default()));
+    assert_eq!(second(Digests { edge: 9, ..DIGESTS }), (None, Digests::default()));
     assert_eq!(second(Digests { peers: 9, ..DIGESTS }), (None, Digests::default()));
 }
 

@@ -250,6 +250,7 @@ fn name_of_up(up: &Up) -> &'static str {
         Up::Applied { .. } => "applied",
         Up::Statuses { .. } => "statuses",
         Up::Describe(_) => "describe",
+        Up::EdgeVersion(_) => "edge-version",
         Up::GoingAway(_) => "going-away",
         Up::Volumes { .. } => "volumes",
         Up::AskLeases { .. } => "ask-leases",

@@ -379,6 +379,14 @@ impl Session {
                 self.describe(description).await;
                 Ok(())
             }
+            Up::EdgeVersion(version) => {
+                if let Err(error) =
+                    self.consensus.propose_collected(Body::SetEdgeVersion { node: self.node, version }).await
+                {
+                    tracing::warn!(node.id = %self.node, %error, "cannot store the version of an edge's table");
+                }
+                Ok(())
+            }
         }
     }
 

@@ -122,6 +122,7 @@ impl<'a> Compared<'a> {
             | Body::Admit { .. }
             | Body::OpenSession { .. }
             | Body::DescribeNode { .. }
+            | Body::SetEdgeVersion { .. }
             | Body::SetNodeState { .. }
             | Body::SetMembership { .. }
             | Body::SetPlace(_)

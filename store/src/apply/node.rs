@@ -210,6 +210,15 @@ impl Draft {
         Ok(Answer::Done)
     }
 
+    pub(super) fn set_edge_version(&mut self, id: NodeId, version: u64) -> Result<Answer, Refusal> {
+        let mut node = self.node(id)?;
+        if node.description.edge.version != version {
+            node.description.edge.version = version;
+            self.put_node(node);
+        }
+        Ok(Answer::Done)
+    }
+
     /// Removes the fields that managers from older releases cannot read, until the cluster has reached the feature
     /// level that introduced them.
     fn understood(&self, description: &NodeDescription) -> NodeDescription {

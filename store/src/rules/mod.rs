@@ -146,6 +146,7 @@ impl Deployer<'_> {
             | Body::RemoveNode { .. }
             | Body::OpenSession { .. }
             | Body::DescribeNode { .. }
+            | Body::SetEdgeVersion { .. }
             | Body::SetNodeState { .. }
             | Body::SetMembership { .. }
             | Body::Reconcile(_)

@@ -1,6 +1,7 @@
 //! The edge: the proxy on each node that ends TLS and routes HTTP requests to services by domain name.
 
 pub mod certificate;
+pub mod changes;
 pub mod domain;
 pub mod htpasswd;
 pub mod network;

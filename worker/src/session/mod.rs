@@ -10,6 +10,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb::EnterFailure;
 use rswarm_types::assignment::LogId;
 use rswarm_types::examination::ExamineRequest;
+use rswarm_types::level::EDGE_CHANGES_LEVEL;
 use rswarm_types::limits::{HEARTBEAT_ANSWER_MS, HEARTBEAT_PERIOD_MS};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::NodeDescription;
@@ -199,6 +200,8 @@ struct Session<'a> {
     leaving: watch::Receiver<Option<Leaving>>,
     applied: watch::Receiver<LogId>,
     description: watch::Receiver<NodeDescription>,
+    /// The description that the manager knows.
+    described: NodeDescription,
     volumes: watch::Receiver<Reports>,
     outbox: Outbox,
     lease_asks: watch::Receiver<Option<Duration>>,
@@ -237,6 +240,7 @@ impl<'a> Session<'a> {
             leaving,
             applied: client.shared.applied.subscribe(),
             description: client.shared.description.subscribe(),
+            described: NodeDescription::default(),
             volumes: client.shared.volumes.reports.subscribe(),
             outbox: Outbox::default(),
             lease_asks: client.shared.volumes.asks.subscribe(),
@@ -279,13 +283,14 @@ impl<'a> Session<'a> {
     /// Sends the first message, which describes this node.
     fn open(&mut self) -> Result<(), End> {
         let client = self.client;
+        self.described = self.description.borrow_and_update().clone();
         let open = Open {
             node: client.shared.node,
             boot_id: client.shared.boot_id.clone(),
             applied: *self.applied.borrow_and_update(),
             digests: Some(client.shared.received.lock().unwrap_or_else(PoisonError::into_inner).digests()),
             sandboxes: client.host.sandboxes().into_iter().collect(),
-            description: self.description.borrow_and_update().clone(),
+            description: self.described.clone(),
             raft_lost: client.shared.raft_lost.load(Ordering::Relaxed),
         };
         self.send(Up::Open(Box::new(open)))?;
@@ -319,10 +324,7 @@ impl<'a> Session<'a> {
                 let index = self.applied.borrow_and_update().index;
                 self.send(Up::Applied { index })
             }
-            Ok(()) = self.description.changed(), if self.is_open => {
-                let description = self.description.borrow_and_update().clone();
-                self.send(Up::Describe(Box::new(description)))
-            }
+            Ok(()) = self.description.changed(), if self.is_open => self.describe(),
             () = reports.changed(), if self.is_open => self.report(),
             Ok(()) = self.volumes.changed(), if self.is_open => self.report_volumes(),
             Ok(()) = self.lease_asks.changed(), if self.is_open => {
@@ -347,6 +349,16 @@ impl<'a> Session<'a> {
                 self.report()
             }
         }
+    }
+
+    /// Sends the description, or only the version of the edge's table if nothing else has changed.
+    fn describe(&mut self) -> Result<(), End> {
+        let now = self.description.borrow_and_update().clone();
+        let mut last = std::mem::replace(&mut self.described, now.clone());
+        let has_new_table = std::mem::replace(&mut last.edge.version, now.edge.version) != now.edge.version;
+        let has_level = self.is_answered && self.client.shared.level.load(Ordering::Relaxed) >= EDGE_CHANGES_LEVEL;
+        let is_enough = has_level && has_new_table && last == now;
+        self.send(if is_enough { Up::EdgeVersion(now.edge.version) } else { Up::Describe(Box::new(now)) })
     }
 
     /// Sends a heartbeat, and starts to wait for the answer.

@@ -86,6 +86,27 @@ async fn heartbeats_and_the_wait_for_their_answers_follow_the_size_of_the_cluste
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_edge_confirms_a_table_with_only_its_version_if_the_managers_understand_that() {
+    let ledger = MemoryLedger::default();
+    let mut bench = Bench::start(&ledger, FakeHost::new(), 1).await;
+    let mut session = answered_session(&mut bench, 1).await;
+    let shared = Arc::clone(&bench.worker.inner.shared);
+    for (level, version, error, is_short) in [(3, 1, "", false), (4, 2, "", true), (4, 3, "port", false)] {
+        shared.level.store(level, Ordering::Relaxed);
+        shared.description.send_modify(|known| {
+            known.edge.version = version;
+            known.edge.errors = vec![error.to_owned()];
+        });
+        let sent = session.next(|up| match up {
+            Up::EdgeVersion(version) => Some((version, true)),
+            Up::Describe(description) => Some((description.edge.version, false)),
+            _ => None,
+        });
+        assert_eq!(sent.await, (version, is_short));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_worker_waits_as_long_as_a_busy_manager_says() {
     let ledger = MemoryLedger::default();
     let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
@@ -104,7 +125,8 @@ async fn the_next_session_names_the_digests_of_the_last_orders() {
     let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
     let mut session = bench.session().await;
     assert_eq!(session.open.digests, Some(Digests::default()));
-    let (own, digests) = (Delta::between(&Assignments::default(), &orders(4)), Digests { peers: 7, endpoints: 8 });
+    let (own, digests) =
+        (Delta::between(&Assignments::default(), &orders(4)), Digests { peers: 7, endpoints: 8, edge: 0 });
     let first = EncodedOrders { own, shared: Vec::new(), digests, kept: Some(Digests::default()) };
     session.send(Down::Orders(Box::new(first))).await;
     session.next(|up| matches!(up, Up::Applied { index: 4 }).then_some(())).await;

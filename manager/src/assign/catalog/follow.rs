@@ -56,6 +56,7 @@ impl Catalog {
         let has_new_edge = changed.concerns_edge() && self.snapshot.edge().table != self.edge.table;
         if has_new_edge {
             self.edge = Arc::clone(self.snapshot.edge());
+            self.edge_changes = Default::default();
         }
         let is_urgent = changed.cluster || managers != self.managers;
         if is_urgent || has_new_edge {

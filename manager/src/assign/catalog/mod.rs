@@ -3,6 +3,7 @@
 //! The catalog follows the state once, and notes which sessions are behind. A session takes its changes when it is
 //! ready to send them, so changes merge while it waits.
 
+mod edge_changes;
 mod follow;
 #[cfg(test)]
 pub(super) mod tests;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use rswarm_domains::Edge;
 use rswarm_types::assignment::Assignments;
 use rswarm_types::delta::{Delta, Digests, EncodedOrders};
+use rswarm_types::level::EDGE_CHANGES_LEVEL;
 use rswarm_types::session::Settled;
 use rswarm_types::{NetworkId, NodeId, ServiceId};
 
@@ -23,6 +25,7 @@ use super::rows;
 use super::sheet::{Journal, ReaderId, Sheet};
 use super::views::{ViewId, Views};
 use crate::machine::Snapshot;
+use edge_changes::KnownChanges;
 
 /// What the catalog knows about one session.
 #[derive(Default)]
@@ -69,6 +72,7 @@ pub struct Catalog {
     managers: BTreeMap<NodeId, SocketAddr>,
     ingress: BTreeSet<NetworkId>,
     edge: Arc<Edge>,
+    edge_changes: KnownChanges,
     settled: Settled,
     readers: BTreeMap<ReaderId, Box<Reader>>,
     opened: u64,
@@ -199,15 +203,21 @@ impl Catalog {
             edge: self.edge.table_of(state, node),
             ..reader.own.rows.clone()
         };
-        let last = reader.sent.take().unwrap_or_default();
-        let own = Delta::between(&last, &next);
+        let mut last = reader.sent.take().unwrap_or_default();
+        if is_first && known.edge != 0 && known.edge == next.edge.version {
+            (kept.edge, last.edge) = (known.edge, Arc::clone(&next.edge));
+        }
+        let mut own = Delta::between(&last, &next);
+        if state.level() >= EDGE_CHANGES_LEVEL {
+            self.edge_changes.shorten(&mut own, &last.edge);
+        }
         if !is_first && shared.is_empty() && own.is_empty(&last) {
             // Without a message, the worker still knows the previous log position.
             reader.sent = Some(Assignments { log_id: last.log_id, ..next });
             return None;
         }
+        let digests = Digests { peers: self.peers.digest, endpoints, edge: next.edge.version };
         reader.sent = Some(next);
-        let digests = Digests { peers: self.peers.digest, endpoints };
         Some(EncodedOrders { own, shared, digests, kept: is_first.then_some(kept) })
     }
 

@@ -238,6 +238,36 @@ fn a_worker_that_moves_to_another_manager_gets_only_what_it_lacks() {
 }
 
 #[test]
+fn an_edge_gets_only_the_routes_that_it_lacks() {
+    let mut lab = Lab::new(1);
+    let serve = |lab: &mut Lab, id: u128| {
+        let mut spec = replicated(&format!("web{id}"), 0);
+        spec.labels.insert("rswarm.domain".into(), format!("web{id}.test:80"));
+        lab.create(id, spec);
+    };
+    (50..55).for_each(|id| serve(&mut lab, id));
+    let mut catalog = catalog(&lab.state);
+    let mut worker = Worker::new(&mut catalog, NodeId(2));
+    worker.receive(&mut catalog).unwrap();
+    // Returns the number of routes in the next message.
+    let receive = |worker: &mut Worker, catalog: &mut Catalog| {
+        let orders = catalog.take(worker.reader).unwrap();
+        let added = orders.own.edge.as_ref().map_or(0, |changes| changes.added.routes.len());
+        let sent = added + orders.own.changed.edge.routes.len();
+        let orders = worker.received.follow(Down::Orders(Box::new(orders)), take(&mut worker.is_first)).unwrap();
+        assert_eq!(orders.edge, worker.whole(catalog).edge);
+        sent
+    };
+    let of_one = worker.orders.edge.routes.len() / 5;
+    assert!(of_one > 0);
+    serve(&mut lab, 55);
+    follow(&mut catalog, &lab);
+    assert_eq!(receive(&mut worker, &mut catalog), of_one);
+    worker.reconnect(&mut catalog);
+    assert_eq!(receive(&mut worker, &mut catalog), 0);
+}
+
+#[test]
 fn a_large_cluster_divides_the_endpoints_of_a_large_published_service() {
     let mut lab = Lab::new(499);
     let services = [("web", 8080, false), ("shop", 8081, true)].map(|(name, published, by_client)| {
