@@ -135,6 +135,31 @@ pub struct EdgeTable {
     #[prost(message, repeated, tag = "1710")]
     pub splits: ::prost::alloc::vec::Vec<EdgeSplit>,
 }
+/// Changes of the table with the version `from`. Since 0.4.0.
+/// added: the next table, with only the new routes, certificates and challenges.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EdgeChanges {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    #[prost(message, optional, tag = "2")]
+    pub added: ::core::option::Option<EdgeTable>,
+    #[prost(message, repeated, tag = "3")]
+    pub routes: ::prost::alloc::vec::Vec<EdgeRun>,
+    #[prost(message, repeated, tag = "4")]
+    pub certificates: ::prost::alloc::vec::Vec<EdgeRun>,
+    #[prost(message, repeated, tag = "5")]
+    pub challenges: ::prost::alloc::vec::Vec<EdgeRun>,
+}
+/// `kept` rows of the old list from position `start`, followed by the next `added` new rows.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EdgeRun {
+    #[prost(uint32, tag = "1")]
+    pub start: u32,
+    #[prost(uint32, tag = "2")]
+    pub kept: u32,
+    #[prost(uint32, tag = "3")]
+    pub added: u32,
+}
 /// spec_version: that of the canaries. percent absent = they count like any task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeSplit {
@@ -3314,7 +3339,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -3420,6 +3445,13 @@ pub mod body {
         pub node: ::prost::bytes::Bytes,
         #[prost(message, optional, tag = "2")]
         pub description: ::core::option::Option<super::NodeDescription>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetEdgeVersion {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "2")]
+        pub version: u64,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct SetNodeState {
@@ -3578,6 +3610,8 @@ pub mod body {
         OpenSession(OpenSession),
         #[prost(message, tag = "9")]
         DescribeNode(DescribeNode),
+        #[prost(message, tag = "4420")]
+        SetEdgeVersion(SetEdgeVersion),
         #[prost(message, tag = "10")]
         SetNodeState(SetNodeState),
         #[prost(message, tag = "11")]
@@ -4375,6 +4409,8 @@ pub struct AssignmentChanges {
     pub gone_edge: bool,
     #[prost(bytes = "bytes", repeated, tag = "4200")]
     pub gone_volumes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "4420")]
+    pub edge: ::core::option::Option<EdgeChanges>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignments {
@@ -5705,6 +5741,8 @@ pub struct UpdateContainerRequest {
 }
 /// Returns a part of an image, starting at `offset`.
 /// digest: empty = the manifest.
+/// receiver: since 0.4.0, and only in `read_blob`. If the node can connect to it, the data goes there, and the caller only gets
+/// Started every few seconds, and End.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadBlobOrder {
     #[prost(string, tag = "1")]
@@ -5713,6 +5751,18 @@ pub struct ReadBlobOrder {
     pub digest: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub offset: u64,
+    #[prost(message, optional, tag = "4")]
+    pub receiver: ::core::option::Option<BlobReceiver>,
+}
+/// address: the node's IP address for gossip.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlobReceiver {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub ticket: ::prost::bytes::Bytes,
 }
 /// find_image returns the node's images with this name or digest, as the bytes of HeldImages.
 /// keep_image copies the image, whose name has a digest, from other nodes.
@@ -6248,6 +6298,7 @@ pub struct VolumeNames {
 /// offset: number of bytes to skip.
 /// except: nodes that must not be used, because they returned wrong data.
 /// is_local: since 0.4.0. `image` has a digest and is in no registry. The calling node needs no task that uses it.
+/// ticket: since 0.4.0. The other node may send the part to the caller's gossip port with this ticket. The reply then has no data.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchBlobRequest {
     #[prost(string, tag = "1")]
@@ -6260,6 +6311,8 @@ pub struct FetchBlobRequest {
     pub except: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bool, tag = "5")]
     pub is_local: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub ticket: ::prost::bytes::Bytes,
 }
 /// from: the node that sent the data.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6296,6 +6349,8 @@ pub struct Digests {
     pub peers: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub endpoints: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub edge: u64,
 }
 /// Changes of the rows that many nodes get. Removals apply first. Managers encode each row once and concatenate the bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6352,7 +6407,7 @@ pub struct Open {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpMessage {
-    #[prost(oneof = "up_message::Up", tags = "1, 2, 3, 4, 5, 6, 1500")]
+    #[prost(oneof = "up_message::Up", tags = "1, 2, 3, 4, 5, 6, 1500, 4420")]
     pub up: ::core::option::Option<up_message::Up>,
 }
 /// Nested message and enum types in `UpMessage`.
@@ -6398,6 +6453,8 @@ pub mod up_message {
         GoingAway(i32),
         #[prost(uint64, tag = "1500")]
         AskLeases(u64),
+        #[prost(uint64, tag = "4420")]
+        EdgeVersion(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
