@@ -223,7 +223,10 @@ impl Catalog {
 
     /// Records that a session's worker has applied its orders up to this log index.
     pub fn confirm(&mut self, id: ReaderId, index: u64) {
-        if let Some(reader) = self.readers.get_mut(&id) {
+        let Some(reader) = self.readers.get_mut(&id) else { return };
+        // A restarted worker also confirms the orders from its ledger. Those of an earlier era may have a higher index,
+        // which would confirm the following messages in advance.
+        if reader.sent.as_ref().is_some_and(|sent| index <= sent.log_id.index) {
             reader.confirmed = reader.confirmed.max(index);
         }
     }

@@ -198,6 +198,19 @@ fn a_stop_wakes_only_the_nodes_concerned_and_counts_as_applied_when_they_confirm
 }
 
 #[test]
+fn a_higher_index_from_an_earlier_era_confirms_no_stop() {
+    let (mut lab, web, mut catalog, mut workers) = two_tasks();
+    catalog.confirm(workers[0].reader, 1_000_000);
+    lab.scale(web, 1);
+    lab.pass();
+    follow(&mut catalog, &lab);
+    let stop_at = lab.state.last_stop();
+    assert!(catalog.applied(workers[0].reader) < stop_at);
+    workers[0].receive(&mut catalog).unwrap();
+    assert!(catalog.applied(workers[0].reader) >= stop_at);
+}
+
+#[test]
 fn the_echo_of_a_report_waits_until_the_task_runs() {
     let mut lab = Lab::new(1);
     let web = lab.create(50, replicated("web", 1));
