@@ -335,8 +335,9 @@ impl Session {
     }
 
     async fn take(&mut self, up: Up, arrival: &Arrival) -> Result<(), Option<End>> {
-        // Other messages must not overtake a report. For example, the session ends soon after `GoingAway`.
-        if !matches!(up, Up::Heartbeat | Up::Applied { .. } | Up::Statuses { .. }) {
+        // Other messages must not overtake a report. For example, the session ends soon after `GoingAway`. A lease does
+        // not depend on reports, and could end while one waits behind those of other nodes.
+        if !matches!(up, Up::Heartbeat | Up::Applied { .. } | Up::Statuses { .. } | Up::AskLeases { .. }) {
             self.reporter.finish().await;
         }
         match up {
