@@ -37,6 +37,8 @@ pub const HEARTBEAT_PERIOD_MS: u64 = 500;
 /// Number of nodes for each [`HEARTBEAT_PERIOD_MS`] of the shortest heartbeat period. Together, the managers then get at
 /// most 1,000 heartbeats per second.
 pub const NODES_PER_HEARTBEAT_PERIOD: usize = 500;
+/// Largest size factor for managers and for owners of leases. Such a node finds another manager before a lease ends.
+pub const FAVOURED_SIZE_FACTOR_MAX: u32 = 3;
 /// How long a node may be silent before its tasks are replaced, in milliseconds, if gossip has no information about it.
 ///
 /// Allows for six missed heartbeats, because a busy host may send them late.

@@ -216,6 +216,10 @@ pub struct FakeLink {
     /// Managers that refuse connections.
     pub refuses: Mutex<BTreeSet<SocketAddr>>,
     pub tried: Mutex<Vec<(Instant, SocketAddr)>>,
+    /// The count of received bytes, which each ping raises; `None` = the link does not count.
+    pub received: Mutex<Option<u64>>,
+    /// Managers that no longer answer pings.
+    pub frozen: Mutex<BTreeSet<SocketAddr>>,
     /// Network attachments that were requested.
     pub places: Mutex<Vec<ContainerNetworks>>,
     pub examinations: mpsc::Sender<(SocketAddr, u128, Examination)>,
@@ -232,6 +236,19 @@ impl Link for FakeLink {
         let (down_sender, down) = mpsc::channel(64);
         self.arrivals.send((manager, up_receiver, down_sender)).await.map_err(|_| "the test has ended".to_owned())?;
         Ok(Connection { up, down: ReceiverStream::new(down).map(Ok).boxed() })
+    }
+
+    fn bytes_received(&self) -> Option<u64> {
+        *self.received.lock().unwrap()
+    }
+
+    async fn ping(&self, manager: SocketAddr) {
+        let is_frozen = self.frozen.lock().unwrap().contains(&manager);
+        if is_frozen {
+            std::future::pending::<()>().await;
+        }
+        let mut received = self.received.lock().unwrap();
+        *received = received.map(|bytes| bytes + 1);
     }
 
     async fn stream(
@@ -296,6 +313,8 @@ impl Bench {
             examinations: examinations_sender,
             refuses: Mutex::default(),
             tried: Mutex::default(),
+            received: Mutex::default(),
+            frozen: Mutex::default(),
             places: Mutex::default(),
         });
         let managers = (1..=managers).map(|n| manager(u8::try_from(n).unwrap())).collect();

@@ -326,7 +326,7 @@ impl Worker {
         let shared = Arc::new(Shared::new(parts.node, parts.boot_id, parts.raft_lost, parts.description, managers));
         if let Some(orders) = &remembered.orders {
             // After a power failure, all nodes start at once, and must not wait for a manager to tell them to slow down.
-            let size_factor = rswarm_types::session::size_factor(orders.node.level, orders.peers.len());
+            let size_factor = crate::session::first_size_factor(shared.node, orders);
             shared.size_factor.store(size_factor, std::sync::atomic::Ordering::Relaxed);
         }
         parts.host.know_managers(shared.managers.subscribe());

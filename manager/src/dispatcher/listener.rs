@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rswarm_store::State;
 use rswarm_types::NodeId;
+use rswarm_types::limits::FAVOURED_SIZE_FACTOR_MAX;
 use rswarm_types::session::{CloseReason, Down, Up};
 use tokio::sync::{mpsc, watch};
 
@@ -13,9 +14,6 @@ use super::door::RETRY_AFTER_MIN;
 use super::session::End;
 use super::supervise::Dismissal;
 use crate::consensus::Consensus;
-
-/// Largest size factor for managers and for owners of leases. Such a node finds another manager well before a lease ends.
-const FAVOURED_SIZE_FACTOR_MAX: u32 = 3;
 
 /// Returns the size factor of a session.
 pub fn size_factor(state: &State, is_favoured: bool) -> u32 {

@@ -35,6 +35,7 @@ use crate::worker::Worker;
 mod retry;
 mod silence;
 
+pub use retry::first_size_factor;
 use retry::{Pauses, Round, Tries, each_once, part_of};
 use silence::Silence;
 

@@ -3,9 +3,21 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rswarm_types::NodeId;
+use rswarm_types::assignment::Assignments;
+use rswarm_types::limits::FAVOURED_SIZE_FACTOR_MAX;
+use rswarm_types::session::size_factor;
+use rswarm_types::spec::Role;
 use tokio::time::Instant;
 
 use crate::limits::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN};
+
+/// Returns the size factor of a restarted worker with these orders, until a manager names one.
+pub fn first_size_factor(node: NodeId, orders: &Assignments) -> u32 {
+    let has_lease = orders.volumes.iter().any(|row| row.group.owner == Some(node) && row.group.renews_lease());
+    let factor = size_factor(orders.node.level, orders.peers.len());
+    if has_lease || orders.node.role == Role::Manager { factor.min(FAVOURED_SIZE_FACTOR_MAX) } else { factor }
+}
 
 /// The managers that were tried, and the time of the next attempt.
 pub struct Tries {

@@ -1,10 +1,11 @@
-use rswarm_types::assignment::{AssignedTask, Assignments, LogId};
+use rswarm_types::assignment::{AssignedTask, Assignments, LogId, Peer};
 use rswarm_types::delta::{Delta, Digests, EncodedOrders};
 use rswarm_types::examination::ExamineRequest;
 use rswarm_types::session::{Leaving, LogBatch, StreamRequest};
 use rswarm_types::spec::{Control, Role};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{MemberId, ServiceId, TaskId};
+use rswarm_types::volume::{VolumeGroup, VolumeOrders};
+use rswarm_types::{MemberId, NodeId, ServiceId, TaskId};
 
 use super::*;
 use crate::WorkerEvent;
@@ -83,6 +84,52 @@ async fn heartbeats_and_the_wait_for_their_answers_follow_the_size_of_the_cluste
         assert_eq!(bench.arrival().await.manager, manager(2));
         assert_eq!(times[9].elapsed(), (HEARTBEAT_PERIOD + HEARTBEAT_ANSWER) * size_factor);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manager_that_answers_no_heartbeats_keeps_its_session_while_it_answers_pings() {
+    let ledger = MemoryLedger::default();
+    let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
+    *bench.link.received.lock().unwrap() = Some(0);
+    // Version 0.3.0 names no size factor.
+    let mut session = answered_session(&mut bench, 0).await;
+    for _ in 0..40 {
+        session.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
+    }
+    tokio::time::sleep(HEARTBEAT_PERIOD / 2).await;
+    assert_eq!((bench.link.bytes_received(), bench.link.tried.lock().unwrap().len()), (Some(40), 1));
+
+    // The manager falls silent, but its connection stays open.
+    bench.link.frozen.lock().unwrap().insert(manager(1));
+    let before = Instant::now();
+    let mut next = answered_session(&mut bench, 1).await;
+    assert_eq!((next.manager, before.elapsed()), (manager(2), HEARTBEAT_PERIOD / 2 + HEARTBEAT_ANSWER));
+    for _ in 0..5 {
+        next.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
+        next.send(Down::Heartbeat { size_factor: 1 }).await;
+    }
+    assert_eq!(bench.link.bytes_received(), Some(40), "a manager that answers heartbeats gets no pings");
+}
+
+#[test]
+fn restarted_managers_and_owners_of_leases_do_not_take_the_long_pauses_of_a_large_cluster() {
+    let peer = |number: u16| Peer {
+        id: NodeId(number.into()),
+        number,
+        address: manager(1).ip(),
+        addresses: Vec::new(),
+        is_up: true,
+        ingress: Default::default(),
+        tunnel_keys: Vec::new(),
+        path_mtu: 0,
+    };
+    let group = VolumeGroup { owner: Some(NodeId(5)), needs_lease: true, ..VolumeGroup::default() };
+    let volumes = [VolumeOrders { group, ..VolumeOrders::default() }].into();
+    let mut large = Assignments { peers: (0..5_000).map(peer).collect(), volumes, ..Assignments::default() };
+    (large.node.level, large.node.role) = (4, Role::Worker);
+    assert_eq!([5, 6].map(|node| first_size_factor(NodeId(node), &large)), [3, 10]);
+    large.node.role = Role::Manager;
+    assert_eq!(first_size_factor(NodeId(6), &large), 3);
 }
 
 #[tokio::test(start_paused = true)]
