@@ -121,7 +121,6 @@ impl Wire for EdgeTable {
     }
 }
 
-/// The default value is omitted from the message.
 wire_struct!(Run => pb::EdgeRun { start, kept, added });
 wire_struct!(EdgeChanges => pb::EdgeChanges { from, added, routes, certificates, challenges });
 
