@@ -17,15 +17,17 @@ const OF_EVERY: [&str; 8] = ["console", "full", "null", "ptmx", "random", "tty",
 /// Folders in `/dev` that every container has for itself.
 const OWN_FOLDERS: [&str; 5] = ["fd", "hugepages", "mqueue", "pts", "shm"];
 
-/// Parses a device rule `TYPE MAJOR:MINOR PERMISSIONS`, where `*` means any number.
+/// Parses a device rule `TYPE MAJOR:MINOR PERMISSIONS`, where `*` means any number. Returns `None` if no device can
+/// have these numbers.
 pub(crate) fn rule(text: &str) -> Option<Value> {
     let (kind, rest) = text.split_once(' ')?;
     let (numbers, permissions) = rest.split_once(' ')?;
     let (major, minor) = numbers.split_once(':')?;
     let mut rule = json!({"allow": true, "type": kind, "access": permissions});
     for (key, number) in [("major", major), ("minor", minor)] {
-        if let Ok(number) = number.parse::<u32>() {
-            rule[key] = number.into();
+        if number != "*" {
+            // Version 1 of cgroups reads the largest number as `*`.
+            rule[key] = number.parse::<u32>().ok().filter(|number| *number != u32::MAX)?.into();
         }
     }
     Some(rule)
@@ -93,5 +95,10 @@ mod tests {
     fn a_wildcard_number_is_omitted_from_a_device_rule() {
         assert_eq!(rule("c 7:* rwm"), Some(json!({"allow": true, "type": "c", "major": 7, "access": "rwm"})));
         assert_eq!(rule("c 7"), None);
+    }
+
+    #[test]
+    fn a_number_that_is_too_large_is_not_a_wildcard() {
+        assert_eq!([rule("b 4294967296:0 rwm"), rule("b 8:4294967295 rwm")], [None, None]);
     }
 }

@@ -99,8 +99,9 @@ fn entries(group: &str) -> impl Iterator<Item = (&str, u32, &str)> {
     })
 }
 
+/// Parses an id. The kernel reads the largest number as "do not change", so the process would stay root.
 fn number(text: &str) -> Option<u32> {
-    text.trim().parse().ok()
+    text.trim().parse().ok().filter(|id| *id != u32::MAX)
 }
 
 #[cfg(test)]
@@ -135,6 +136,13 @@ mod tests {
         check("nobody", &[], Err("user \"nobody\" is not in the image's /etc/passwd and is not a number"));
         check("0:staf", &[], Err("group \"staf\" is not in the image's /etc/group and is not a number"));
         check("0", &["x"], Err("group \"x\" is not in the image's /etc/group and is not a number"));
+    }
+
+    #[test]
+    fn the_id_that_the_kernel_ignores_is_refused() {
+        for user in ["4294967295", "1:4294967295", "last"] {
+            assert!(resolve(user, &[], "last:x:4294967295:1::/:\n", "").is_err(), "{user}");
+        }
     }
 
     #[test]
