@@ -237,9 +237,11 @@ impl Rootfs {
 /// Opens the container's `/dev/null`. Any other file in its place would be mounted over the masked paths, and so become
 /// accessible there.
 pub(super) fn null(root: &Root) -> io::Result<File> {
-    let null = File::from(root.open_in("/dev/null", OFlags::RDONLY | OFlags::NOCTTY)?);
+    // A named pipe in its place must not block the start.
+    let null = File::from(root.open_in("/dev/null", OFlags::RDONLY | OFlags::NOCTTY | OFlags::NONBLOCK)?);
     let found = null.metadata()?;
     if found.file_type().is_char_device() && found.rdev() == makedev(1, 3) {
+        rustix::fs::fcntl_setfl(&null, OFlags::empty())?;
         Ok(null)
     } else {
         Err(io::Error::other("it is not the null device"))
@@ -280,4 +282,18 @@ fn mask(root: &Root, path: &str, null: &File) -> io::Result<()> {
         _ => Detached::of_file(null)?,
     };
     cover.put_over(&place)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_named_pipe_is_not_taken_for_the_null_device() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("dev")).unwrap();
+        mknodat(rustix::fs::CWD, dir.path().join("dev/null"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+        let error = null(&Root::open(dir.path()).unwrap()).unwrap_err();
+        assert_eq!(error.to_string(), "it is not the null device");
+    }
 }
