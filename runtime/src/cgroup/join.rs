@@ -2,11 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::usage::write;
+use super::usage::{text, write};
 use super::{Hierarchies, below};
-use crate::plan::ContainerPlan;
+use crate::plan::{ContainerPlan, is_at_or_below};
 
 impl Hierarchies {
     /// Applies the limits that an OCI runtime would read from `config.json`; see also [`Self::limit_rest`]. A
@@ -43,9 +43,25 @@ impl Hierarchies {
         Ok(())
     }
 
-    /// Opens the cgroup's folder in version 2, if that version is mounted.
+    /// Returns the cgroup for an additional process of a container whose first process has the cgroups `of_init`, as
+    /// listed in `/proc`.
+    ///
+    /// In version 2, a cgroup accepts no process after it has passed controllers to its children, as systemd and Docker
+    /// do in a container. The process then joins the first one.
+    pub fn for_exec(&self, cgroup: &str, of_init: &str) -> String {
+        let is_divided = |point: &&Path| !text(&below(point, cgroup).join("cgroup.subtree_control")).trim().is_empty();
+        let divided = self.v2.as_deref().filter(|_| self.v1.is_empty()).filter(is_divided);
+        let inner = divided.and_then(|_| of_init.lines().find_map(|line| line.strip_prefix("0::")));
+        inner.filter(|inner| is_at_or_below(inner, cgroup)).unwrap_or(cgroup).to_owned()
+    }
+
+    /// Opens the cgroup's folder in version 2, if a process can be created there directly.
     pub fn open_unified(&self, cgroup: &str) -> io::Result<Option<File>> {
-        self.v2.as_ref().map(|point| File::open(below(point, cgroup))).transpose()
+        // Before Linux 6.3, such a process can keep the processors and memory nodes of its parent.
+        let is_free = |folder: &PathBuf| {
+            ["cpuset.cpus", "cpuset.mems"].iter().all(|name| text(&folder.join(name)).trim().is_empty())
+        };
+        self.v2.as_ref().map(|point| below(point, cgroup)).filter(is_free).map(File::open).transpose()
     }
 
     /// Moves this process, which must have only one thread, to the cgroup in all hierarchies.
@@ -102,6 +118,27 @@ mod tests {
         assert_eq!(texts, ["50000 100000", "200", "100", "9", "1"]);
         let resources = PlannedResources { processes: 9, ..PlannedResources::default() };
         assert!(Hierarchies::default().limit_new("/", &ContainerPlan { resources, ..plan() }).is_err());
+    }
+
+    #[test]
+    fn a_process_is_moved_to_a_cgroup_that_limits_its_processors() {
+        let root = tempfile::tempdir().unwrap();
+        let unified = Hierarchies { v1: Vec::new(), v2: Some(root.path().to_owned()) };
+        for (list, is_direct) in [("\n", true), ("1\n", false)] {
+            fs::write(root.path().join("cpuset.cpus"), list).unwrap();
+            assert_eq!(unified.open_unified("/").unwrap().is_some(), is_direct, "{list}");
+        }
+    }
+
+    #[test]
+    fn an_exec_joins_the_first_process_if_the_container_has_divided_its_cgroup() {
+        let root = tempfile::tempdir().unwrap();
+        let unified = Hierarchies { v1: Vec::new(), v2: Some(root.path().to_owned()) };
+        fs::create_dir(root.path().join("t")).unwrap();
+        assert_eq!(unified.for_exec("/t", "0::/t/init\n"), "/t");
+        fs::write(root.path().join("t/cgroup.subtree_control"), "memory\n").unwrap();
+        assert_eq!(unified.for_exec("/t", "0::/t/init\n"), "/t/init");
+        assert_eq!(unified.for_exec("/t", "0::/two\n"), "/t");
     }
 
     #[test]

@@ -77,7 +77,7 @@ pub struct Packets {
     pub dropped: u64,
 }
 
-fn text(path: &Path) -> String {
+pub(super) fn text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 

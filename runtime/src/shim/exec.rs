@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -22,7 +22,7 @@ use super::executor::{Confined, classify};
 use super::line::Line;
 use super::pump::{Streams, Until, pump, reap};
 use super::remap::{Remap, user_on_host};
-use super::{Failure, FailureKind, attach, binary, console, files, port, prepare};
+use super::{Failure, FailureKind, apart, attach, binary, console, files, port, prepare};
 use crate::capability;
 use crate::cgroup::Hierarchies;
 use crate::enter::{Answer, EnterOrder, ExecOrder, Outward};
@@ -109,12 +109,13 @@ fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Re
     let remap = Remap::of_running(&plan, init.pid)?;
     remap.iter().try_for_each(|remap| remap.check(&user))?;
     let owner = user_on_host(&plan, user.uid)?;
-    let Ends { ours, theirs } = Ends::new(wanted, owner)?;
+    let Ends { ours, theirs } = Ends::new(wanted, owner, &order.backend)?;
     // The embedded runtime starts the program only when its terminal has the right size and owner.
     let (pid, master, waiting) = match &order.backend {
         Backend::Embedded => {
             let process = serde_json::from_value(process).map_err(|e| Failure::of("exec", &e))?;
-            let child = embedded(order, &plan, &alive, &process, theirs, remap.as_ref(), !wanted.is_detached)?;
+            let child =
+                embedded(order, &plan, (init.pid, &alive), &process, theirs, remap.as_ref(), !wanted.is_detached)?;
             (child.pid, child.channel.wait_for(Step::Ready)?, Some(child))
         }
         Backend::Oci(program) => {
@@ -186,11 +187,11 @@ struct Ends {
 }
 
 impl Ends {
-    fn new(wanted: &ExecOrder, owner: u32) -> io::Result<Self> {
-        let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
+    fn new(wanted: &ExecOrder, owner: u32, backend: &Backend) -> io::Result<Self> {
         let mut ours = Streams::default();
         if wanted.is_detached || wanted.terminal.is_some() {
-            return Ok(Self { ours, theirs: [null()?, null()?, null()?] });
+            let null = null(backend)?;
+            return Ok(Self { ours, theirs: [null.try_clone()?, null.try_clone()?, null] });
         }
         let given = |theirs: OwnedFd| give_to(&theirs, owner).map(|()| theirs);
         let input = if wanted.has_input {
@@ -198,7 +199,7 @@ impl Ends {
             ours.input = Some(File::from(OwnedFd::from(writer)));
             given(reader.into())?
         } else {
-            null()?
+            null(backend)?
         };
         let (output, their_output) = io::pipe()?;
         let (errors, their_errors) = io::pipe()?;
@@ -208,11 +209,21 @@ impl Ends {
     }
 }
 
-/// Creates a process in the container whose first process has the pidfd `init`.
+/// Opens the host's `/dev/null` through a read-only mount, so that the container cannot change its owner or its mode.
+/// The container's own file is no alternative, because the container may have replaced it.
+fn null(backend: &Backend) -> io::Result<OwnedFd> {
+    const NULL: &str = "/dev/null";
+    // An OCI runtime may change the owner of the streams itself, and would fail on such a mount.
+    let mount = (*backend == Backend::Embedded).then(|| apart(Path::new(NULL), true)).transpose()?;
+    let path = mount.as_ref().map_or_else(|| NULL.to_owned(), |mount| format!("/proc/self/fd/{}", mount.as_raw_fd()));
+    File::options().read(true).write(true).open(path).map(OwnedFd::from)
+}
+
+/// Creates a process in the container whose first process has this pid and this pidfd.
 fn embedded(
     order: &Order,
     plan: &ContainerPlan,
-    init: &OwnedFd,
+    (pid, init): (u32, &OwnedFd),
     process: &Process,
     streams: [OwnedFd; 3],
     remap: Option<&Remap>,
@@ -226,7 +237,10 @@ fn embedded(
     namespaces.set(CloneFlags::CLONE_NEWCGROUP, !host.shares_cgroups);
     namespaces.set(CloneFlags::CLONE_NEWNET, plan.netns != NetNs::Host);
     let pids = if host.shares_pid && host.pid_of.is_empty() { Pids::OfHost } else { Pids::Of(init.as_fd()) };
-    Child::spawn(&Hierarchies::of_this_machine()?, &order.cgroup, pids, &|channel| {
+    let hierarchies = Hierarchies::of_this_machine()?;
+    let of_init = fs::read(format!("/proc/{pid}/cgroup")).map_err(|e| Failure::of("cannot enter the container", &e))?;
+    let cgroup = hierarchies.for_exec(&order.cgroup, &String::from_utf8_lossy(&of_init));
+    Child::spawn(&hierarchies, &cgroup, pids, &|channel| {
         confined.begin(&streams)?;
         confined.select_profile()?;
         setns(init, namespaces).map_err(|e| Failure::of("cannot enter the container", &e))?;
@@ -265,4 +279,21 @@ fn through_binary(
         let said = binary::last_message(&log.0).unwrap_or_else(|_| "exec failed".to_owned());
         classify(format!("{} exec: {said}", program.display()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{StatVfsMountFlags, fstatvfs};
+
+    use super::*;
+
+    #[test]
+    fn unused_streams_are_on_a_read_only_mount() {
+        let is_read_only = |stream: &OwnedFd| fstatvfs(stream).unwrap().f_flag.contains(StatVfsMountFlags::RDONLY);
+        let theirs = |wanted: &ExecOrder| Ends::new(wanted, 0, &Backend::Embedded).unwrap().theirs;
+        assert!(is_read_only(&theirs(&ExecOrder::default())[0]));
+        let detached = theirs(&ExecOrder { is_detached: true, ..ExecOrder::default() });
+        assert!(detached.iter().all(is_read_only));
+        assert_eq!(rustix::io::write(&detached[1], b"x"), Ok(1));
+    }
 }

@@ -62,6 +62,7 @@ const GROUPS: &[Group] = &[
             "published::tests::a_port_",
             "published::tests::ports_beyond_the_limit_of_open_files_are_refused_until_others_are_released",
             "shim::attributes::tests::a_detached_mount_is_executable_and_read_only_on_every_kernel",
+            "shim::exec::tests::unused_streams_are_on_a_read_only_mount",
         ],
     },
     Group {
