@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::disk::{self, Disk};
+use crate::log::rebuild;
 
 /// The file with the data keys.
 pub(crate) const KEYS_FILE: &str = "keys.json";
@@ -150,7 +151,7 @@ pub enum KeysError {
     #[error("cannot use the raft keys")]
     Io(#[source] io::Error),
     /// The file's content is invalid.
-    #[error("cannot read the raft keys in {path}: {reason}")]
+    #[error("cannot read the raft keys in {path}: {reason}{}", rebuild(path))]
     Malformed { path: String, reason: String },
 }
 
@@ -333,6 +334,7 @@ mod tests {
         assert_eq!(again.open(again.current(), &[7; 12], 1, 2, b"", &sealed).unwrap(), b"secret");
 
         let text = String::from_utf8(disk.content(KEYS_FILE).unwrap()).unwrap();
+        let steps = rebuild("memory:keys.json");
         for (from, to, expected) in [
             (
                 "\"version\": 1",
@@ -344,7 +346,7 @@ mod tests {
         ] {
             disk.set_content(KEYS_FILE, text.replace(from, to).as_bytes());
             let error = Keys::load(&disk, None).map(drop).unwrap_err().to_string();
-            assert_eq!(error, format!("cannot read the raft keys in memory:keys.json: {expected}"));
+            assert_eq!(error, format!("cannot read the raft keys in memory:keys.json: {expected}{steps}"));
         }
     }
 

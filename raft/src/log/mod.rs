@@ -4,6 +4,7 @@
 //! together, with one `pwrite` and one `fdatasync`. Nothing is acknowledged before that. After the first error, nothing
 //! more is written.
 
+mod flushed;
 mod index;
 mod record;
 mod recover;
@@ -11,14 +12,16 @@ mod store;
 mod writer;
 
 use std::io;
+use std::path::Path;
 
 pub(crate) use record::weight;
 pub(crate) use recover::open;
 pub(crate) use store::LogStore;
 pub use writer::WriterMode;
 
-use crate::crypt::KeysError;
+use crate::crypt::{KEYS_FILE, KeysError};
 use crate::member::{ClusterTag, MemberId};
+use crate::snapshot::SNAPSHOT_FOLDER;
 
 /// The folder with the segments.
 pub(crate) const LOG_FOLDER: &str = "log";
@@ -61,7 +64,8 @@ pub enum LogError {
     },
     /// The log belongs to another member or cluster.
     #[error(
-        "{path} belongs to member {found} of cluster {found_cluster}, not to member {wanted} of cluster {wanted_cluster}"
+        "{path} belongs to member {found} of cluster {found_cluster}, not to member {wanted} of cluster {wanted_cluster}{}",
+        rebuild(path)
     )]
     Foreign {
         path: String,
@@ -74,14 +78,19 @@ pub enum LogError {
     },
 }
 
-/// Returns the instructions for replacing a damaged raft folder. They are part of the error message, because a daemon
-/// that cannot start offers no other help.
+/// Returns the instructions for replacing the raft folder that contains `path`. They are part of the error message,
+/// because a daemon that cannot start offers no other help.
 pub(crate) fn rebuild(path: &str) -> String {
-    let inside = [LOG_FOLDER, crate::snapshot::SNAPSHOT_FOLDER].iter().find_map(|name| path.rfind(&format!("/{name}")));
-    let folder = inside.map_or(path, |at| &path[..at]);
+    let names = [LOG_FOLDER, SNAPSHOT_FOLDER, KEYS_FILE];
+    let inside = Path::new(path).ancestors().find(|part| names.iter().any(|name| part.ends_with(name)));
+    let folder = inside.and_then(Path::parent).and_then(Path::to_str).unwrap_or(path);
+    let is_plain = folder.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    let folder = if is_plain { folder.to_owned() } else { format!("'{}'", folder.replace('\'', r"'\''")) };
     format!(
-        "\n       stop the daemon, run: mv {folder} {folder}.damaged, and start it again: it gets the data from the other \
-         managers; if there is no other manager, restore a backup: rswarm backup restore"
+        "\n       if most managers still work, run: systemctl stop rswarm; \
+         mv -T --backup=numbered {folder} {folder}.damaged; systemctl start rswarm\n       \
+         if this is the only manager and you have a backup, run: rswarm leave --force; rswarm backup restore FILE\n       \
+         otherwise, see docs/recovery.md"
     )
 }
 

@@ -1,14 +1,15 @@
 //! Opens an existing log: truncates an unfinished write at the end, and refuses the log if anything else is damaged.
 //!
 //! If a complete group with a higher number follows a damaged one, the damaged group was once flushed and may have been
-//! acknowledged. The log is then refused. If nothing follows, the damaged group was being written when the process or
-//! the power failed. It is then replaced by zeros up to the segment's end. Otherwise, an older and longer group could
-//! later be mistaken for a newer one.
+//! acknowledged. The log is then refused, and also if it has fewer groups than [`Flushed`] has counted. In all other
+//! cases, the damaged group was being written when the process or the power failed. It is replaced by zeros up to the
+//! segment's end, because an older and longer group could later be mistaken for a newer one.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use super::flushed::{FLUSHED_FILE, Flushed};
 use super::index::Index;
 use super::record::{ALIGNMENT, Record, newer_format, parse};
 use super::writer::{Request, Segment, Tail, Writer};
@@ -154,6 +155,7 @@ impl<'a> Recovery<'a> {
             cut = self.segment(*number, number == newest)?;
         }
         self.check_whole(*first)?;
+        self.check_end()?;
         let fail = |name: &str, error: &io::Error| LogError::Io(explain(self.disk.as_ref(), name, error));
         if let Some((number, offset)) = cut {
             self.cut(number, offset).map_err(|error| fail(&segment_name(number), &error))?;
@@ -313,6 +315,20 @@ impl<'a> Recovery<'a> {
         // position.
         self.index.committed = self.index.committed.min(self.index.last());
         Ok(())
+    }
+
+    /// Returns an error if flushed groups are missing at the end. Without them, this member could help to elect a
+    /// leader that lacks acknowledged entries, or vote twice in one term.
+    fn check_end(&self) -> Result<(), LogError> {
+        let disk = self.disk.as_ref();
+        let flushed = Flushed::read(disk).map_err(|error| LogError::Io(explain(disk, FLUSHED_FILE, &error)))?;
+        match (self.segments.back(), self.next_seq, flushed) {
+            (Some(last), Some(found), Some(flushed)) if found < flushed => {
+                let reason = format!("it ends after {found} groups, but {flushed} were written");
+                Err(self.damaged(last.number, self.end as usize, reason))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn cut(&self, number: u64, offset: usize) -> io::Result<()> {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use super::flushed::{FLUSHED_FILE, Flushed};
 use super::record::{Record, RecordPosition, encode};
 use super::{Identity, LOG_FOLDER, segment_name};
 use crate::crypt::{Keys, Salt};
@@ -71,6 +72,8 @@ pub(crate) struct Writer {
     committed: Option<LogId>,
     /// Whether the last group is a marker. If so, damage to any earlier group can be detected.
     marked: bool,
+    /// `None` until [`Self::begin`].
+    flushed: Option<Flushed>,
 }
 
 impl Writer {
@@ -91,11 +94,14 @@ impl Writer {
             filled: 0,
             committed: None,
             marked: false,
+            flushed: None,
         }
     }
 
     /// Continues the log after `tail`, or creates the first segment.
     pub(super) fn begin(&mut self, tail: Tail) -> io::Result<()> {
+        let flushed = Flushed::open(self.disk.as_ref(), tail.next_seq);
+        self.flushed = Some(flushed.map_err(|error| explain(self.disk.as_ref(), FLUSHED_FILE, &error))?);
         self.tail = tail;
         self.write_group(&[])?;
         self.marked = true;
@@ -224,6 +230,11 @@ impl Writer {
         let entries: Vec<(LogId, RecordPosition)> = ids.zip(places.into_iter().map(in_file)).collect();
         segment.max_index = entries.iter().map(|(id, _)| id.index).chain(segment.max_index).max();
         let file = Arc::clone(&segment.file);
+        // A marker acknowledges nothing, so its loss is no reason to refuse the log.
+        let is_marker = records.iter().all(|record| matches!(record, Record::Committed(_)));
+        if let Some(flushed) = self.flushed.as_ref().filter(|_| !is_marker) {
+            flushed.write(seq + 1).map_err(|error| explain(self.disk.as_ref(), FLUSHED_FILE, &error))?;
+        }
         self.tail.end = after;
         self.tail.next_seq = seq + 1;
         self.marked = false;

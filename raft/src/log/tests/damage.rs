@@ -10,9 +10,10 @@ use openraft::{EntryPayload, RaftLogReader};
 use crate::crypt::{KEYS_FILE, WrapKey};
 use crate::disk::{Disk, Fault, MemoryDisk, Operation};
 use crate::limits::{APPEND_BYTES, SEGMENT_BYTES};
+use crate::log::flushed::FLUSHED_FILE;
 use crate::log::record::parse;
 use crate::log::recover::{Sizes, open_with};
-use crate::log::{Identity, LogError, LogStore, WriterMode, segment_name};
+use crate::log::{Identity, LogError, LogStore, WriterMode, rebuild, segment_name};
 use crate::member::{ClusterTag, MemberId};
 use crate::types::{Command, Entry, TypeConfig, Vote, log_id};
 
@@ -114,7 +115,11 @@ async fn a_vote_and_an_entry_are_durable_when_they_are_acknowledged() {
 
 #[tokio::test]
 async fn a_last_group_torn_at_any_byte_is_cut_and_the_log_goes_on() {
-    let (disk, _store) = ten_entries().await;
+    let (disk, mut store) = ten_entries().await;
+    // The power fails during this write, so the group is never counted as flushed.
+    let flushed = disk.content(FLUSHED_FILE).unwrap();
+    append(&mut store, [entry(1, 10)]).await.unwrap();
+    disk.set_content(FLUSHED_FILE, &flushed);
     let name = segment_name(1);
     let whole = disk.content(&name).unwrap();
     let (at, bytes) = *groups(&whole).last().unwrap();
@@ -130,12 +135,73 @@ async fn a_last_group_torn_at_any_byte_is_cut_and_the_log_goes_on() {
             let copy = disk.copy();
             copy.set_content(&name, &torn);
             let mut store = open(&copy, 65536).unwrap_or_else(|error| panic!("{shape}, {kept} bytes kept: {error}"));
-            let expected = if torn.get(at..at + bytes) == Some(&whole[at..at + bytes]) { 10 } else { 9 };
+            let expected = if torn.get(at..at + bytes) == Some(&whole[at..at + bytes]) { 11 } else { 10 };
             assert_eq!(entries(&mut store).await.len(), expected, "{shape}, {kept} bytes kept");
             append(&mut store, [entry(2, expected as u64)]).await.unwrap();
             let mut store = open(&copy.kill(), 65536).unwrap();
             assert_eq!(entries(&mut store).await.len(), expected + 1, "{shape}, {kept} bytes kept");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_log_that_has_lost_its_last_entries_or_votes_is_refused_and_nothing_is_changed() {
+    let (disk, mut store) = ten_entries().await;
+    RaftLogStorage::<C>::save_vote(&mut store, &Vote::new(2, 3)).await.unwrap();
+    store.mark();
+    let name = segment_name(1);
+    let whole = disk.content(&name).unwrap();
+    let (marker, _) = *groups(&whole).last().unwrap();
+    // Groups are padded with zeros, whose loss changes nothing.
+    let last = whole[..marker].iter().rposition(|byte| *byte != 0).unwrap();
+    for kept in (0..last).step_by(7).chain([last]) {
+        let mut zeros = whole.clone();
+        zeros[kept..].fill(0);
+        for bad in [zeros, whole[..kept].to_vec()] {
+            let copy = disk.copy();
+            copy.set_content(&name, &bad);
+            let error = open(&copy, 65536).map(drop).unwrap_err();
+            assert!(matches!(error, LogError::Damaged { .. }), "{kept} bytes kept: {error}");
+            assert!(copy.content(&name).unwrap() == bad, "{kept} bytes kept");
+            assert_eq!(copy.content(FLUSHED_FILE), disk.content(FLUSHED_FILE), "{kept} bytes kept");
+        }
+    }
+    disk.set_content(&name, &whole[..marker]);
+    let mut store = open(&disk.kill(), 65536).unwrap();
+    assert_eq!(vote(&mut store).await, Some(Vote::new(2, 3)), "the marker alone may be lost");
+}
+
+#[tokio::test]
+async fn a_damaged_or_missing_count_of_groups_is_written_again() {
+    let (disk, _store) = ten_entries().await;
+    let whole = disk.content(FLUSHED_FILE).unwrap();
+    let flipped = (0..whole.len()).map(|at| {
+        let mut bad = whole.clone();
+        bad[at] ^= 64;
+        Some(bad)
+    });
+    for bad in flipped.chain([Some(whole[..9].to_vec()), Some(vec![0; 12]), None]) {
+        let copy = disk.copy();
+        match &bad {
+            Some(bad) => copy.set_content(FLUSHED_FILE, bad),
+            None => copy.remove(FLUSHED_FILE).unwrap(),
+        }
+        assert_eq!(entries(&mut open(&copy, 65536).unwrap()).await.len(), 10, "{bad:?}");
+        assert_eq!(copy.content(FLUSHED_FILE).unwrap(), whole, "{bad:?}");
+    }
+}
+
+#[test]
+fn the_steps_to_recover_move_only_the_raft_folder() {
+    for (path, folder) in [
+        ("/var/lib/rswarm/raft/log/0000000000000001.seg", "/var/lib/rswarm/raft"),
+        ("/var/log/rswarm/raft/snapshot/1.snap", "/var/log/rswarm/raft"),
+        ("/logs/raft/snapshot", "/logs/raft"),
+        ("/snapshot/raft/keys.json", "/snapshot/raft"),
+        ("/Ann's disk/raft/keys.json", r"'/Ann'\''s disk/raft'"),
+    ] {
+        let steps = rebuild(path);
+        assert!(steps.contains(&format!("=numbered {folder} {folder}.damaged;")), "{steps}");
     }
 }
 
@@ -184,7 +250,8 @@ async fn damage_in_an_older_segment_and_a_missing_one_are_refused() {
     for index in 0..200 {
         append(&mut store, [entry(1, index)]).await.unwrap();
     }
-    let names = disk.list("log").unwrap();
+    let mut names = disk.list("log").unwrap();
+    names.retain(|name| name.ends_with(".seg"));
     assert!(names.len() > 3, "{names:?}");
     let mut again = open(&disk.copy(), SMALL_SEGMENT).unwrap();
     assert_eq!(entries(&mut again).await.len(), 200);
@@ -201,7 +268,7 @@ async fn damage_in_an_older_segment_and_a_missing_one_are_refused() {
         let error = open(&copy, SMALL_SEGMENT).map(drop).unwrap_err();
         assert!(matches!(error, LogError::Damaged { .. }), "{name} bit {bit}: {error}");
     }
-    for name in &names[..names.len() - 1] {
+    for name in &names {
         let copy = disk.copy();
         copy.remove(&format!("log/{name}")).unwrap();
         assert!(open(&copy, SMALL_SEGMENT).is_err(), "without {name}");
