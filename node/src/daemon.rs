@@ -149,6 +149,7 @@ fn environment() -> Environment {
 async fn run(settings: Settings) -> Result<(), AnyError> {
     let data = DataDir::open(&settings.data_dir)?;
     data.check_formats()?;
+    data.repair_node()?;
     let is_first_since_boot = !has_run_since_boot(&settings.run_dir);
     make_dir(&settings.run_dir, 0o755)?;
     let exe = std::env::current_exe()?;

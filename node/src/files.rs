@@ -14,6 +14,7 @@ use rswarm_types::node::Roots;
 use rswarm_types::spec::Role;
 use serde::{Deserialize, Serialize};
 
+use crate::damage::{checksums, from_json, has_checksum, to_json};
 use crate::describe::VERSION;
 use crate::errors::chain;
 use crate::lock::Lock;
@@ -22,6 +23,8 @@ use crate::lock::Lock;
 pub const NODE_FILE_VERSION: u32 = 1;
 /// Name of a new Raft folder before it replaces the current one.
 const NEXT_RAFT: &str = "raft.next";
+/// File with the checksums of the other files in the certificates' folder.
+const CHECKSUMS: &str = "checksums.json";
 /// File with the former node ids of this host, one per line.
 const FORMER_NODES: &str = "former-nodes";
 /// Maximum number of former node ids. Each leave and join adds one.
@@ -215,21 +218,18 @@ impl DataDir {
     ///
     /// If the file is damaged.
     pub fn node(&self) -> Result<Option<NodeFile>, FilesError> {
-        let path = self.join("node.json");
-        let Some(text) = read(&path)? else { return Ok(None) };
-        let anew = "this node has to join again: rswarm leave --force, then the line that rswarm join-token prints";
-        let damaged = |e: serde_json::Error| FilesError::Damaged { path, reason: format!("{e}\n       {anew}") };
-        serde_json::from_str(&text).map(Some).map_err(damaged)
+        let Some(text) = self.read("node.json")? else { return Ok(None) };
+        from_json(&text).map(Some).map_err(|reason| self.damaged("node.json", &reason))
     }
 
     /// Stores the identity of this node.
     ///
     /// # Errors
     ///
-    /// If the file cannot be written. The old one then stays.
+    /// If the file or its copy cannot be written. That one then keeps its old content.
     pub fn save_node(&self, node: &NodeFile) -> Result<(), FilesError> {
-        let text = serde_json::to_string_pretty(node).unwrap_or_default();
-        replace(&self.join("node.json"), text.as_bytes())
+        self.replace("node.json", &to_json(node))?;
+        self.copy_node(node)
     }
 
     /// Removes a file, if it exists.
@@ -241,7 +241,7 @@ impl DataDir {
         let path = self.join(name);
         match std::fs::remove_file(&path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => Err(FilesError::Io { path, source }),
-            _ => sync_dir(&self.path),
+            _ => sync_dir(path.parent().unwrap_or(&self.path)),
         }
     }
 
@@ -249,12 +249,19 @@ impl DataDir {
     ///
     /// # Errors
     ///
-    /// If the files cannot be read, and [`FilesError::Sealed`] while the node is locked.
+    /// If the files are damaged or cannot be read, and [`FilesError::Sealed`] while the node is locked.
     pub fn certificates(&self) -> Result<Option<CertificateFiles>, FilesError> {
-        let dir = self.join("certificates");
-        let (root, chain, key) =
-            (read(&dir.join("root.pem"))?, read(&dir.join("node.pem"))?, read(&dir.join("node.key"))?);
-        Ok(match (root, chain, key) {
+        let sums = self.read(&format!("certificates/{CHECKSUMS}"))?.unwrap_or_default();
+        let checked = |name: &str| -> Result<Option<String>, FilesError> {
+            let path = format!("certificates/{name}");
+            match self.read(&path)? {
+                Some(text) if !has_checksum(&sums, name, &text) => {
+                    Err(self.damaged_certificate(&path, "its checksum does not match"))
+                }
+                text => Ok(text),
+            }
+        };
+        Ok(match (checked("root.pem")?, checked("node.pem")?, checked("node.key")?) {
             (Some(root), Some(chain), Some(key)) => Some(CertificateFiles { root, chain, key: self.opened_key(key)? }),
             _ => None,
         })
@@ -283,9 +290,11 @@ impl DataDir {
         let next = self.join("certificates.next");
         remove_dir(&next)?;
         make_dir(&next, 0o700)?;
-        replace(&next.join("root.pem"), files.root.as_bytes())?;
-        replace(&next.join("node.pem"), files.chain.as_bytes())?;
-        replace(&next.join("node.key"), key.as_bytes())?;
+        let texts = [("root.pem", files.root.as_str()), ("node.pem", files.chain.as_str()), ("node.key", key)];
+        for (name, text) in texts {
+            replace(&next.join(name), text.as_bytes())?;
+        }
+        replace(&next.join(CHECKSUMS), checksums(texts).as_bytes())?;
         let current = self.join("certificates");
         let error = |source| FilesError::Io { path: current.clone(), source };
         if current.exists() {
@@ -364,6 +373,7 @@ impl DataDir {
                 "cannot store the former node id; after joining again, the cluster will not find this host's volumes"
             );
         }
+        self.remove_node_copy()?;
         self.remove("node.json")?;
         for name in ["certificates", "certificates.next", "raft", NEXT_RAFT, "ledger"] {
             remove_dir(&self.join(name))?;
@@ -379,8 +389,9 @@ fn ids(text: Option<String>) -> Vec<NodeId> {
 }
 
 fn read(path: &Path) -> Result<Option<String>, FilesError> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match std::fs::read(path) {
+        // Accept invalid UTF-8, because the caller knows the steps to recover from a damaged file.
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(FilesError::Io { path: path.to_owned(), source }),
     }
@@ -443,10 +454,10 @@ fn replace(path: &Path, bytes: &[u8]) -> Result<(), FilesError> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn node() -> NodeFile {
+    pub fn node() -> NodeFile {
         NodeFile {
             version: 1,
             cluster: "c".into(),

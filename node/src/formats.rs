@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::damage::from_json;
 use crate::describe::VERSION;
 use crate::files::{DataDir, FilesError};
 
@@ -86,7 +87,7 @@ impl DataDir {
             }
         }
         // This file also contains its own version. If it is unreadable, the error appears when the file is needed.
-        let node = self.read("node.json")?.and_then(|text| serde_json::from_str::<Versioned>(&text).ok());
+        let node = self.read("node.json")?.and_then(|text| from_json::<Versioned>(&text).ok());
         if let Some(node) = node.filter(|node| node.version > known("node.json")) {
             return Err(newer("node.json", node.version));
         }

@@ -22,6 +22,7 @@ mod worker_role;
 mod address;
 mod address_change;
 mod admission;
+mod damage;
 mod dashboard;
 mod describe;
 mod engine_id;

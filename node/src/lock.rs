@@ -3,7 +3,7 @@
 //! Each node has its own key, which encrypts both. `autolock.json` contains this key, encrypted with the cluster's
 //! unlock key, so a new unlock key only replaces one small file.
 //!
-//! Whether a node is locked depends only on its TLS key, which is encrypted before the log's keys and decrypted after
+//! Whether a node is locked depends on its TLS key, which is encrypted before the log's keys and decrypted after
 //! them. After a power failure between two steps, the node is therefore either unlocked, or can be opened with the
 //! unlock key. A lock that encrypts nothing is ignored.
 
@@ -15,6 +15,7 @@ use rswarm_manager::WrapKey;
 use rswarm_types::cluster::UnlockKey;
 use serde::{Deserialize, Serialize};
 
+use crate::damage::{from_json, to_json};
 use crate::files::{CertificateFiles, DataDir, FilesError};
 
 const FILE: &str = "autolock.json";
@@ -66,7 +67,16 @@ impl DataDir {
 
     /// Returns whether this node is waiting for the unlock key.
     pub fn is_locked(&self) -> bool {
-        self.lock().is_none() && self.has_sealed_key().unwrap_or_default()
+        self.lock().is_none() && (self.has_sealed_key().unwrap_or_default() || self.has_lost_sealed_key())
+    }
+
+    /// Returns whether a manager with a lock has no recognisable TLS key. After `unlock`, it can issue a new key from
+    /// its log.
+    fn has_lost_sealed_key(&self) -> bool {
+        let is_plain = |key: String| key.contains("PRIVATE KEY");
+        self.has_lock()
+            && self.has_raft()
+            && self.read("certificates/node.key").is_ok_and(|key| !key.is_some_and(is_plain))
     }
 
     /// Returns whether the TLS key is encrypted on the disk.
@@ -103,7 +113,7 @@ impl DataDir {
         let file = LockFile { version: VERSION, key: STANDARD.encode(sealed) };
         // Update the formats first, so that older versions refuse the folder instead of misreading it.
         self.write_formats(true)?;
-        self.replace(FILE, &serde_json::to_string_pretty(&file).unwrap_or_default())?;
+        self.replace(FILE, &to_json(&file))?;
         *lock = Some(Lock { own, by });
         Ok(())
     }
@@ -115,9 +125,10 @@ impl DataDir {
     /// If the lock file cannot be read.
     pub fn unlock(&self, by: UnlockKey) -> Result<bool, FilesError> {
         let mut lock = self.lock();
-        let text = self.read(FILE)?.ok_or_else(|| self.unsealed("it is gone, and with it the key of this node"))?;
-        let file: LockFile = serde_json::from_str(&text).map_err(|e| self.unsealed(e))?;
-        let sealed = STANDARD.decode(file.key).map_err(|e| self.unsealed(e))?;
+        let text =
+            self.read(FILE)?.ok_or_else(|| self.damaged(FILE, "it is gone, and with it the key of this node"))?;
+        let file: LockFile = from_json(&text).map_err(|reason| self.damaged(FILE, &reason))?;
+        let sealed = STANDARD.decode(file.key).map_err(|e| self.damaged(FILE, &e.to_string()))?;
         let Some(own) = WrapKey::new(by.0).open(OF_LOCK, &sealed) else { return Ok(false) };
         let own: [u8; 32] = own[..].try_into().map_err(|_| self.unsealed("its key has another length"))?;
         *lock = Some(Lock { own: WrapKey::new(own), by });
@@ -160,8 +171,7 @@ impl DataDir {
         }
         let own = self.wrap_key().ok_or(FilesError::Sealed)?;
         let inside = kept.trim().trim_start_matches(BEGIN).trim_end_matches(END).trim();
-        let damaged =
-            |reason: &str| FilesError::Damaged { path: self.join("certificates/node.key"), reason: reason.to_owned() };
+        let damaged = |reason: &str| self.damaged_certificate("certificates/node.key", reason);
         let sealed = STANDARD.decode(inside).map_err(|_| damaged("it is no sealed key"))?;
         let key = own.open(OF_TLS_KEY, &sealed).ok_or_else(|| damaged("another key sealed it"))?;
         String::from_utf8(key.to_vec()).map_err(|_| damaged("it holds no text"))
@@ -258,6 +268,41 @@ mod tests {
         drop(data);
         assert!(matches!(open(path).lock_by(SECOND), Err(FilesError::Sealed)));
         assert_eq!(found(path, FIRST), (true, files.key));
+    }
+
+    #[test]
+    fn a_damaged_lock_is_not_mistaken_for_a_wrong_unlock_key() {
+        let folder = tempfile::tempdir().expect("folder");
+        let data = open(folder.path());
+        data.lock_by(FIRST).expect("locked");
+        let whole = std::fs::read(data.join(FILE)).expect("a lock");
+        for at in 0..whole.len() {
+            let mut bad = whole.clone();
+            bad[at] ^= 1;
+            std::fs::write(data.join(FILE), bad).expect("written");
+            match data.unlock(FIRST) {
+                Ok(is_right) => assert!(is_right, "byte {at}"),
+                Err(error) => assert!(error.to_string().contains("rswarm backup restore"), "byte {at}: {error}"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_manager_that_has_lost_its_encrypted_key_can_still_be_unlocked() {
+        let folder = tempfile::tempdir().expect("folder");
+        let data = open(folder.path());
+        data.lock_by(FIRST).expect("locked");
+        data.save_open(&certificates(Role::Manager)).expect("saved");
+        std::fs::create_dir(data.join("raft")).expect("a folder");
+        data.replace("raft/keys.json", "").expect("written");
+        drop(data);
+        let data = open(folder.path());
+        assert!(!data.is_locked(), "nothing is encrypted yet");
+        data.replace("certificates/node.key", "-----BEGIN RSW").expect("written");
+        assert!(data.is_locked());
+        data.remove("certificates/node.key").expect("removed");
+        assert!(data.is_locked());
+        assert!(data.unlock(FIRST).expect("readable") && !data.is_locked());
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub struct View {
     pub role_trouble: Option<String>,
     /// Problems with the node's address and certificate.
     pub notes: Vec<String>,
+    /// The steps to recover, if this node is a manager without a log.
+    pub lost_log: Option<String>,
     /// The roles of this node in its cluster.
     pub member: Option<Member>,
     /// The worker of a node without managers.
@@ -109,6 +111,9 @@ impl View {
         }
         if !member.has_tried {
             return "this node has no session with a manager yet; try again in a moment".into();
+        }
+        if let Some(lost) = &self.lost_log {
+            return format!("no manager can be reached, and {lost}");
         }
         let tried: Vec<String> = member.worker.managers().iter().map(ToString::to_string).collect();
         let text = format!(

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use crate::address::{Local, local_addresses};
 use crate::daemon::Daemon;
 use crate::describe;
+use crate::files::NodeFile;
 use crate::kernel;
 use crate::membership::MembershipError;
 use crate::membership::resume::Identity;
@@ -78,15 +79,14 @@ pub struct OwnWorker {
 }
 
 impl OwnWorker {
-    /// Starts the worker. On a locked node, it keeps the containers of services as they are.
+    /// Starts the worker. If the node has an identity `file`, the worker keeps the containers of services as they are.
     ///
     /// # Errors
     ///
     /// If the host does not support containers.
-    pub async fn start(daemon: &Daemon, is_first: bool) -> Result<Self, MembershipError> {
+    pub async fn start(daemon: &Daemon, file: Option<NodeFile>, is_first: bool) -> Result<Self, MembershipError> {
         kernel::ensure()?;
         let address = own_address(&local_addresses());
-        let file = daemon.data.node()?;
         let (advertise, data_path) = match &file {
             Some(file) => (file.advertise, file.data_path),
             None => (SocketAddr::new(address, CONTROL_PORT), address),

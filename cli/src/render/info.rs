@@ -10,6 +10,14 @@ use crate::docker_json::{go_arch, id, node_address, security_options};
 use crate::json::{Json, Object};
 use crate::visible::visible;
 
+/// The only field with several lines. They contain commands for the user to copy.
+const ERROR: &str = " Error";
+
+/// Indents all lines after the first one, so that none looks like a field.
+fn indented(text: &str) -> String {
+    text.lines().map(|line| visible(line.trim_start())).collect::<Vec<_>>().join("\n        ")
+}
+
 /// Returns the cluster's feature level, and the nodes that must be upgraded before it can rise.
 fn feature_level(info: &pb::NodeInfo) -> String {
     match (info.feature_level, info.older_nodes.as_slice()) {
@@ -25,8 +33,9 @@ pub fn info_text(info: &pb::NodeInfo) -> String {
     let mut out = String::new();
     let mut line = |name: &str, value: &str| {
         if !value.is_empty() {
+            let shown = if name == ERROR { indented(value) } else { visible(value).into_owned() };
             // Writing to a String cannot fail.
-            let _ = writeln!(out, "{name}: {}", visible(value));
+            let _ = writeln!(out, "{name}: {shown}");
         }
     };
     line("Server Version", &info.version);
@@ -35,7 +44,7 @@ pub fn info_text(info: &pb::NodeInfo) -> String {
     line(" Running", &info.containers_running.to_string());
     line("Images", &info.images.to_string());
     line("Swarm", &info.swarm_state);
-    line(" Error", &info.swarm_error);
+    line(ERROR, &info.swarm_error);
     if !info.node.is_empty() {
         line(" NodeID", &id(&info.node));
         line(" Is Manager", if info.is_manager { "true" } else { "false" });

@@ -554,6 +554,9 @@ fn info_and_version_show_the_state_of_the_node() {
         no_new_privileges: true,
         ..Default::default()
     };
+    let broken = pb::NodeInfo { swarm_error: "damaged\n       run: this\nName: forged".into(), ..info.clone() };
+    let text = super::info::info_text(&broken);
+    assert!(text.contains(" Error: damaged\n        run: this\n        Name: forged\n"), "{text}");
     let text = super::info::info_text(&info);
     for part in [
         "Swarm: active\n",

@@ -103,7 +103,8 @@ impl Life {
             }
             Way::Restore if matches!(files.identity, IdentityFile::Of(_)) => Some(MembershipError::AlreadyIn),
             _ if way != Way::Force && self.is_member() => Some(MembershipError::AlreadyIn),
-            _ if files.is_locked => Some(FilesError::Sealed.into()),
+            // Without an identity, a lock is only a leftover, and `leave` would not remove it.
+            _ if files.is_locked && files.identity != IdentityFile::Missing => Some(FilesError::Sealed.into()),
             _ => None,
         }
     }

@@ -622,3 +622,14 @@ fn a_locked_node_needs_its_key_before_it_can_do_anything_else() {
         assert_eq!(words(&steps), expected, "{way:?}");
     }
 }
+
+#[test]
+fn a_lock_without_an_identity_does_not_block_a_new_cluster() {
+    let files = Files { has_raft: true, is_locked: true, ..Files::default() };
+    let facts = Facts { files, has_own_worker: true, ..Facts::default() };
+    for way in [Way::Init, Way::Join, Way::Restore] {
+        let life = Life { state: State::NoCluster, ..Life::default() };
+        let (_, steps) = next(life, Event::Asked(7, Request::Enter(way)), &facts);
+        assert_eq!(words(&steps), "Prepare(7)", "{way:?}");
+    }
+}

@@ -193,7 +193,8 @@ fn member_trouble(view: &View, member: &Member) -> Option<String> {
     let role =
         || view.role_trouble.as_ref().map(|why| format!("this node cannot take on its assigned role yet: {why}"));
     let notes = || (!view.notes.is_empty()).then(|| view.notes.join("\n       "));
-    member.removal().or_else(contested).or_else(role).or_else(notes)
+    let lost_log = || view.lost_log.clone().filter(|_| member.has_tried && member.worker.connected().is_none());
+    member.removal().or_else(contested).or_else(role).or_else(lost_log).or_else(notes)
 }
 
 /// Returns whether a container in this state is listed without `--all`: it is running, or about to restart.

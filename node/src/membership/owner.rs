@@ -18,6 +18,7 @@ use crate::address::local_addresses;
 use crate::autolock;
 use crate::daemon::Daemon;
 use crate::describe::own_addresses;
+use crate::errors::chain;
 use crate::life::{Event, Facts, Failure, Files, IdentityFile, Life, State, Step, Ticket, WorkerFacts};
 use crate::manager_role::{OwnManager, is_same_run};
 use crate::membership::MembershipError;
@@ -224,6 +225,17 @@ impl Owner {
 
     /// Removes the containers of services, which the stopped workers have left.
     async fn remove_containers(&mut self) {
+        // With damaged files, this daemon has started no worker, but the containers of the previous daemon still run.
+        if self.stopped.is_empty() && self.daemon.data.join("ledger").exists() {
+            let file = self.daemon.data.node().ok().flatten();
+            match OwnWorker::start(&self.daemon, file, !self.has_worked).await {
+                Ok(own) => {
+                    self.has_worked = true;
+                    self.stopped.push(own.worker);
+                }
+                Err(error) => tracing::error!(error = chain(&error), "cannot remove the containers of services"),
+            }
+        }
         for worker in self.stopped.drain(..) {
             if let Err(left) = worker.leave().await {
                 left.iter().for_each(|what| tracing::error!(what, "not cleaned up"));
@@ -286,7 +298,7 @@ impl Owner {
     }
 
     async fn start_own_worker(&mut self) -> Result<(), MembershipError> {
-        self.own_worker = Some(OwnWorker::start(&self.daemon, !self.has_worked).await?);
+        self.own_worker = Some(OwnWorker::start(&self.daemon, self.daemon.data.node()?, !self.has_worked).await?);
         self.has_worked = true;
         self.stopped.clear();
         Ok(())
@@ -372,11 +384,14 @@ impl Owner {
             State::Unusable => [vec![trouble.to_owned()], notes.clone()].concat().join("\n       "),
             _ => trouble.to_owned(),
         });
+        let lacks_manager = |member: &Member| member.file.member != 0 && member.manager.is_none();
+        let has_lost_log = member.as_ref().is_some_and(lacks_manager) && !self.daemon.data.has_raft();
         View {
             state: life.state.clone(),
             trouble,
             role_trouble: life.role_trouble().map(str::to_owned),
             notes,
+            lost_log: has_lost_log.then(|| self.daemon.data.lost_log()),
             member,
             own_worker: self.own_worker.as_ref().map(|own| own.worker.clone()),
         }

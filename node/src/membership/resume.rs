@@ -16,7 +16,7 @@ use crate::address::{local_addresses, toward};
 use crate::address_change::{Here, interface_of, whereabouts};
 use crate::daemon::Daemon;
 use crate::errors::chain;
-use crate::files::{FilesError, NodeFile};
+use crate::files::NodeFile;
 use crate::life::Certificate;
 use crate::membership::MembershipError;
 use crate::membership::renewal;
@@ -27,9 +27,6 @@ use crate::membership::requests::Message;
 const SETTLED_AFTER: Duration = Duration::from_millis(300);
 /// Interval of address checks in case the kernel's notifications were missed.
 const LOOK: Duration = Duration::from_secs(60);
-
-const NO_CERTIFICATES: &str =
-    "the node's certificates are gone; forget the cluster with: rswarm leave --force, and join again";
 
 /// This node's identity in its cluster.
 pub struct Identity {
@@ -58,10 +55,13 @@ impl Identity {
         if file != stored {
             daemon.data.save_node(&file)?;
         }
-        let Some(files) = daemon.data.certificates()? else {
-            return Err(MembershipError::Refused(NO_CERTIFICATES.into()));
-        };
-        let credentials = files.credentials().map_err(FilesError::from)?;
+        // An older version or `init --force-new-cluster` leaves no current copy. A full disk must not stop the node.
+        if let Err(error) = daemon.data.copy_node(&file) {
+            tracing::warn!(error = chain(&error), "cannot store a copy of node.json");
+        }
+        let damaged = |reason: &str| daemon.data.damaged_certificate("certificates", reason);
+        let files = daemon.data.certificates()?.ok_or_else(|| damaged("a file is missing"))?;
+        let credentials = files.credentials().map_err(|error| damaged(&chain(&error)))?;
         let mut identity = Self { file, credentials, renew_at: TimestampMs(0) };
         identity.plan_renewal(&daemon.environment);
         Ok(identity)
