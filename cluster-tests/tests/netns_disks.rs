@@ -109,6 +109,53 @@ fn a_torn_log_tail_is_truncated_and_earlier_damage_is_reported() {
 }
 
 #[test]
+fn the_only_manager_reports_a_lost_end_of_its_log_and_can_go_on_without_it() {
+    let cluster = Cluster::new(1, 0);
+    let m1 = cluster.host("m1");
+    cluster.run("config create kept /etc/hosts");
+    let path = segment(m1);
+    let end = written(&std::fs::read(&path).unwrap()).next_multiple_of(8);
+    cluster.run("config create lost /etc/hosts");
+    m1.sigkill_daemon().unwrap();
+    let mut bad = std::fs::read(&path).unwrap();
+    bad[end..].fill(0);
+    std::fs::write(&path, &bad).unwrap();
+    start(m1).unwrap();
+    let mut told = String::new();
+    cluster.until("it says that the log is damaged", || {
+        told = rswarm(m1, "info").stdout;
+        told.contains("the raft log is damaged")
+    });
+
+    let (_, place) = told.split_once("the raft log is damaged: ").unwrap();
+    let (file, byte) = place.split_once(':').unwrap().0.split_once(" at byte ").unwrap();
+    for line in &blocks(include_str!("../../docs/recovery.md"), "The log of the only manager is damaged")[1] {
+        type_lines(m1, &[&line.replace("BYTE", byte).replace("SEGMENT", file)]);
+    }
+    assert_eq!(cluster.run("config ls --format '{{.Name}}'").trim(), "kept");
+}
+
+#[test]
+fn a_node_with_damaged_files_removes_its_tasks_when_it_leaves() {
+    let cluster = Cluster::new(1, 0);
+    let m1 = cluster.host("m1");
+    cluster.create(&format!("--name web --stop-signal KILL {BUSYBOX} {HTTPD}"));
+    m1.sigkill_daemon().unwrap();
+    std::fs::remove_dir_all(m1.data_dir().join("raft")).unwrap();
+    start(m1).unwrap();
+    let is_told =
+        |words: &str| [rswarm(m1, "info").stdout, rswarm(m1, "node ls").stderr].iter().all(|t| t.contains(words));
+    cluster.until("it says that the log is missing", || is_told("or its keys are missing"));
+    m1.sigkill_daemon().unwrap();
+    std::fs::write(m1.data_dir().join("node.json"), b"\xff").unwrap();
+    start(m1).unwrap();
+    cluster.until("it names the damaged file", || is_told("node.json is damaged"));
+    assert_eq!(cluster.processes("httpd").len(), 1);
+    must(m1, "leave --force");
+    assert!(cluster.processes("httpd").is_empty());
+}
+
+#[test]
 fn a_manager_reports_a_full_disk_or_a_taken_port_and_recovers_by_itself() {
     let lab = Lab::builder().hosts(["m1"]).build().unwrap();
     let m1 = lab.host("m1");

@@ -8,6 +8,7 @@ mod progress;
 mod report;
 mod run;
 
+mod damage;
 mod histories;
 mod simulator;
 
@@ -29,6 +30,7 @@ pub const PARTS: &[Part] = &[
     // Parts that need no rights.
     simulator::PART,
     // Parts with real hosts.
+    damage::PART,
     histories::PART,
     histories::UPGRADES,
 ];
