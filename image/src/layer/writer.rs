@@ -163,7 +163,11 @@ impl LayerWriter {
         let inside = |path: &[u8]| -> Result<Vec<u8>, TarError> {
             Ok(folder.join(path_of(&parts(path)?.join(&b'/'))).into_os_string().into_encoded_bytes())
         };
+        let mut room = self.disk.size();
         let unpacked = each_member(decoder(archive)?, |member, content| {
+            // Holes never fill the disk, so nothing else would end a sparse file that claims a huge size.
+            let too_large = || TarError::refused(&member.path, "the archive's files are larger than the whole disk");
+            room = room.checked_sub(member.size).ok_or_else(too_large)?;
             if parts(&member.path)?.is_empty() {
                 return Ok(());
             }
@@ -237,5 +241,23 @@ impl LayerWriter {
     pub fn finish(self) -> io::Result<()> {
         let mut times = self.kept_times.into_iter().chain(self.times);
         times.try_for_each(|(path, modified)| self.tree.set_time(&names_of(&path), modified)).map_err(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sparse_file_that_is_larger_than_the_disk_is_refused_before_it_is_read() {
+        let mut archive = tar::Builder::new(Vec::new());
+        archive.append_pax_extensions([("GNU.sparse.size", &b"9000000000000000000"[..])]).unwrap();
+        let mut header = tar::Header::new_gnu();
+        header.set_size(0);
+        archive.append_data(&mut header, "holes", io::empty()).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let mut writer = LayerWriter::open(folder.path(), &[]).unwrap();
+        let error = writer.unpack(&archive.into_inner().unwrap()[..], Path::new("")).unwrap_err();
+        assert!(error.to_string().contains("larger than the whole disk"), "{error}");
     }
 }

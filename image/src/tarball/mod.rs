@@ -179,7 +179,7 @@ fn member(header: &Header, path: Vec<u8>, size: u64, extension: Extension) -> Re
         gid: owner(extension.gid, &fields.gid, header.gid())?,
         modified: extension.modified.or_else(own_time).unwrap_or((0, 0)),
         device,
-        xattrs: extension.xattrs,
+        xattrs: extension.xattrs.into_iter().collect(),
         path,
     })
 }

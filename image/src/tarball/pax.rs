@@ -1,5 +1,6 @@
 //! Reads tar extension headers, which contain long names, PAX records and extended attributes for the next entry.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 
 use tar::{EntryType, Header};
@@ -17,7 +18,7 @@ pub(crate) struct Extension {
     pub uid: Option<u64>,
     pub gid: Option<u64>,
     pub modified: Option<(i64, i64)>,
-    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    pub xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     pub sparse: Option<sparse::Records>,
     has_pax: bool,
     has_long_path: bool,
@@ -91,8 +92,7 @@ impl Extension {
                     if let Some(key) = key.strip_prefix(b"GNU.sparse.") {
                         self.sparse.get_or_insert_default().read(key, value).ok_or_else(malformed)?;
                     } else if let Some(xattr) = key.strip_prefix(b"SCHILY.xattr.") {
-                        self.xattrs.retain(|(given, _)| given != xattr);
-                        self.xattrs.push((xattr.to_vec(), value.to_vec()));
+                        self.xattrs.insert(xattr.to_vec(), value.to_vec());
                     }
                 }
             }
@@ -120,7 +120,7 @@ fn time(value: &[u8]) -> Option<(i64, i64)> {
     let text = std::str::from_utf8(value).ok()?;
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let nanoseconds: String = fraction.chars().chain(std::iter::repeat('0')).take(9).collect();
-    let (seconds, nanoseconds) = (seconds.parse::<i64>().ok()?, nanoseconds.parse::<i64>().ok()?);
+    let (seconds, nanoseconds) = (seconds.parse::<i64>().ok()?, i64::from(nanoseconds.parse::<u32>().ok()?));
     if text.starts_with('-') && nanoseconds > 0 {
         return Some((seconds.checked_sub(1)?, 1_000_000_000 - nanoseconds));
     }
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn pax_values_are_read_by_length_not_by_line() {
         let read = pax(b"29 SCHILY.xattr.user.a=b\nc=d\n18 path=some/name\n16 mtime=-1.250\n").expect("read");
-        assert_eq!(read.xattrs, [(b"user.a".to_vec(), b"b\nc=d".to_vec())]);
+        assert_eq!(read.xattrs, BTreeMap::from([(b"user.a".to_vec(), b"b\nc=d".to_vec())]));
         assert_eq!(read.path.as_deref(), Some(&b"some/name"[..]));
         assert_eq!(read.modified, Some((-2, 750_000_000)));
     }
@@ -163,5 +163,17 @@ mod tests {
             assert!(pax(records).is_err(), "{}", printable(records));
         }
         assert!(pax(b"6 a=b\n").is_ok());
+    }
+
+    #[test]
+    fn a_header_full_of_attributes_keeps_the_last_value_of_each() {
+        let records: String = (0..45_000).map(|n| format!("23 SCHILY.xattr.{n:05}=\n")).collect();
+        let read = pax((records + "24 SCHILY.xattr.00007=b\n").as_bytes()).expect("read");
+        assert_eq!((read.xattrs.len(), &read.xattrs[&b"00007"[..]][..]), (45_000, &b"b"[..]));
+    }
+
+    #[test]
+    fn a_time_with_a_negative_fraction_is_ignored() {
+        assert_eq!(time(b"1.-5"), None);
     }
 }
