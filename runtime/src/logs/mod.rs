@@ -148,7 +148,7 @@ impl Reader {
                 Parsed::Record(record, bytes) => {
                     // `pass` cannot be used here, because the record borrows from `pending`.
                     self.parsed += bytes;
-                    self.passed = self.passed.map(|passed| passed + bytes as u64);
+                    self.passed = self.passed.map(|passed| passed.saturating_add(bytes as u64));
                     let begun = &mut self.begun[usize::from(record.is_stderr)];
                     let line = begun.get_or_insert_with(|| LogLine {
                         is_stderr: record.is_stderr,
@@ -170,7 +170,7 @@ impl Reader {
     /// Marks bytes of `pending` as processed.
     fn pass(&mut self, bytes: usize) {
         self.parsed += bytes;
-        self.passed = self.passed.map(|passed| passed + bytes as u64);
+        self.passed = self.passed.map(|passed| passed.saturating_add(bytes as u64));
     }
 
     /// Reads more data, from the next file if this one was rotated. Returns `false` at the end of the log.
@@ -315,7 +315,8 @@ impl<'a> Record<'a> {
             "eU" => (true, LineEnd::Missing),
             _ => return Self::garbage(bytes),
         };
-        let Ok(length) = usize::try_from(length) else { return Self::garbage(bytes) };
+        // The reaper writes much shorter records. Waiting for the end of a longer one would hide the rest of the file.
+        let Ok(length @ ..=LINE_BYTES_MAX) = usize::try_from(length) else { return Self::garbage(bytes) };
         let start = header_end + 1;
         match bytes.get(start + length) {
             None => Parsed::Incomplete,
@@ -393,6 +394,15 @@ mod tests {
         assert_eq!(texts(logs, LogQuery { tail: Some(0), ..LogQuery::default() }).await, [""; 0]);
         assert_eq!(texts(logs, LogQuery { since_ns: 5, ..LogQuery::default() }).await, all[3..]);
         assert_eq!(texts(&logs.join("none"), LogQuery::default()).await, [""; 0]);
+    }
+
+    #[tokio::test]
+    async fn a_damaged_length_or_size_hides_no_later_line() {
+        for (kind, number) in [("oF", u64::MAX), ("oF", 4_000_000_000), ("#", u64::MAX)] {
+            let dir = tempfile::tempdir().unwrap();
+            append(dir.path(), &format!("{:019} {kind} {number}\n{}", 1, record(2, "oF", "after")));
+            assert_eq!(texts(dir.path(), LogQuery::default()).await, ["after"], "{kind} {number}");
+        }
     }
 
     #[tokio::test]
