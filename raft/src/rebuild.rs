@@ -64,7 +64,7 @@ pub fn replay(
     let (mut at, mut next) = (LogPosition::default(), 0);
     if let Some(file) = snapshots.current() {
         at = file.meta.last_log_id.as_ref().map(position).unwrap_or_default();
-        next = at.index + 1;
+        next = at.index.saturating_add(1);
         machine.restore(at, &membership(file.meta.last_membership.membership()), &mut file.reader())?;
     }
     for found in opened.index.find(next, u64::MAX) {

@@ -203,6 +203,10 @@ impl SnapshotFile {
         let mut salt = Salt::default();
         salt.copy_from_slice(&header.raw(12, "header").map_err(malformed)?);
         let meta_bytes = Decoder::new(meta_bytes.into()).u32("header").map_err(malformed)?;
+        let mismatch = || damaged(format!("its length of {len} bytes does not match its content"));
+        if u64::from(meta_bytes) > len {
+            return Err(mismatch());
+        }
         let sealed = read(file.as_ref(), HEADER_BYTES as u64, meta_bytes as usize)?;
         let plain = keys.open(key, &salt, META_NUMBER, 0, b"meta", &sealed);
         let plain = plain.ok_or_else(|| damaged("its header cannot be decrypted"))?;
@@ -212,8 +216,8 @@ impl SnapshotFile {
         let bytes = trailer.u64("trailer").map_err(malformed)?;
         let id = TransferId { bytes, crc: trailer.u32("trailer").map_err(malformed)? };
         let frames_at = HEADER_BYTES as u64 + u64::from(meta_bytes);
-        if frames_at + sealed_bytes(bytes) + TRAILER_BYTES != len {
-            return Err(damaged(format!("its length of {len} bytes does not match its content")));
+        if bytes > len || frames_at + sealed_bytes(bytes) + TRAILER_BYTES != len {
+            return Err(mismatch());
         }
         tracing::debug!(file = %disk.describe(&name), crc, "opened a snapshot");
         Ok(Self {
@@ -377,6 +381,24 @@ mod tests {
             assert!(SnapshotFile::open(&disk, &keys, "s".to_owned()).is_err(), "byte {at}");
             memory.set_content("s", &whole[..at]);
             assert!(SnapshotFile::open(&disk, &keys, "s".to_owned()).is_err(), "cut to {at}");
+        }
+    }
+
+    #[test]
+    fn huge_lengths_are_refused_even_with_a_correct_checksum() {
+        let keys = Arc::new(Keys::generate().unwrap());
+        let memory = MemoryDisk::new();
+        let disk: Arc<dyn Disk> = Arc::new(memory.clone());
+        written(&disk, &keys, b"some state").keep("s".to_owned()).unwrap();
+        let whole = memory.content("s").unwrap();
+        let end = whole.len() - 4;
+        for field in [HEADER_BYTES - 4..HEADER_BYTES, end - 12..end - 4] {
+            let mut bad = whole[..end].to_vec();
+            bad[field].fill(0xff);
+            bad.extend(crc32c::crc32c(&bad).to_le_bytes());
+            memory.set_content("s", &bad);
+            let error = SnapshotFile::open(&disk, &keys, "s".to_owned()).err().unwrap();
+            assert!(error.to_string().contains("does not match its content"), "{error}");
         }
     }
 
