@@ -252,7 +252,11 @@ struct Asked {
 
 impl Asked {
     fn read(bytes: &[u8]) -> Option<Self> {
-        if let Ok(message) = Message::from_vec(bytes) {
+        // hickory reserves memory for as many questions as the header claims, which can be megabytes.
+        let questions = usize::from(u16::from_be_bytes([*bytes.get(4)?, *bytes.get(5)?]));
+        if questions * QUESTION_TAIL_BYTES < bytes.len()
+            && let Ok(message) = Message::from_vec(bytes)
+        {
             let mut queries = message.queries;
             let question = if queries.len() == 1 { queries.pop() } else { None };
             let metadata = message.metadata;
