@@ -244,7 +244,8 @@ impl Gossip {
 
     /// Withdraws one of this node's endpoints, or restores it. New connections do not go to withdrawn endpoints.
     pub fn withdraw(&mut self, task: TaskId, version: u64, is_withdrawn: bool, now: Duration) {
-        self.last_seq += 1;
+        // Other nodes can report any number as this node's last one.
+        self.last_seq = self.last_seq.saturating_add(1);
         let withdrawal = Withdrawal { task, author: self.own, version, seq: self.last_seq, is_withdrawn };
         self.learn_withdrawal(withdrawal, Duration::ZERO, now);
     }

@@ -78,7 +78,8 @@ impl Gossip {
                 Some(standing) if status == Status::Dead => {
                     self.learn_verdict(node, standing, incarnation, number, now);
                 }
-                _ => self.learn_standing(node, incarnation, status, &[], now),
+                // A suspicion needs a witness. Otherwise, other nodes drop the datagrams that pass it on.
+                _ => self.learn_standing(node, incarnation, status, &[number], now),
             }
         }
         for (withdrawal, age) in state.withdrawals {

@@ -219,7 +219,8 @@ fn write_withdrawal(to: &mut Vec<u8>, withdrawal: &Withdrawal, age: Duration) {
     put_id(to, withdrawal.author.0);
     put_number(to, withdrawal.version);
     put_number(to, withdrawal.seq);
-    put_number(to, age.as_secs());
+    // Receivers would drop the whole message because of a higher age.
+    put_number(to, age.as_secs().min(u32::MAX.into()));
 }
 
 fn read_withdrawal(from: &mut Reader<'_>, code: u8) -> Result<(Withdrawal, Duration), Malformed> {

@@ -443,6 +443,26 @@ fn a_cluster_of_one_node_stays_idle() {
 }
 
 #[test]
+fn an_odd_state_never_makes_a_node_send_what_others_drop() {
+    let mut table = Table::new(3);
+    let withdrawal = Withdrawal { task: TaskId(1), author: id(0), version: 1, seq: u64::MAX, is_withdrawn: true };
+    let state = State {
+        incarnation: 0,
+        digest: 0,
+        is_same: false,
+        members: vec![(id(2), 0, Status::Suspect)],
+        withdrawals: vec![(withdrawal, Duration::from_secs(u32::MAX.into()))],
+    };
+    table.nodes[0].exchange_reply(id(1), &state.write(), table.now).unwrap();
+    table.nodes[0].withdraw(TaskId(2), 1, true, table.now);
+    // The table fails if a node drops a message.
+    table.run(Duration::from_secs(2));
+    assert!(table.nodes[1].is_muted(TaskId(2), id(0), 1));
+    let reply = table.nodes[0].exchange_request(id(1), &state.write(), table.now).unwrap();
+    assert!(State::read(&reply).is_ok());
+}
+
+#[test]
 fn a_roster_of_the_maximum_size_is_accepted() {
     let many = (0..MEMBERS_MAX).map(|n| Member { id: NodeId(n as u128 + 1), ..member(1) });
     let mut node = Gossip::new(id(0), 0, 1);
