@@ -6,10 +6,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::budget::Budget;
 use crate::interpolate::{Dollars, expand};
 
 /// Maximum number of errors to report for one file. More would be useless if the file has another format.
 const FAULTS_MAX: usize = 20;
+
+/// Maximum number of bytes that variables may add to the values of one file. Each line `A=$A$A` doubles a value.
+const COPIED_BYTES_MAX: usize = 4 << 20;
 
 /// An error in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +28,7 @@ pub struct Fault {
 /// Adds the variables in `text` to `variables`, which contains those of earlier files. If a value refers to another
 /// variable, `outer` takes precedence over `variables`.
 pub fn parse(text: &str, outer: &BTreeMap<String, String>, variables: &mut BTreeMap<String, String>) -> Vec<Fault> {
-    let mut reading = Reading { text, outer, variables, faults: Vec::new() };
+    let mut reading = Reading { text, outer, variables, faults: Vec::new(), budget: Budget::new(COPIED_BYTES_MAX) };
     let mut at = 0;
     while at < text.len() {
         at = reading.statement(at);
@@ -37,6 +41,7 @@ struct Reading<'a> {
     outer: &'a BTreeMap<String, String>,
     variables: &'a mut BTreeMap<String, String>,
     faults: Vec<Fault>,
+    budget: Budget,
 }
 
 impl Reading<'_> {
@@ -112,8 +117,12 @@ impl Reading<'_> {
     }
 
     fn set(&mut self, name: String, at: usize, value: String) {
-        let lookup = |name: &str| self.outer.get(name).or_else(|| self.variables.get(name)).cloned();
+        let lookup = |name: &str| self.budget.copy(self.outer.get(name).or_else(|| self.variables.get(name)));
         match expand(&value, Dollars::OfEnvFiles, &lookup, &mut Vec::new()) {
+            _ if self.budget.is_exceeded() && value.contains('$') => {
+                let limit = COPIED_BYTES_MAX >> 20;
+                self.fault(at, format!("variables add more than {limit} MiB to the values of this file"));
+            }
             Ok(value) => drop(self.variables.insert(name, value)),
             Err(problem) => self.fault(at, problem),
         }
@@ -199,5 +208,13 @@ mod tests {
         assert_eq!(places, [(2, 3), (3, 1), (4, 6), (5, 3), (6, 3)], "{faults:#?}");
         assert_eq!(faults[0].problem, "a variable name cannot contain \" \"; expected KEY=VALUE");
         assert_eq!(faults[4].problem, "the value of D has no closing quote");
+    }
+
+    #[test]
+    fn a_value_that_doubles_in_each_line_is_cut_short() {
+        let (variables, faults) = parse(&format!("A=x\n{}B=plain\n", "A=$A$A\n".repeat(60)), &BTreeMap::new());
+        assert_eq!(faults[0].problem, "variables add more than 4 MiB to the values of this file");
+        assert!(variables["A"].len() <= COPIED_BYTES_MAX);
+        assert_eq!(variables["B"], "plain");
     }
 }

@@ -18,7 +18,12 @@ pub fn node(node: &mut Node, path: &str, env: &BTreeMap<String, String>, report:
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
             let mut unset = Vec::new();
-            match expand(text, Dollars::OfComposeFiles, &|name| env.get(name).cloned(), &mut unset) {
+            let expanded = expand(text, Dollars::OfComposeFiles, &|name| report.budget.copy(env.get(name)), &mut unset);
+            if !report.check_budget(place) {
+                node.value = Value::Broken;
+                return;
+            }
+            match expanded {
                 Ok(expanded) => *text = expanded,
                 Err(message) => {
                     report.error(place, format!("{path}: {message}"));

@@ -16,6 +16,7 @@ use rswarm_types::spec::{NetworkSpec, ServiceSpec};
 use rswarm_types::validate;
 use rswarm_types::volume::VolumePolicy;
 
+mod budget;
 mod config;
 mod convert;
 mod dotenv;

@@ -58,7 +58,7 @@ pub fn load(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -
         including.push(full);
     }
     let mut tree = loader.merged(&documents, &env, &mut including);
-    if !loader.is_whole || documents.len() < input.files.len() {
+    if !loader.is_whole || loader.report.budget.is_exceeded() || documents.len() < input.files.len() {
         return None;
     }
     merge::settle(&mut tree);
@@ -163,6 +163,14 @@ impl Loader<'_, '_> {
         self.report.error(place, message);
         self.is_whole = false;
         None
+    }
+
+    /// Counts a copy of `node` that the reference at `place` asks for. Returns `None` if it makes the stack too large.
+    fn count_copy(&mut self, place: Position, node: &Node) -> Option<()> {
+        if !self.report.budget.is_exceeded() {
+            self.report.budget.spend(node.value.bytes());
+        }
+        self.report.check_budget(place).then_some(())
     }
 
     fn interpolate(&mut self, node: &mut Node, path: &str, env: &Env) {
@@ -283,6 +291,7 @@ impl Loader<'_, '_> {
         let Some(service) = services.iter().find(|service| service.key == name) else {
             let earlier = earlier.filter(|_| file.is_none()).and_then(|tree| tree.get("services")?.get(&name));
             if let Some(earlier) = earlier {
+                self.count_copy(extends.place, earlier)?;
                 return Some(earlier.clone());
             }
             let searched = self.report.file(base.tree.place.file).display().to_string();
@@ -296,6 +305,7 @@ impl Loader<'_, '_> {
             return self
                 .lose(extends.place, format!("{path}: the chain of extended services is longer than {EXTENDS_MAX}"));
         }
+        self.count_copy(extends.place, &service.value)?;
         let mut found = self.service(&base, service, None, env, chain);
         if base.folder != document.folder {
             base.folder.anchor_service(&mut found);
@@ -353,6 +363,9 @@ impl Loader<'_, '_> {
                 );
             }
             let tree = self.open("include", place, &file);
+            if let Some(tree) = &tree {
+                self.count_copy(place, tree)?;
+            }
             opened.push(file.full);
             documents.extend(tree.map(|tree| Document { tree, folder: folder.clone() }));
         }

@@ -12,6 +12,7 @@ use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::units::{Bytes, NanoCpus, Ratio};
 use rswarm_types::validate::Violation;
 
+use crate::budget::Budget;
 use crate::keys;
 use crate::scalar::number_text;
 use crate::text::decode;
@@ -23,6 +24,9 @@ const ERRORS_MAX: usize = 500;
 
 /// Maximum number of positions to list for ignored keys.
 const IGNORED_MAX: usize = 20;
+
+/// Maximum number of bytes that variables, `extends` and `include` may add to a stack.
+const COPIED_BYTES_MAX: usize = 64 << 20;
 
 /// The errors and warnings so far.
 pub struct Report<'a> {
@@ -47,6 +51,10 @@ pub struct Report<'a> {
     ignored: BTreeMap<Position, String>,
     /// Deprecated keys, with the reason why they have no effect.
     pub deprecated: BTreeSet<(&'static str, &'static str)>,
+    /// What is left of [`COPIED_BYTES_MAX`].
+    pub budget: Budget,
+    /// Whether the error for an exceeded budget has been reported.
+    is_too_large: bool,
 }
 
 /// A file that has been read.
@@ -71,6 +79,8 @@ impl<'a> Report<'a> {
             unset: BTreeMap::new(),
             ignored: BTreeMap::new(),
             deprecated: BTreeSet::new(),
+            budget: Budget::new(COPIED_BYTES_MAX),
+            is_too_large: false,
         }
     }
 
@@ -148,6 +158,15 @@ impl<'a> Report<'a> {
         } else {
             self.is_full = true;
         }
+    }
+
+    /// Returns whether the copies so far fit into the budget. Reports an error the first time they do not.
+    pub fn check_budget(&mut self, place: Position) -> bool {
+        if self.budget.is_exceeded() && !std::mem::replace(&mut self.is_too_large, true) {
+            let limit = COPIED_BYTES_MAX >> 20;
+            self.error(place, format!("variables, extends and include add more than {limit} MiB to the stack"));
+        }
+        !self.is_too_large
     }
 
     /// Runs `read`, and returns its errors instead of reporting them.

@@ -38,6 +38,21 @@ pub enum Value {
     Instead(Box<Value>),
 }
 
+impl Value {
+    /// Returns the approximate size of a copy in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Number(text) | Self::Time(text) | Self::Text(text) => text.len(),
+            Self::List(items) => items.iter().map(|item| size_of::<Node>() + item.value.bytes()).sum(),
+            Self::Map(entries) => {
+                entries.iter().map(|entry| size_of::<Entry>() + entry.key.len() + entry.value.value.bytes()).sum()
+            }
+            Self::Instead(value) => value.bytes(),
+            Self::Null | Self::Bool(_) | Self::Broken | Self::Reset => 0,
+        }
+    }
+}
+
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {

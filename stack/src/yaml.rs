@@ -18,6 +18,9 @@ pub const DEPTH_MAX: usize = 64;
 /// [`NODE_WEIGHT`] for each node.
 const EXPANSION_MAX: usize = 16 * 1024 * 1024;
 
+/// Maximum weight of all anchors. Each anchor keeps a copy of its node, even within another anchor.
+const ANCHORED_MAX: usize = 2 * EXPANSION_MAX;
+
 /// Weight of a node without its text. This is about its size in memory.
 const NODE_WEIGHT: usize = 128;
 
@@ -160,12 +163,13 @@ struct Builder {
     /// The start of a second document in the file.
     later: Option<Position>,
     expanded: usize,
+    anchored: usize,
     root: Option<Node>,
 }
 
 impl Builder {
     fn new(file: usize) -> Self {
-        Self { file, open: Vec::new(), anchors: BTreeMap::new(), later: None, expanded: 0, root: None }
+        Self { file, open: Vec::new(), anchors: BTreeMap::new(), later: None, expanded: 0, anchored: 0, root: None }
     }
 
     fn take(&mut self, event: Event<'_>, place: Position) -> Result<(), Failure> {
@@ -272,6 +276,10 @@ impl Builder {
     /// Adds a finished node to the list or mapping that contains it.
     fn put(&mut self, anchor: usize, weighed: Weighed) -> Result<(), Failure> {
         if anchor != 0 {
+            self.anchored += weighed.weight;
+            if self.anchored > ANCHORED_MAX {
+                return Err((weighed.node.place, "anchors make the file too large".into()));
+            }
             self.anchors.insert(anchor, weighed.clone());
         }
         let Weighed { node, weight, depth } = weighed;
@@ -457,6 +465,13 @@ mod tests {
     fn copies_of_one_long_text_are_cut_short() {
         let text = format!("a: &a {}\nb: [{}]\n", "x".repeat(100_000), vec!["*a"; 1_000].join(","));
         assert_eq!(parse(0, &text).unwrap_err().1, "aliases make the file too large");
+    }
+
+    #[test]
+    fn anchors_within_anchors_are_cut_short() {
+        let (long, copies) = ("x".repeat(100_000), vec!["*a"; 100].join(","));
+        let text = format!("a: &a {long}\nb: {}{copies}{}\n", "&b [".repeat(60), "]".repeat(60));
+        assert_eq!(parse(0, &text).unwrap_err().1, "anchors make the file too large");
     }
 
     #[test]

@@ -182,3 +182,19 @@ fn services_with_profiles_are_skipped_unless_requested() {
     assert_eq!(of(&["dev".into()], &env(&[("COMPOSE_PROFILES", "x,test")])).0, "app_web app_debug app_test");
     assert_eq!(of(&["*".into()], &env(&[])), ("app_web app_debug app_test".into(), String::new()));
 }
+
+#[test]
+fn copies_through_variables_extends_and_include_are_limited() {
+    let long = "x".repeat(500_000);
+    let base = format!("services:\n  base: {{image: a, user: {long}}}\n");
+    let many = |line: fn(usize) -> String| (0..200).map(line).collect::<String>();
+    for text in [
+        format!("services:\n  web: {{image: a, user: {}}}\n", "$LONG".repeat(200)),
+        format!("{base}{}", many(|n| format!("  s{n}: {{extends: base}}\n"))),
+        format!("include:\n{}", many(|_| "  - b.yml\n".into())),
+    ] {
+        let errors = load_lying(&[("a.yml", &text), ("b.yml", &base)], &env(&[("LONG", &long)])).unwrap_err();
+        let messages: Vec<&str> = errors.iter().map(|error| error.message.as_str()).collect();
+        assert_eq!(messages, ["variables, extends and include add more than 64 MiB to the stack"]);
+    }
+}
