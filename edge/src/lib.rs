@@ -40,6 +40,10 @@ pub use process::main;
 pub use proxy::{Port, Proxy};
 pub use supervisor::{CountReader, Launch, LogReader, Processes, Supervisor, Wanted, split_counts};
 
+// For the fuzz targets.
+#[doc(hidden)]
+pub use proxy::preamble::read_header as read_proxy_header;
+
 /// Locks a mutex. The data stays usable after a panic, because no holder leaves it half changed.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)

@@ -55,3 +55,7 @@ pub use store::{DigestLocks, Image, ImageStore, ImageSummary, PullProgress, Pull
 pub use tarball::compression::TooLong;
 pub use tarball::tree::TreeError;
 pub use tarball::{Kind, Member, TarError};
+
+// For the fuzz targets.
+#[doc(hidden)]
+pub use layer::unpack::unpack_stream as unpack_layer;

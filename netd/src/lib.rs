@@ -55,3 +55,10 @@ pub use published::{port_problem, ports_max};
 pub use published_port::{LOOPBACK_STAND_IN, PublishedPort};
 pub use resolv::dns_servers;
 pub use sys::watch_readable;
+
+/// The parts that the fuzz targets call.
+#[doc(hidden)]
+pub mod fuzzed {
+    pub use crate::dns::{Decision, Transport, cut_short, decide, is_answer_to, server_failure};
+    pub use crate::names::{Names, NetworkIndex};
+}

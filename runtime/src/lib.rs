@@ -57,3 +57,7 @@ pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;
 pub use watchdog::uptime;
+
+// For the fuzz targets.
+#[doc(hidden)]
+pub use logs::read_log;

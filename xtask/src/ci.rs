@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use crate::rights::Rights;
-use crate::{Result, cross, deps, lab, npm, sh, stacks, test, tidy};
+use crate::{Result, cross, deps, fuzz, lab, npm, sh, stacks, test, tidy};
 
 /// Runs all checks, even if one fails. The tests come last, so that their result is the last line.
 pub fn run() -> Result<ExitCode> {
@@ -25,7 +25,7 @@ pub fn run() -> Result<ExitCode> {
         }
     };
     let cargo = |args: &[&str]| sh::run(&mut sh::command("cargo", args)).map(|()| ExitCode::SUCCESS);
-    let clippy = ["clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings"];
+    let clippy = ["clippy", "--locked", "--workspace", "--all-targets", fuzz::FEATURE, "--", "-D", "warnings"];
     check("tools", &mut add_components);
     check("fmt", &mut || cargo(&["fmt", "--all", "--check"]));
     check("tidy", &mut tidy::run);

@@ -143,6 +143,12 @@ pub fn cross_compiler(arch: Arch) -> &'static [Package] {
     }
 }
 
+/// libFuzzer as a static library.
+pub const LIBFUZZER: &str = "/usr/lib/llvm-14/lib/libFuzzer.a";
+
+/// Packages for the fuzzer.
+pub const FUZZ: &[Package] = &[package("g++", "g++"), package("libfuzzer-14-dev", LIBFUZZER)];
+
 /// Linker for static arm64 programs.
 pub const LLD: &[Package] = &[package("lld-14", "/usr/lib/llvm-14/bin/ld.lld")];
 

@@ -11,6 +11,7 @@ mod cross;
 mod demo;
 mod deps;
 mod docker;
+mod fuzz;
 mod images;
 mod install;
 mod json;
@@ -56,6 +57,9 @@ cargo xtask COMMAND
                       test under faults that nothing is lost [default: all parts, 10 minutes,
                       seed 1]; the same command continues an interrupted run; --help lists
                       the parts and further options
+  fuzz [TARGET [FILE]]
+                      search for inputs that break a parser until you stop it, or repeat the
+                      input in FILE; without TARGET, list the targets
   ci                  run fmt, tidy, deps, check-web, clippy, doc, check-arm64 and
                       accept-stacks, report the program's size, then run all tests
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
@@ -119,6 +123,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["bench", rest @ ..] => bench::run(rest),
         ["prove", rest @ ..] => prove::run(rest),
         ["ci"] => ci::run(),
+        ["fuzz", rest @ ..] => fuzz::run(rest),
         ["check-arm64"] => cross::check_arm64(),
         ["check-web"] => npm::check(),
         ["tidy"] => tidy::run(),

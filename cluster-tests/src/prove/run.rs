@@ -38,7 +38,7 @@ impl Run {
     pub fn open(base: &Path, seed: u64) -> Result<Run> {
         let (mut hasher, mut programs) = (blake3::Hasher::new(), Vec::new());
         // The parts that need a missing program report it.
-        let paths = [Some(std::env::current_exe()?), lab::binary().ok(), old_program()];
+        let paths = [Some(std::env::current_exe()?), lab::binary().ok(), old_program(), super::fuzz::program()];
         for path in paths.into_iter().flatten().filter(|path| path.is_file()) {
             let changed = path.metadata()?.modified()?;
             hasher.update_reader(File::open(&path)?).with_context(|| format!("cannot read {}", path.display()))?;

@@ -23,6 +23,10 @@ use crate::pki;
 pub(crate) use claims::redirects;
 pub use own::check_rule;
 
+// For the fuzz targets.
+#[doc(hidden)]
+pub use traefik::expression::parse as parse_traefik_rule;
+
 /// Traefik's priorities are multiplied by this factor, which leaves room for the paths of wildcards between them.
 const PRIORITY_STEP: i64 = 10_000;
 const EDGE_IS_OFF: &str = "the edge is off: rswarm swarm update --edge on";

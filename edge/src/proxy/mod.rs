@@ -4,7 +4,7 @@ mod activity;
 mod connection;
 mod framing;
 mod interim;
-mod preamble;
+pub(crate) mod preamble;
 mod record;
 mod request;
 

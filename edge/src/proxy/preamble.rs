@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
@@ -38,18 +38,25 @@ pub async fn is_http2(stream: &TcpStream) -> io::Result<bool> {
 
 /// Reads a PROXY header if there is one, and returns the client that it names.
 pub async fn proxied_client(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
-    if starts_with(stream, TEXT_START).await? {
-        let mut line = Vec::new();
+    let has_header = starts_with(stream, TEXT_START).await? || starts_with(stream, BINARY_START).await?;
+    if has_header { read_header(stream).await } else { Ok(None) }
+}
+
+/// Reads a PROXY header, but nothing after it.
+pub async fn read_header(stream: &mut (dyn AsyncRead + Unpin + Send)) -> io::Result<Option<IpAddr>> {
+    let mut head = [0; 16];
+    stream.read_exact(&mut head[..TEXT_START.len()]).await?;
+    if head.starts_with(TEXT_START) {
+        let mut line = TEXT_START.to_vec();
         while !line.ends_with(b"\r\n") && line.len() < TEXT_BYTES_MAX {
             line.push(stream.read_u8().await?);
         }
         return text_client(&line);
     }
-    if !starts_with(stream, BINARY_START).await? {
-        return Ok(None);
+    stream.read_exact(&mut head[TEXT_START.len()..]).await?;
+    if !head.starts_with(BINARY_START) {
+        return Err(io::ErrorKind::InvalidData.into());
     }
-    let mut head = [0; 16];
-    stream.read_exact(&mut head).await?;
     let mut rest = vec![0; usize::from(u16::from_be_bytes([head[14], head[15]]))];
     stream.read_exact(&mut rest).await?;
     binary_client(head[12], head[13], &rest)

@@ -90,6 +90,12 @@ pub(crate) fn stream(
     })
 }
 
+/// Reads the log in a folder up to its current end. Blocks the thread.
+pub fn read_log(source: LogSource, logs: PathBuf) -> Vec<LogNews> {
+    let mut merge = Merge::new(vec![(source, logs)], false, Arc::new(|_: &str| true));
+    std::iter::repeat_with(|| merge.next()).take_while(|news| !news.is_empty()).flatten().collect()
+}
+
 type HasEnded = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 struct Merge {

@@ -25,7 +25,7 @@ use file::LogFile;
 pub(crate) use file::pack;
 pub(crate) use forward::forward;
 pub(crate) use merge::stream;
-pub use merge::{LogNews, LogSource};
+pub use merge::{LogNews, LogSource, read_log};
 
 /// Number of bytes to read at once, which limits memory use.
 const READ_BYTES: u64 = 64 * 1_024;

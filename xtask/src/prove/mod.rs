@@ -5,10 +5,10 @@ mod release;
 use std::process::ExitCode;
 
 use crate::rights::Rights;
-use crate::{Result, images, install, lab, sh};
+use crate::{Result, fuzz, images, install, lab, sh};
 
 /// Parts that run without hosts.
-const WITHOUT_HOSTS: &[&str] = &["simulator"];
+const WITHOUT_HOSTS: &[&str] = &["simulator", "fuzz"];
 
 /// Runs the parts that `args` names, or all of them.
 pub fn run(args: &[&str]) -> Result<ExitCode> {
@@ -30,6 +30,12 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     }
     let mut command = sh::command(lab::binary("prove"), args);
     command.current_dir(std::env::current_dir()?).env("RSWARM_IMAGES", images::dir());
+    if is_chosen("fuzz")
+        && let Err(error) = fuzz::build()
+    {
+        eprintln!("error: cannot build the fuzzer: {error}");
+    }
+    command.envs(fuzz::built().map(|program| ("RSWARM_FUZZER", program)));
     if wants_hosts {
         Rights::Hosts.require("every part with real hosts")?;
         install::ensure(&[install::DEMO, install::PROVE])?;

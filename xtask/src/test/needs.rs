@@ -48,6 +48,7 @@ const GROUPS: &[Group] = &[
             "tests::builds_wait_for_a_",
             "capability::tests::adds_and_drops_combine_as_docker_does",
             "docker_archives_are_loaded_plain_and_packed_and_can_be_mounted",
+            "tests::archives_pass_their_corpus_and_its_mutations",
             "layer::changed::tests::a_recreated_folder_hides_its_old_content_and_no_change_is_listed_twice",
             "layer::mount::tests::whiteouts_hide_only_their_paths_in_lower_layers",
             "layer::mount::tests::the_last_layer_is_on_top_and_writes_go_to_the_upper_folder",

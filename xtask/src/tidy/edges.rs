@@ -34,6 +34,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-worker", 5),
     ("rswarm-docker-api", 5),
     ("rswarm-dashboard", 5),
+    ("rswarm-fuzz", 5),
     ("rswarm-build", 6),
     ("rswarm-node", 7),
     ("rswarm", 8),

@@ -1,6 +1,6 @@
 //! Converts the labels of Traefik 2 and 3 to routes.
 
-mod expression;
+pub(super) mod expression;
 mod middleware;
 mod options;
 

@@ -53,7 +53,8 @@ pub(crate) fn unpack(blob: &Path, diff_id: Digest, into: &Path, max: u64) -> Res
     unpack_stream(File::open(blob).map_err(LayerError::Blob)?, diff_id, into, max)
 }
 
-fn unpack_stream(packed: impl Read, diff_id: Digest, into: &Path, max: u64) -> Result<u64, LayerError> {
+/// Works like `unpack`, but reads the blob from a stream.
+pub fn unpack_stream(packed: impl Read, diff_id: Digest, into: &Path, max: u64) -> Result<u64, LayerError> {
     let mut tar = Hashing::new(Bounded::new(decoder(packed).map_err(LayerError::Blob)?, TooLong { max }));
     let mut layer = Layer {
         tree: Tree::open(into)?,
