@@ -9,6 +9,7 @@ mod report;
 mod run;
 
 mod damage;
+mod fuzz;
 mod histories;
 mod simulator;
 
@@ -29,6 +30,7 @@ use crate::lab;
 pub const PARTS: &[Part] = &[
     // Parts that need no rights.
     simulator::PART,
+    fuzz::PART,
     // Parts with real hosts.
     damage::PART,
     histories::PART,
