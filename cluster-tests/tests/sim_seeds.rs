@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rswarm_cluster_tests::sim::{Event, Events, Outcome, Story, absence, command, recovery, run, scaling};
+use rswarm_cluster_tests::sim::{Event, Events, Outcome, Story, absence, command, failover, recovery, run, scaling};
 
 /// Number of simulated clusters. Use `swarmsim` to run more.
 const SEEDS: u64 = 80;
@@ -55,6 +55,11 @@ fn nodes_that_leave_at_any_moment_and_lost_managers_end_in_one_cluster() {
     let never = never_seen(RECOVERY_SEEDS, |seed| holds(recovery(seed), Story::Recovery));
     let missing: Vec<&Event> = OF_RECOVERY.iter().chain([&Event::Left]).filter(|event| never.contains(event)).collect();
     assert!(missing.is_empty(), "in none of the seeds did these happen: {missing:?}");
+}
+
+#[test]
+fn faults_that_aim_at_the_managers_lose_nothing_and_stop_no_container() {
+    never_seen(4, |seed| holds(failover(seed), Story::Failover));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use rswarm_cluster_tests::sim::{Act, Events, Outcome, Story, command, recovery, run, scaling, volumes};
+use rswarm_cluster_tests::sim::{Act, Events, Outcome, Story, command, failover, recovery, run, scaling, volumes};
 
 /// Number of lines to show from a failed run without --verbose.
 const LINES_SHOWN: usize = 30;
@@ -22,6 +22,9 @@ struct Arguments {
     /// Cause faults for a shorter time
     #[arg(long)]
     quick: bool,
+    /// Aim the faults at the leader, at elections and at the managers' disks
+    #[arg(long, conflicts_with_all = ["quick", "recovery", "scaling", "volumes"])]
+    failover: bool,
     /// Let the cluster lose its managers, and recover it
     #[arg(long, conflicts_with = "quick")]
     recovery: bool,
@@ -39,6 +42,7 @@ struct Arguments {
 impl Arguments {
     fn story(&self) -> Story {
         match (self.recovery, self.quick) {
+            _ if self.failover => Story::Failover,
             _ if self.scaling => Story::Scaling,
             _ if self.volumes => Story::Volumes,
             (true, _) => Story::Recovery,
@@ -59,6 +63,7 @@ fn main() -> ExitCode {
     for seed in arguments.seed..arguments.seed.saturating_add(arguments.iterations) {
         let outcome = match arguments.story() {
             Story::Faults | Story::Quick => run(seed, arguments.quick),
+            Story::Failover => failover(seed),
             Story::Recovery => recovery(seed),
             Story::Scaling => scaling(seed),
             Story::Volumes => volumes(seed, &Act::of_seed(seed), None),

@@ -6,6 +6,8 @@
 
 pub mod i01_acknowledged_writes;
 pub mod i02_one_leader;
+pub mod i04_nothing_forgotten;
+pub mod i05_fresh_reads;
 pub mod i06_equal_digests;
 pub mod i10_one_task_per_slot;
 pub mod i12_convergence;

@@ -11,10 +11,11 @@ pub const PART: Part =
     Part { name: "simulator", weight: 2, short: 2, limit: Duration::from_secs(600), prepare: |_| Ok(None), run };
 
 /// The cases take turns with these stories.
-const STORIES: [Story; 8] = [
+const STORIES: [Story; 9] = [
     Story::Quick,
     Story::Volumes,
     Story::Faults,
+    Story::Failover,
     Story::Recovery,
     Story::Faults,
     Story::Volumes,
@@ -30,6 +31,7 @@ fn run(case: &Case) -> Result<Counts> {
     let (seed, story) = (case.seed >> 24, STORIES[case.number as usize % STORIES.len()]);
     let outcome = match story {
         Story::Faults | Story::Quick => sim::run(seed, story == Story::Quick),
+        Story::Failover => sim::failover(seed),
         Story::Recovery => sim::recovery(seed),
         Story::Scaling => sim::scaling(seed),
         Story::Volumes => sim::volumes(seed, &Act::of_seed(seed), None),

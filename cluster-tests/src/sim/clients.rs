@@ -23,6 +23,7 @@ use super::cluster::Cluster;
 use super::dice::Dice;
 use super::host::Host;
 use crate::invariants::i01_acknowledged_writes::Write;
+use crate::invariants::i05_fresh_reads;
 use rswarm_manager::consensus::ProposeError;
 
 const NAMES: [&str; 6] = ["web", "api", "db", "cache", "agent", "batch"];
@@ -33,6 +34,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REPLICAS: u64 = 5;
 /// Maximum number of nodes that are paused or drained at the same time.
 const AWAY: usize = 2;
+/// Share of the successful requests whose answer gets lost, so that the client repeats them.
+const LOST_ANSWERS_PERCENT: u64 = 10;
 
 /// Simulated user on one host.
 pub struct Client {
@@ -63,17 +66,6 @@ impl Client {
         self.dice.pick(&up).cloned()
     }
 
-    async fn look(&self) -> Option<State> {
-        let host = self.manager()?;
-        let (serving, process) = (host.serving()?, host.process()?);
-        let reading = timeout(READ_PATIENCE, serving.core.consensus.read());
-        tokio::select! {
-            biased;
-            () = process.dead.cancelled() => None,
-            read = reading => read.ok()?.ok().map(|snapshot| snapshot.state),
-        }
-    }
-
     /// Sends the request to managers until one answers or the time runs out.
     async fn ask(&self, wanted_state: WantedState, until: Instant) {
         let request = RequestId(self.dice.wide());
@@ -93,7 +85,9 @@ impl Client {
                     if let Some(write) = (wanted_state.promises)(&wanted_state.body, &answer) {
                         self.cluster.witness.acknowledge(self.home, request, write);
                     }
-                    return;
+                    if !self.dice.chance(LOST_ANSWERS_PERCENT) {
+                        return;
+                    }
                 }
                 Some(Err(ProposeError::Refused(refusal))) => {
                     trace.note(format!("client {} refused: {refusal}", request.short()));
@@ -123,7 +117,8 @@ impl Client {
     }
 
     async fn wanted_state(&self) -> Option<WantedState> {
-        let state = self.look().await?;
+        let manager = self.manager()?;
+        let state = read(&manager).await?;
         let services: Vec<&Arc<Service>> = state.services().filter(|s| !s.removing).collect();
         let service = self.dice.pick(&services).copied();
         match self.dice.below(100) {
@@ -202,6 +197,22 @@ impl Client {
         let id = *self.dice.pick(&all)?;
         Some(WantedState { body: Body::RemoveNetwork { id }, promises: network_written })
     }
+}
+
+/// Reads the state through the manager on a host, and checks that it is not stale.
+pub async fn read(host: &Host) -> Option<State> {
+    let (serving, process) = (host.serving()?, host.process()?);
+    let applied = host.witness.newest().index();
+    let reading = timeout(READ_PATIENCE, serving.core.consensus.read());
+    let state = tokio::select! {
+        biased;
+        () = process.dead.cancelled() => return None,
+        answer = reading => answer.ok()?.ok()?.state,
+    };
+    if let Some(violation) = i05_fresh_reads::check(&host.name, applied, state.index()) {
+        host.witness.accuse(violation);
+    }
+    Some(state)
 }
 
 fn update(service: &Service, spec: ServiceSpec, rollback: bool) -> WantedState {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rswarm_types::command::Body;
+use rswarm_types::task_state::TaskState;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -63,14 +65,7 @@ async fn one(cluster: &Cluster, dice: &Dice, until: Instant) {
             }
         }
         46..50 => cluster.leave_and_return(host, dice).await,
-        50..53 => {
-            // If too many managers lost their Raft folder, the cluster would lose its state.
-            if cluster.can_spare(host) {
-                host.kill();
-                host.lose_raft_folder();
-                host.start().await;
-            }
-        }
+        50..53 => lose_folder(cluster, host).await,
         53..66 => isolate(cluster, host.id, dice, until).await,
         66..76 => {
             let Some(other) = dice.pick(&cluster.hosts) else { return };
@@ -86,7 +81,34 @@ async fn one(cluster: &Cluster, dice: &Dice, until: Instant) {
             cluster.network.trace().note(format!("{weather:?}"));
             cluster.network.set_weather(weather);
         }
-        _ => host.kernel.crash_one(dice),
+        _ => {
+            // A manager that gets no answer proposes a report again, so the first attempt can arrive after later ones.
+            let report = last_report(cluster, host);
+            host.kernel.crash_one(dice);
+            rest(dice.millis(50, 500), until).await;
+            if let Some(report) = report {
+                cluster.network.trace().note(format!("an old report of {} arrives", host.name));
+                cluster.order(report).await;
+            }
+        }
+    }
+}
+
+/// Returns a report that repeats what a host has last said about its running tasks.
+fn last_report(cluster: &Cluster, host: &Host) -> Option<Body> {
+    let (state, node) = (cluster.witness.newest(), host.node());
+    let running = state.tasks_on_node(node).filter(|task| task.status.state == TaskState::Running);
+    let statuses = running.map(|task| (task.id, task.status.clone())).collect();
+    let epoch = state.node(node)?.session_epoch;
+    Some(Body::Report { node, epoch, statuses })
+}
+
+/// Restarts a manager without its Raft folder, unless the cluster would then lose its state.
+pub async fn lose_folder(cluster: &Cluster, host: &Arc<Host>) {
+    if cluster.can_spare(host) {
+        host.kill();
+        host.lose_raft_folder();
+        host.start().await;
     }
 }
 
@@ -97,7 +119,7 @@ fn may_lose(cluster: &Cluster, host: &Host, dice: &Dice) -> bool {
 }
 
 /// Cuts all links from a host, to a host, or both.
-async fn isolate(cluster: &Cluster, host: HostId, dice: &Dice, until: Instant) {
+pub async fn isolate(cluster: &Cluster, host: HostId, dice: &Dice, until: Instant) {
     let (out, into) = match dice.below(4) {
         0 => (true, false),
         1 => (false, true),

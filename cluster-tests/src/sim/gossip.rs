@@ -9,6 +9,7 @@ use rswarm_manager::liveness::{Gossip, GossipStatus};
 use rswarm_types::NodeId;
 use tokio::sync::watch;
 
+use super::cluster::HOSTS;
 use super::network::{HostId, Network};
 
 /// Gossip as one host sees it.
@@ -18,13 +19,22 @@ pub struct FakeGossip {
     pub current: watch::Receiver<Snapshot>,
 }
 
+impl FakeGossip {
+    /// Returns whether another host can confirm a suspicion. Without one, real gossip needs longer for its verdict than
+    /// a leader waits without any gossip.
+    fn has_witness(&self) -> bool {
+        (0..HOSTS).map(HostId).any(|other| other != self.own && self.network.is_heard_of(self.own, other))
+    }
+}
+
 impl Gossip for FakeGossip {
     fn says(&self, node: NodeId) -> GossipStatus {
         let address = self.current.borrow().state.node(node).and_then(|n| n.status.address);
         match address.and_then(|ip| HostId::at((ip, 0).into())) {
             None => GossipStatus::Nothing,
             Some(host) if self.network.is_heard_of(self.own, host) => GossipStatus::Alive,
-            Some(_) => GossipStatus::Dead,
+            Some(_) if self.has_witness() => GossipStatus::Dead,
+            Some(_) => GossipStatus::Nothing,
         }
     }
 }

@@ -291,8 +291,11 @@ impl Host {
         self.kernel.cut_power();
     }
 
-    fn count_leader(&self, process: &Process) {
-        if process.serving().is_some_and(|serving| serving.core.consensus.leads()) {
+    /// Records the status of the manager in a process that is about to end.
+    fn note_manager(&self, process: &Process) {
+        let Some(serving) = process.serving() else { return };
+        self.witness.member_ends(&serving.raft.status());
+        if serving.core.consensus.leads() {
             self.network.trace().count(Event::LeaderLost);
         }
     }
@@ -313,7 +316,7 @@ impl Host {
             Death::Killed => Event::Killed,
             Death::Power => Event::PowerCut,
         });
-        self.count_leader(&daemon.process);
+        self.note_manager(&daemon.process);
         match death {
             Death::Killed => self.close(&daemon.process),
             Death::Power => daemon.process.die(death),
@@ -355,7 +358,7 @@ impl Host {
         let Some(daemon) = self.daemon() else { return };
         self.network.trace().note(format!("{} stops", self.name));
         self.network.trace().count(Event::StoppedInOrder);
-        self.count_leader(&daemon.process);
+        self.note_manager(&daemon.process);
         let has_running_containers = !self.kernel.actual().running.is_empty();
         let stopping = LifeEvent::Stopping { host_stops: false, has_running_containers };
         // The daemon may die before it has stopped. The channels are closed then.

@@ -6,7 +6,7 @@
 //! cluster must converge.
 
 mod run;
-pub use run::{Outcome, Story, absence, command, recovery, run, scaling, volumes};
+pub use run::{Outcome, Story, absence, command, failover, recovery, run, scaling, volumes};
 pub use trace::{Event, Events};
 pub use volumes::Act;
 
@@ -15,6 +15,7 @@ pub mod trace;
 
 mod clients;
 mod cluster;
+mod failover;
 mod faults;
 mod gossip;
 mod host;

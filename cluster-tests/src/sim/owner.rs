@@ -699,6 +699,9 @@ impl Shell for Owner {
                     self.start_manager(member, Duration::from_millis(rest_ms)).await?;
                 }
                 Step::ServeManager => {
+                    if let Some(manager) = self.manager() {
+                        self.host.witness.member_starts(&self.host.name, &manager.raft.status());
+                    }
                     self.process.serve(self.manager());
                     if let Some(worker) = self.worker() {
                         worker.has_raft();

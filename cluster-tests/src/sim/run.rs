@@ -23,6 +23,8 @@ use crate::invariants::Violation;
 const HURT_FOR: Duration = Duration::from_secs(20);
 /// How long clients and faults are active in a quick run.
 const HURT_BRIEFLY: Duration = Duration::from_secs(8);
+/// How long clients are active in [`failover`]. Its faults take about as long.
+const FAILOVERS_FOR: Duration = Duration::from_secs(14);
 /// Time between the last requests and the end of all faults.
 const LAST_WISH: Duration = Duration::from_secs(2);
 const CLIENTS: usize = 2;
@@ -56,6 +58,8 @@ pub enum Story {
     Faults,
     /// Faults and changes in a shorter time.
     Quick,
+    /// See [`failover`].
+    Failover,
     /// See [`recovery`].
     Recovery,
     /// See [`scaling`].
@@ -69,6 +73,7 @@ pub fn command(seed: u64, story: Story) -> String {
     let flag = match story {
         Story::Faults => "",
         Story::Quick => " --quick",
+        Story::Failover => " --failover",
         Story::Recovery => " --recovery",
         Story::Scaling => " --scaling",
         Story::Volumes => " --volumes",
@@ -83,6 +88,15 @@ pub fn command(seed: u64, story: Story) -> String {
 pub fn run(seed: u64, is_quick: bool) -> Outcome {
     let hurt_for = if is_quick { HURT_BRIEFLY } else { HURT_FOR };
     block_on(seed, async |cluster| story(cluster, hurt_for).await)
+}
+
+/// Runs a simulation whose faults aim at the leader, at elections and at the managers' disks: first while one service
+/// runs unchanged, and then while clients change the cluster.
+///
+/// # Panics
+/// Panics if the tokio runtime cannot be created.
+pub fn failover(seed: u64) -> Outcome {
+    block_on(seed, async |cluster| failed_over(cluster).await)
 }
 
 /// Runs a simulation in which a worker has no network for ten minutes while clients continue. Also returns how long the
@@ -152,9 +166,20 @@ async fn simulate(seed: u64, story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome 
 async fn story(cluster: &Arc<Cluster>, hurt_for: Duration) {
     cluster.form().await;
     let until = Instant::now() + hurt_for;
+    endure(cluster, until, faults::inflict(Arc::clone(cluster), cluster.dice.fork(), until)).await;
+}
+
+async fn failed_over(cluster: &Arc<Cluster>) {
+    cluster.form().await;
+    super::failover::disturb_service(cluster).await;
+    endure(cluster, Instant::now() + FAILOVERS_FOR, super::failover::inflict(cluster, cluster.dice.fork())).await;
+}
+
+/// Lets clients work during the faults, and then waits until the cluster has converged.
+async fn endure(cluster: &Arc<Cluster>, until: Instant, faults: impl Future<Output = ()>) {
     let mut people = people(cluster, until);
     let hurt = async {
-        faults::inflict(Arc::clone(cluster), cluster.dice.fork(), until).await;
+        faults.await;
         cluster.heal().await;
         while people.join_next().await.is_some() {}
     };

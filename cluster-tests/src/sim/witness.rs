@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rswarm_manager::Snapshot;
-use rswarm_raft::MemberId;
+use rswarm_raft::{MemberId, Status};
 use rswarm_store::State;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_types::spec::Protocol;
@@ -15,6 +15,7 @@ use super::trace::{Event, Trace};
 use crate::invariants::Violation;
 use crate::invariants::i01_acknowledged_writes::{Acknowledged, Write};
 use crate::invariants::i02_one_leader::Leaders;
+use crate::invariants::i04_nothing_forgotten::{Knowledge, Members};
 use crate::invariants::i06_equal_digests::Digests;
 use crate::invariants::i14_only_forward::Lives;
 use crate::invariants::i20_unique_addresses::InUse;
@@ -39,6 +40,7 @@ struct Inner {
     unlock_keys: Vec<UnlockKey>,
     acknowledged: Acknowledged,
     leaders: Leaders,
+    members: Members,
     digests: Digests,
     lives: Lives,
     /// Newest state that any manager had.
@@ -153,6 +155,25 @@ impl Witness {
     pub fn leads(&self, era: u64, term: u64, member: MemberId) {
         let mut inner = self.lock();
         let found = if era == inner.era { inner.leaders.observe(term, member) } else { None };
+        drop(inner);
+        self.accuse_all(found);
+    }
+
+    /// Records the status of a member whose process is about to end.
+    pub fn member_ends(&self, status: &Status) {
+        // After a disk error, the status may show a vote that the member could neither store nor send.
+        if status.fatal.is_none() {
+            let knowledge = Knowledge { term: status.term, entry: status.applied.map(|applied| applied.index) };
+            self.lock().members.ended(status.member, knowledge);
+        }
+    }
+
+    /// Checks the status of a member that has read its disk, and has not heard from the others yet.
+    pub fn member_starts(&self, manager: &str, status: &Status) {
+        let inner = self.lock();
+        let knowledge = Knowledge { term: status.term, entry: status.last_log };
+        // A recreated cluster replaces the logs of its members.
+        let found = inner.members.started(manager, status.member, knowledge).filter(|_| inner.era == 0);
         drop(inner);
         self.accuse_all(found);
     }
