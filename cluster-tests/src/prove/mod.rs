@@ -8,6 +8,7 @@ mod progress;
 mod report;
 mod run;
 
+mod bugs;
 mod histories;
 mod simulator;
 
@@ -28,6 +29,7 @@ use crate::lab;
 pub const PARTS: &[Part] = &[
     // Parts that need no rights.
     simulator::PART,
+    bugs::PART,
     // Parts with real hosts.
     histories::PART,
     histories::UPGRADES,

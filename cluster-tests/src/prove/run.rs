@@ -39,7 +39,7 @@ impl Run {
         let (mut hasher, mut programs) = (blake3::Hasher::new(), Vec::new());
         // The parts that need a missing program report it.
         let paths = [Some(std::env::current_exe()?), lab::binary().ok(), old_program()];
-        for path in paths.into_iter().flatten().filter(|path| path.is_file()) {
+        for path in paths.into_iter().flatten().chain(super::bugs::inputs()).filter(|path| path.is_file()) {
             let changed = path.metadata()?.modified()?;
             hasher.update_reader(File::open(&path)?).with_context(|| format!("cannot read {}", path.display()))?;
             programs.push((path, changed));

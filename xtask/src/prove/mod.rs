@@ -1,5 +1,6 @@
 //! `cargo xtask prove`: builds what the chosen parts need, and passes the arguments to the program `prove`.
 
+mod bugs;
 mod release;
 
 use std::process::ExitCode;
@@ -8,7 +9,7 @@ use crate::rights::Rights;
 use crate::{Result, images, install, lab, sh};
 
 /// Parts that run without hosts.
-const WITHOUT_HOSTS: &[&str] = &["simulator"];
+const WITHOUT_HOSTS: &[&str] = &["simulator", "bugs"];
 
 /// Runs the parts that `args` names, or all of them.
 pub fn run(args: &[&str]) -> Result<ExitCode> {
@@ -34,6 +35,11 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         Rights::Hosts.require("every part with real hosts")?;
         install::ensure(&[install::DEMO, install::PROVE])?;
         images::build()?;
+    }
+    if is_chosen("bugs")
+        && let Err(error) = bugs::build()
+    {
+        eprintln!("error: cannot build the simulator with the known bugs: {error}");
     }
     if std::env::var_os("RSWARM_OLD").is_none() {
         // Pass the program also to other parts, because the saved progress belongs to a set of programs.
