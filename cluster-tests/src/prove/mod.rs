@@ -8,6 +8,7 @@ mod progress;
 mod report;
 mod run;
 
+mod bugs;
 mod damage;
 mod fuzz;
 mod histories;
@@ -31,6 +32,7 @@ pub const PARTS: &[Part] = &[
     // Parts that need no rights.
     simulator::PART,
     fuzz::PART,
+    bugs::PART,
     // Parts with real hosts.
     damage::PART,
     histories::PART,
