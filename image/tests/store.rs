@@ -166,6 +166,23 @@ async fn invalid_or_oversized_archives_are_refused_and_leave_nothing() {
 }
 
 #[tokio::test]
+async fn content_without_a_record_is_removed_after_a_restart_unless_it_may_still_be_needed() {
+    for (other_file, layers_left) in [(None, 0), (Some("tmp/1.partial"), 1), (Some("records/damaged.json"), 1)] {
+        let folder = tempfile::tempdir().unwrap();
+        load(&store(folder.path()), simple("x").docker_save(Some("x"))).await.unwrap();
+        let layers = files(&folder.path().join("layers"));
+        assert!(layers > 0);
+        std::fs::remove_dir_all(folder.path().join("records")).unwrap();
+        std::fs::create_dir(folder.path().join("records")).unwrap();
+        if let Some(name) = other_file {
+            std::fs::write(folder.path().join(name), "{").unwrap();
+        }
+        store(folder.path()).collect_leftovers().unwrap();
+        assert_eq!(files(&folder.path().join("layers")), layers * layers_left, "{other_file:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_blob_that_does_not_match_its_name_is_refused() {
     let built = simple("x");
     let wrong = {

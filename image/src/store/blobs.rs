@@ -83,6 +83,12 @@ impl Folders {
         self.unfinished_folder().join(format!("{}.partial", digest.hex()))
     }
 
+    /// Returns whether a partial download exists.
+    pub(crate) fn has_partial(&self) -> bool {
+        let mut entries = fs::read_dir(self.unfinished_folder()).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().ends_with(".partial"))
+    }
+
     pub(crate) fn has_blob(&self, digest: Digest) -> bool {
         self.blob(digest).is_file()
     }

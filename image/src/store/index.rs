@@ -200,6 +200,11 @@ impl Index {
     pub(crate) fn all(&self) -> Vec<Record> {
         self.known().values().cloned().collect()
     }
+
+    /// Returns whether the folder has a record that could not be read.
+    pub(crate) fn has_unreadable(&self) -> bool {
+        !fs::read_dir(&self.records).is_ok_and(|entries| entries.count() <= self.known().len())
+    }
 }
 
 /// Overwrites a record with a shorter one, for disks that have no space for a new file. The record fits into one block,

@@ -75,6 +75,20 @@ impl ImageStore {
         Ok(layers.into_iter().map(|chain| Removed::Deleted(chain.to_string())).collect())
     }
 
+    /// Removes the content that an interrupted load, build or removal has left. This call blocks.
+    ///
+    /// Does nothing if a download can continue, because it needs its finished blobs, or if a record is unreadable,
+    /// because a container may use its layers.
+    ///
+    /// # Errors
+    /// Like [`ImageStore::collect_garbage`].
+    pub fn collect_leftovers(&self) -> Result<(), ImageError> {
+        if self.inner.index.has_unreadable() || self.inner.folders.has_partial() {
+            return Ok(());
+        }
+        self.collect_garbage().map(drop)
+    }
+
     /// Notes that a layer was released, so that [`ImageStore::collect_if_due`] has work to do.
     pub fn collect_later(&self) {
         self.inner.sweep_wanted.store(true, Ordering::Release);
