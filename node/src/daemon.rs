@@ -150,6 +150,9 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     let data = DataDir::open(&settings.data_dir)?;
     data.check_formats()?;
     data.repair_node()?;
+    if let Err(error) = data.remove_leftovers() {
+        tracing::warn!(error = chain(&error), "cannot remove the unfinished files of an earlier daemon");
+    }
     let is_first_since_boot = !has_run_since_boot(&settings.run_dir);
     make_dir(&settings.run_dir, 0o755)?;
     let exe = std::env::current_exe()?;
@@ -190,6 +193,13 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         stop: stop_builds.clone(),
     })?;
     tasks.spawn(builder.keep().boxed());
+    // The builder must be open first, because it holds the layers of its cache.
+    let store = images.clone();
+    tasks.spawn_blocking(move || {
+        if let Err(error) = store.collect_leftovers() {
+            tracing::warn!(error = chain(&error), "cannot remove unused image content");
+        }
+    });
     let (build_orders, orders_of_builds) = mpsc::channel(1);
     let (membership, inbox) = Membership::new();
     let daemon = Arc::new(Daemon {

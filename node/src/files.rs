@@ -229,6 +229,7 @@ impl DataDir {
     /// If the file or its copy cannot be written. That one then keeps its old content.
     pub fn save_node(&self, node: &NodeFile) -> Result<(), FilesError> {
         self.replace("node.json", &to_json(node))?;
+        self.unmark_no_cluster()?;
         self.copy_node(node)
     }
 
@@ -373,8 +374,14 @@ impl DataDir {
                 "cannot store the former node id; after joining again, the cluster will not find this host's volumes"
             );
         }
+        self.mark_no_cluster();
         self.remove_node_copy()?;
         self.remove("node.json")?;
+        self.remove_cluster_files()
+    }
+
+    /// Removes the certificate, the log, the ledger and the lock file.
+    pub(crate) fn remove_cluster_files(&self) -> Result<(), FilesError> {
         for name in ["certificates", "certificates.next", "raft", NEXT_RAFT, "ledger"] {
             remove_dir(&self.join(name))?;
         }
@@ -423,7 +430,7 @@ fn make_private_dir(path: &Path) -> Result<(), FilesError> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode & !0o077)).map_err(error)
 }
 
-fn remove_dir(path: &Path) -> Result<(), FilesError> {
+pub(crate) fn remove_dir(path: &Path) -> Result<(), FilesError> {
     match std::fs::remove_dir_all(path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             Err(FilesError::Io { path: path.to_owned(), source })

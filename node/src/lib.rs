@@ -33,6 +33,7 @@ mod formats;
 mod gateway;
 mod gossip;
 mod kernel;
+mod leftovers;
 mod local;
 mod lock;
 mod membership;
