@@ -322,7 +322,21 @@ impl Folder {
     }
 }
 
+/// Removes files that sled had not finished when the daemon ended. It would take them for damage.
+fn remove_unfinished(path: &Path) -> io::Result<()> {
+    // sled creates its database after its settings.
+    let is_new = !path.join("db").exists();
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|extension| extension == "generating") || (is_new && file.ends_with("conf")) {
+            fs::remove_file(file)?;
+        }
+    }
+    Ok(())
+}
+
 fn open_db(path: &Path) -> sled::Result<sled::Db> {
+    remove_unfinished(path)?;
     let config = sled::Config::new().path(path).cache_capacity(LEDGER_CACHE_BYTES).mode(sled::Mode::LowSpace);
     let config = config.flush_every_ms(None);
     let mut tries = 1;
@@ -362,6 +376,22 @@ mod tests {
 
     fn open(path: &Path) -> (Ledger, Remembered) {
         Ledger::open(path, &path.with_extension("spare")).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_crash_while_the_ledger_opens_does_not_damage_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger");
+        fs::create_dir(&path).unwrap();
+        fs::write(path.join("conf"), "segment_size: 1").unwrap();
+        {
+            let (mut ledger, _) = open(&path);
+            ledger.put_orders(&orders(3));
+            ledger.flush().await;
+        }
+        fs::write(path.join("snap.7FFFFFFFFFFFFFFF.generating"), "half of a snapshot").unwrap();
+        assert_eq!(open(&path).1.orders.unwrap().log_id, orders(3).log_id);
+        assert!(!aside(&path).exists());
     }
 
     #[tokio::test]

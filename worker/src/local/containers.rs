@@ -39,6 +39,10 @@ impl Records {
         let mut records = Self { dir: Some(dir.to_owned()), ..Self::default() };
         for entry in fs::read_dir(dir)? {
             let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == durable::UNFINISHED) {
+                durable::remove(&path)?;
+                continue;
+            }
             let is_one = path.extension().is_none();
             match read(&path) {
                 _ if !is_one => {}
@@ -173,6 +177,7 @@ mod tests {
         let again = Records::open(dir.path(), true).unwrap();
         let all: Vec<Standalone> = again.iter().cloned().collect();
         assert_eq!(all, [record(1, WantedState::Running), record(2, WantedState::Stopped)]);
+        assert!(!dir.path().join("half.tmp").exists());
         assert!(again.is_damaged(TaskId(9)) && !again.is_damaged(TaskId(1)));
         assert!(!Records::default().is_there() && Records::default().put(record(1, WantedState::Created)).is_err());
     }
