@@ -221,6 +221,17 @@ async fn twenty_starts_at_once_all_end_and_leave_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_daemon_removes_the_folder_of_a_container_without_a_plan_and_logs() {
+    let mut lab = Lab::embedded();
+    let (half, with_logs) = (lab.config.containers_dir.join("half"), lab.config.containers_dir.join("kept/logs"));
+    for folder in [half.join("upper"), with_logs.clone()] {
+        fs::create_dir_all(folder).unwrap();
+    }
+    lab.reopen().await;
+    assert!(!half.exists() && with_logs.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_running_container_is_neither_deleted_nor_started_again() {
     let lab = Lab::embedded();
     lab.runtime().start(lab.plan("t", &["sleep", "600"])).await.unwrap();

@@ -40,7 +40,7 @@ fn adopt(inner: &Arc<Inner>, id: &str) -> io::Result<()> {
     let dir = inner.dir(id);
     if !dir.join("plan.json").exists() {
         // The container was removed, perhaps not completely. Only its logs may remain.
-        return remove::remove_files(inner, id, false);
+        return remove::remove_files(inner, id, !dir.join("logs").exists());
     }
     if dir.join(LAID_OUT).exists() {
         return Ok(());

@@ -25,6 +25,10 @@ pub(super) fn remove_files(inner: &Inner, id: &str, with_logs: bool) -> io::Resu
     inner.remove_cgroup(&cgroup)?;
     gone(fs::remove_dir_all(inner.run_dir(id)))?;
     let dir = inner.dir(id);
+    if with_logs {
+        // The next daemon keeps logs that have no plan.
+        gone(fs::remove_dir_all(dir.join("logs")))?;
+    }
     gone(fs::remove_file(dir.join("plan.json")))?;
     let project = project_of(&dir.join("upper"));
     if with_logs { gone(fs::remove_dir_all(&dir.0)) } else { remove_all_but_logs(&dir) }?;
