@@ -8,6 +8,7 @@ mod progress;
 mod report;
 mod run;
 
+mod crash;
 mod damage;
 mod fuzz;
 mod histories;
@@ -32,6 +33,8 @@ pub const PARTS: &[Part] = &[
     simulator::PART,
     fuzz::PART,
     // Parts with real hosts.
+    crash::PART,
+    crash::BACKUPS_PART,
     damage::PART,
     histories::PART,
     histories::UPGRADES,
