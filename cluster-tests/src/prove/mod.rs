@@ -9,6 +9,7 @@ mod report;
 mod run;
 
 mod bugs;
+mod crash;
 mod damage;
 mod fuzz;
 mod histories;
@@ -34,6 +35,8 @@ pub const PARTS: &[Part] = &[
     fuzz::PART,
     bugs::PART,
     // Parts with real hosts.
+    crash::PART,
+    crash::BACKUPS_PART,
     damage::PART,
     histories::PART,
     histories::UPGRADES,
