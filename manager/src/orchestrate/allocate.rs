@@ -23,7 +23,7 @@ pub(super) fn waiting(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<TaskId> 
     }
     let mut due = Vec::new();
     let batches = list.by_age(&mut list.awake().filter(|batch| memory.agenda.get(batch.0).is_none()));
-    for (_, batch) in batches {
+    for batch in list.in_turn(&batches) {
         due.extend(list.take_due(batch, memory.budget.changes - due.len()));
     }
     p.work += due.len();

@@ -57,11 +57,9 @@ pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> 
     let list = &memory.unplaced;
     let mut order = list.by_age(&mut list.awake().filter(|batch| memory.agenda.get(batch.0).is_none()));
     let (mut round, mut tried, mut work) = (Round::default(), BTreeSet::new(), 0);
-    for (_, batch) in &order {
-        if tried.len() >= budget.changes || work >= budget.work {
-            break;
-        }
-        let due = memory.unplaced.take_due(*batch, budget.changes - tried.len());
+    for batch in memory.unplaced.in_turn(&order) {
+        let count = if work < budget.work { budget.changes - tried.len() } else { 0 };
+        let due = memory.unplaced.take_due(batch, count);
         work += if due.is_empty() { 0 } else { due.len() + search };
         for task in due.iter().filter_map(|id| state.task(*id)) {
             if is_needed(p, memory, task) {

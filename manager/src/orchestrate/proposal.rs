@@ -112,6 +112,11 @@ impl<'a> Proposal<'a> {
         }
     }
 
+    /// Like [`Self::push`], also beyond the service's share, for a change that counts earlier ones of the plan.
+    pub fn push_in_any_case(&mut self, change: Change) {
+        self.changes.push(change);
+    }
+
     /// Requests another pass over the current slot or service. Ignores times in the past, because this pass has already
     /// considered them.
     pub fn wake(&mut self, at: TimestampMs) {

@@ -176,10 +176,16 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
         }
         return;
     }
+    let born = p.born.len();
     for slot in slots.iter_mut().filter(|slot| slot.views.iter().any(|view| chosen.contains(&view.task.id))) {
         rollout.replace(p, slot, false, MOVED);
     }
-    set(p, service, Rebalance { moved: rebalance.moved + chosen.len() as u64, ..rebalance.clone() });
+    // The plan may have room for only some of the moves. These must count towards the limit all the same.
+    let moved = (p.born.len() - born) as u64;
+    if moved > 0 {
+        let rebalance = Rebalance { moved: rebalance.moved + moved, ..rebalance.clone() };
+        p.push_in_any_case(Change::SetRebalance { service: service.id, version: service.meta.version, rebalance });
+    }
 }
 
 enum Standing {

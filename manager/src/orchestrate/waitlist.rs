@@ -1,5 +1,6 @@
 //! Tasks that wait for addresses or for a node. A task that was tried is parked until something relevant changes.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -37,6 +38,8 @@ struct Queue {
     openings: Vec<NodeId>,
     /// Parked tasks are tried until one of them finds no node.
     is_open: bool,
+    /// Number of passes in a row that had no budget left for the due tasks.
+    missed_turns: u32,
 }
 
 impl Queue {
@@ -69,6 +72,7 @@ impl Waitlist {
             parked: BTreeSet::new(),
             openings: Vec::new(),
             is_open: false,
+            missed_turns: 0,
         });
         // A change of the placement keeps the version, and replaces the waiting tasks.
         queue.spec = Arc::clone(&task.spec);
@@ -154,7 +158,15 @@ impl Waitlist {
         all
     }
 
-    /// Parks the oldest due tasks of a batch, and returns them.
+    /// Returns the batches of [`Self::by_age`] in the order in which they get the budget. Batches that got none come
+    /// first, because older ones may become due again in every pass.
+    pub fn in_turn(&self, by_age: &[(TimestampMs, Batch)]) -> Vec<Batch> {
+        let mut all: Vec<Batch> = by_age.iter().map(|(_, batch)| *batch).collect();
+        all.order_by_cached_key(|batch| Reverse(self.queues.get(batch).map(|queue| queue.missed_turns)));
+        all
+    }
+
+    /// Parks the oldest due tasks of a batch, and returns them. With a `count` of 0, the batch misses its turn.
     pub fn take_due(&mut self, batch: Batch, count: usize) -> Vec<TaskId> {
         let mut tasks = Vec::new();
         self.change(batch, &mut |queue| {
@@ -164,6 +176,8 @@ impl Waitlist {
                 queue.parked.insert(rank);
                 tasks.push(rank.2);
             }
+            let has_missed = count == 0 && !queue.due.is_empty();
+            queue.missed_turns = if has_missed { queue.missed_turns.saturating_add(1) } else { 0 };
         });
         tasks
     }

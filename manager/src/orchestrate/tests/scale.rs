@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use rswarm_types::command::Body;
-use rswarm_types::spec::{Dependency, DependencyCondition, NetworkSpec, ServiceSpec, SubnetSpec};
+use rswarm_types::command::{Body, Change};
+use rswarm_types::service::Rebalance;
+use rswarm_types::spec::{Dependency, DependencyCondition, NetworkSpec, ServiceSpec, SubnetSpec, UpdateConfig};
 use rswarm_types::task::{Task, TaskStatus};
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{NanoCpus, NodeId, ServiceId};
+use rswarm_types::{NanoCpus, NodeId, ServiceId, TimestampMs};
 
 use super::random::{cluster, heal_and_check, step, take};
 use crate::orchestrate::Memory;
@@ -97,6 +98,42 @@ fn room_for_one_task_does_not_make_all_waiting_services_search_the_cluster() {
     let (work, _) = cost(&mut lab, |lab| assert_eq!(lab.join(1_000), NodeId(1_000)));
     assert_eq!(lab.running_nodes(ServiceId(100)), [1_000]);
     assert!(work < 4 * lab.memory.search_work(), "{work}");
+}
+
+#[test]
+fn older_waiting_tasks_do_not_use_up_the_budget_of_every_pass() {
+    let mut lab = Lab::new(1);
+    lab.memory = Memory::with_budget(Budget { work: 10_000, changes: 5 });
+    let [_, young] = [(50, "old", 10), (51, "young", 1)].map(|(id, name, replicas)| {
+        let mut spec = replicated(name, replicas);
+        spec.task.placement.constraints = vec![format!("node.labels.{name}==yes")];
+        let id = lab.create(id, spec);
+        lab.settle();
+        id
+    });
+    // Each change of the node makes all waiting tasks due again.
+    for label in ["young", "a", "b"] {
+        lab.update_node(NodeId(2), |spec| drop(spec.labels.insert(label.into(), "yes".into())));
+        lab.pass();
+    }
+    assert_eq!(lab.tasks(young)[0].status.state, TaskState::Assigned);
+}
+
+#[test]
+fn a_rebalancing_keeps_its_limit_if_its_moves_take_several_passes() {
+    let mut lab = Lab::new(1);
+    let update = Some(UpdateConfig { parallelism: 0, ..UpdateConfig::default() });
+    let web = lab.create(50, ServiceSpec { update, ..replicated("web", 20) });
+    lab.settle();
+    lab.join(3);
+    lab.now += 1_000;
+    lab.memory = Memory::with_budget(Budget { work: 10_000, changes: 4 });
+    let rebalance = Rebalance { started: TimestampMs(lab.now), limit: 5, ..Rebalance::default() };
+    let change = Change::SetRebalance { service: web, version: lab.service(web).meta.version, rebalance };
+    lab.run(Body::Reconcile(vec![change])).expect("never refused");
+    lab.run_for(Duration::from_secs(30));
+    assert_eq!(lab.running_nodes(web).iter().filter(|node| **node == 3).count(), 5);
+    assert_eq!(lab.service(web).rebalance.as_ref().map(|rebalance| rebalance.moved), Some(5));
 }
 
 #[test]
