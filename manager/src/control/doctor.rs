@@ -56,6 +56,19 @@ fn sample<'a>(nodes: &[&'a Node], random: u128) -> Vec<&'a Node> {
     (0..SAMPLE_NODES_MAX).map(|at| nodes[(first + at * all / SAMPLE_NODES_MAX) % all]).collect()
 }
 
+/// Returns the end of the summary of the links. It is empty only if all `ready` nodes have answered.
+fn scope(examined: &[Examined], ready: usize) -> String {
+    let answered = examined.iter().filter(|one| one.examination.is_ok()).count();
+    if answered >= ready {
+        return String::new();
+    }
+    let silent = match examined.len() - answered {
+        0 => String::new(),
+        silent => format!(" ({silent} did not answer)"),
+    };
+    format!(", among {answered} of {ready} nodes{silent}; rswarm doctor checks all")
+}
+
 /// Returns the request for each node of a group.
 fn requests(nodes: &[&Node], managers: &[SocketAddr], run: u128) -> Vec<ExamineRequest> {
     let peer = |node: &Node| {
@@ -172,10 +185,10 @@ impl ControlService {
         let examined = self.examine_nodes(&snapshot.state, &nodes, Some(out)).await;
         let (latest, now, all) = (self.core.consensus.local(), self.core.consensus.wall(), ready.len());
         let judged = self.threads.run(all, move || {
-            let some = examined.len();
+            let scope = scope(&examined, all);
             let mut diagnosis = diagnose(&Observed { examined, now, ..Observed::of_nodes(&latest) });
-            if let Some(summary) = diagnosis.summaries.get_mut(&Check::DataPath).filter(|_| some < all) {
-                summary.push_str(&format!(", among {some} of {all} nodes; rswarm doctor checks all"));
+            if let Some(summary) = diagnosis.summaries.get_mut(&Check::DataPath) {
+                summary.push_str(&scope);
             }
             to_pb(diagnosis, &LINKS, began)
         });
@@ -345,6 +358,20 @@ mod tests {
             ids.order();
             assert!(ids.into_iter().eq(1..=number));
         }
+    }
+
+    #[test]
+    fn the_summary_of_the_links_counts_only_the_nodes_that_have_answered() {
+        let one = |is_silent: bool| Examined {
+            node: NodeId(1),
+            asked: Default::default(),
+            answered: Default::default(),
+            examination: if is_silent { Err("no answer".into()) } else { Ok(Default::default()) },
+        };
+        assert_eq!(scope(&[false, false].map(one), 2), "");
+        assert_eq!(scope(&[false, false].map(one), 9), ", among 2 of 9 nodes; rswarm doctor checks all");
+        let expected = ", among 2 of 3 nodes (1 did not answer); rswarm doctor checks all";
+        assert_eq!(scope(&[false, true, false].map(one), 3), expected);
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     let nodes: BTreeMap<NodeId, &Examination> =
         observed.examinations().map(|(e, found)| (e.node, found)).collect_tree();
     let (mut pairs, mut gossips, mut tunnels) = (0, 0, 0);
-    let (mut measured, mut unlisted) = (BTreeSet::new(), 0);
+    let (mut measured, mut unlisted, mut has_unlisted_fault) = (BTreeSet::new(), 0, false);
     for (&one, found) in &nodes {
         let others = found.paths.iter().map(|path| path.node).filter(|other| *other != one);
         measured.extend(others.map(|other| (one.min(other), one.max(other))));
@@ -55,6 +55,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             diagnosis.findings.extend(findings);
         } else {
             unlisted += usize::from(!findings.is_empty());
+            has_unlisted_fault |= findings.iter().any(|finding| finding.is_fault);
         }
     }
     if unlisted > 0 {
@@ -62,7 +63,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             code: "paths-unlisted",
             check: Check::DataPath,
             object: "cluster".into(),
-            is_fault: true,
+            is_fault: has_unlisted_fault,
             nodes: Vec::new(),
             problem: format!("the problems of {} of nodes are not listed", count(unlisted, "further pair")),
             advice: "solve the listed problems, and run rswarm doctor again".into(),

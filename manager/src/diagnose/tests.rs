@@ -233,6 +233,23 @@ fn a_path_that_drops_large_packets_is_distinguished_from_one_that_fragments_them
 }
 
 #[test]
+fn unlisted_pairs_are_a_fault_only_if_one_of_them_has_a_fault() {
+    let examined = |id: u128| {
+        let mut examination = examination(id, 143);
+        examination.paths.iter_mut().for_each(|path| path.underlay.full = SHUT);
+        Examined { node: NodeId(id), asked: NOW, answered: TimestampMs(NOW.0 + 150), examination: Ok(examination) }
+    };
+    let mut observed = Observed { examined: (1..=143).map(examined).collect(), ..healthy() };
+    let is_fault = |observed: &Observed| {
+        diagnose(observed).findings.iter().find(|finding| finding.code == "paths-unlisted").map(|it| it.is_fault)
+    };
+    assert_eq!(is_fault(&observed), Some(false));
+    way(&mut observed, 142, 143).overlay.full = SHUT;
+    way(&mut observed, 143, 142).overlay.full = SHUT;
+    assert_eq!(is_fault(&observed), Some(true));
+}
+
+#[test]
 fn an_unreachable_manager_is_reported_once_with_all_nodes_that_tried() {
     let refuse = |o: &mut Observed| {
         for node in [2, 3] {
