@@ -127,7 +127,7 @@ impl StateMachine for Machine {
         };
         let (command, body_hash) = decode(bytes, has_cluster, level)?;
         let (mut answer, mut audit) = (None, None);
-        let before = is_told(&command.body).then(|| self.current.borrow().state.without_requests());
+        let before = is_told(&command.body).then(|| self.current.borrow().state.clone().without_logs());
         // Publish the changes under the same lock as the state, so that readers always find both.
         self.current.send_modify(|snapshot| {
             let applied = snapshot.state.apply(at.index, &command, body_hash);

@@ -130,6 +130,15 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_without_logs_has_no_entries_and_matching_indexes() {
+        let mut state = State::empty();
+        add(&mut state, AuthorKind::User, "ops", "");
+        let copy = state.clone().without_logs();
+        assert_eq!((state.audit_log().count(), copy.audit_log().count()), (1, 0));
+        assert_eq!(copy.audit(), [""; 0]);
+    }
+
+    #[test]
     fn refusals_and_changing_names_push_out_no_changes() {
         let floods = [(AuthorKind::Token, false), (AuthorKind::Anonymous, true), (AuthorKind::Oidc, true)];
         for (kind, changes_name) in floods {

@@ -72,13 +72,14 @@ impl State {
         Self::default()
     }
 
-    /// Returns a copy without the answers to earlier requests. While a complete copy exists, each new request has to
-    /// copy a part of that table, which is the largest one in a busy cluster.
+    /// Returns the state without the answers to earlier requests and without the audit log. While a complete copy
+    /// exists, each new request has to copy parts of these tables, which are the largest ones in a busy cluster.
     #[must_use]
-    pub fn without_requests(&self) -> Self {
-        let mut copy = self.clone();
-        (copy.requests, copy.indexes.requests_by_time) = Default::default();
-        copy
+    pub fn without_logs(mut self) -> Self {
+        let indexes = &mut self.indexes;
+        (self.requests, indexes.requests_by_time) = Default::default();
+        (self.audit_entries, indexes.audit_weight, indexes.audit_shares, indexes.audit_by_share) = Default::default();
+        self
     }
 
     /// Returns the log index of the last applied entry; 0 = none.

@@ -201,7 +201,7 @@ impl ControlService {
         let pb::CreateServiceRequest { spec, registry_auth } = request.into_inner();
         let (mut spec, auth) = (spec_from(spec)?, RegistryAuth(registry_auth));
         self.confine_new(&ask.permit, &mut spec, &auth).await?;
-        let before = self.core.consensus.local().state;
+        let before = self.core.consensus.local().state.without_logs();
         let id = ServiceId(self.core.consensus.environment().random());
         let answer = self.change(ask, |state| {
             let spec = Arc::new(prepare(state, spec, &|_| None, &[])?);
@@ -218,7 +218,7 @@ impl ControlService {
         let ask = self.ask("UpdateService", &request)?;
         let (permit, mut message) = (ask.permit.clone(), request.into_inner());
         self.confine_update(&permit, &mut message).await?;
-        let before = self.core.consensus.local().state;
+        let before = self.core.consensus.local().state.without_logs();
         let answer = self.change(ask, |state| update_body(&permit, state, message)).await?;
         self.service_answer(&before, answer)
     }

@@ -24,7 +24,7 @@ pub(super) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> 
     if new.is_empty() {
         return Ok(());
     }
-    let mut after = state.without_requests();
+    let mut after = state.clone().without_logs();
     requests::try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
     new.into_iter().try_for_each(|name| match usage::unmanaged(&after, name) {
         Ok(_) => Ok(()),

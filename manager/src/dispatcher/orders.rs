@@ -78,7 +78,9 @@ impl Shared {
     fn catch_up(&mut self, consensus: &Consensus, sessions: &Sessions) -> Arc<Inbox> {
         let is_first = self.inbox.is_none();
         let inbox = Arc::clone(self.inbox.get_or_insert_with(|| consensus.subscribe()));
-        let (snapshot, changed) = consensus.take(&inbox);
+        let (mut snapshot, changed) = consensus.take(&inbox);
+        // The catalog keeps this copy while the next entries are applied.
+        snapshot.state = snapshot.state.without_logs();
         let changed = if is_first { everything(&snapshot.state) } else { changed };
         let has_new_stop = snapshot.state.last_stop() > self.catalog.snapshot().at.index;
         self.catalog.follow(snapshot, &changed);

@@ -50,7 +50,7 @@ pub(crate) struct Plan {
 /// Returns the reason why the request cannot be carried out.
 pub(crate) fn plan(state: &State, wish: Wish<'_>) -> Result<Plan, Refusal> {
     let mut planner =
-        Planner { state: state.without_requests(), wish, name: &wish.request.name, plan: Plan::default() };
+        Planner { state: state.clone().without_logs(), wish, name: &wish.request.name, plan: Plan::default() };
     let change = match wish.request.action.as_ref() {
         None => return Err(Refusal::Unsupported("this manager does not know the requested change".into())),
         Some(Action::BeginMove(wanted)) => planner.begin_move(wanted)?,
