@@ -182,7 +182,7 @@ impl<'a> Compared<'a> {
         let old_spec = old.map_or(&nothing, |old| &*old.spec);
         let mut changes = Vec::new();
         if *old_spec != *new.spec {
-            let [before, after] = [old_spec, &*new.spec].map(|spec| Fields::of_service(spec, &network_name));
+            let [before, after] = Fields::of_services(old_spec, &new.spec, &network_name);
             changes = before.changes(&after, object);
             if changes.is_empty() {
                 changes.push(part(object, field("Other settings", "", "")));

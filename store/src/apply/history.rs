@@ -185,7 +185,7 @@ fn changes(old: &Deploy, new: &Deploy) -> Vec<FieldChange> {
             continue;
         };
         changes.push(change(spec, FATE_FIELD, "updated"));
-        let [before, after] = [former, spec].map(|spec| Fields::of_service(spec, &network_name));
+        let [before, after] = Fields::of_services(former, spec, &network_name);
         let own = before.changes(&after, &spec.name);
         settings.extend(own.is_empty().then(|| change(spec, "Other settings", "")));
         for one in own {

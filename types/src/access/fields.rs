@@ -41,11 +41,35 @@ impl Fields {
         names.into_iter().filter_map(change).collect()
     }
 
-    /// Returns the settings of a service. `network_name` returns the name for the id of a network.
-    pub fn of_service(spec: &ServiceSpec, network_name: &dyn Fn(&str) -> String) -> Self {
-        let (mut fields, shown, task) = (Self::default(), hide::spec(spec), &spec.task);
-        fields.labels("Label", &spec.labels, &shown.labels);
-        fields.labels("Container label", &task.container.labels, &shown.task.container.labels);
+    /// Returns the settings of two versions of a service, for [`Self::changes`]. Leaves out the parts that are the same
+    /// in both. `network_name` returns the name for the id of a network.
+    pub fn of_services(old: &ServiceSpec, new: &ServiceSpec, network_name: &dyn Fn(&str) -> String) -> [Self; 2] {
+        #[rustfmt::skip]
+        let ServiceSpec {
+            name: _, labels: _, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
+            is_stateful, as_given: _, shows_uname: _,
+        } = old;
+        let has_same_settings = (mode, autoscale, update) == (&new.mode, &new.autoscale, &new.update)
+            && (rollback, canary, endpoint) == (&new.rollback, &new.canary, &new.endpoint)
+            && (depends_on, schedule, is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful);
+        let has_same_task = *task == new.task;
+        [old, new].map(|spec| {
+            let shown = hide::spec(spec);
+            let mut fields = if has_same_settings { Self::default() } else { Self::of_settings(spec, &shown) };
+            fields.labels("Label", &spec.labels, &shown.labels);
+            if !has_same_task {
+                fields.labels("Container label", &spec.task.container.labels, &shown.task.container.labels);
+                fields.networks(spec, network_name);
+                fields.task(spec);
+                fields.container(spec);
+            }
+            fields
+        })
+    }
+
+    /// Returns the settings of a service outside its labels and its task.
+    fn of_settings(spec: &ServiceSpec, shown: &ServiceSpec) -> Self {
+        let mut fields = Self::default();
         fields.show("Mode", &spec.mode);
         fields.show("Autoscaling", &joined(&spec.autoscale));
         match spec.mode {
@@ -73,14 +97,6 @@ impl Fields {
             fields.show("Overlap", &schedule.overlap);
         }
         fields.switch("Stateful", spec.is_stateful);
-        for network in &task.networks {
-            let name = network_name(&network.target);
-            fields.show(&format!("Aliases in {name}"), &joined(&network.aliases));
-            fields.options(&format!("Network {name} option"), &network.driver_opts);
-        }
-        fields.show("Networks", &joined(task.networks.iter().map(|network| network_name(&network.target))));
-        fields.task(spec);
-        fields.container(spec);
         fields
     }
 
@@ -157,6 +173,16 @@ impl Fields {
         fields.show("OIDC groups claim", &spec.ui.oidc_groups_claim);
         fields.show("OIDC scopes", &joined(&spec.ui.oidc_scopes));
         fields
+    }
+
+    fn networks(&mut self, spec: &ServiceSpec, network_name: &dyn Fn(&str) -> String) {
+        let networks = &spec.task.networks;
+        for network in networks {
+            let name = network_name(&network.target);
+            self.show(&format!("Aliases in {name}"), &joined(&network.aliases));
+            self.options(&format!("Network {name} option"), &network.driver_opts);
+        }
+        self.show("Networks", &joined(networks.iter().map(|network| network_name(&network.target))));
     }
 
     fn task(&mut self, spec: &ServiceSpec) {
@@ -301,7 +327,7 @@ mod tests {
     use crate::units::Bytes;
 
     fn lines(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
-        let [before, after] = [before, after].map(|spec| Fields::of_service(spec, &|id| format!("net-{id}")));
+        let [before, after] = Fields::of_services(before, after, &|id| format!("net-{id}"));
         let line = |change: &FieldChange| format!("{}: {} -> {}", change.field, change.before, change.after);
         before.changes(&after, "").iter().map(line).collect()
     }
@@ -328,6 +354,18 @@ mod tests {
             "Reserved memory: 512MiB -> 2GiB",
         ];
         assert_eq!(lines(&before, &after), expected);
+    }
+
+    #[test]
+    fn a_change_in_only_one_part_is_listed() {
+        let check = |change: &dyn Fn(&mut ServiceSpec), expected: &str| {
+            let mut after = ServiceSpec::default();
+            change(&mut after);
+            assert_eq!(lines(&ServiceSpec::default(), &after), [expected]);
+        };
+        check(&|spec| spec.labels = BTreeMap::from([("a".into(), "1".into())]), "Label a:  -> 1");
+        check(&|spec| spec.is_stateful = true, "Stateful:  -> on");
+        check(&|spec| spec.task.container.image = "web".into(), "Image:  -> web");
     }
 
     #[test]
