@@ -174,6 +174,14 @@ pub fn printable(text: &str) -> String {
 }
 
 fn shortened(text: &str, bytes_max: usize, keeps_lines: bool) -> String {
+    // Most texts are plain ASCII, which can be copied at once.
+    if text.bytes().take(bytes_max + 1).all(|byte| matches!(byte, b' '..=b'~')) {
+        return if text.len() <= bytes_max {
+            text.into()
+        } else {
+            [&text[..bytes_max - '…'.len_utf8()], "…"].concat()
+        };
+    }
     let mut short = String::new();
     for letter in text.chars() {
         // The two ranges change the direction of the text, so that it would read as something else.
@@ -201,6 +209,9 @@ mod tests {
         assert_eq!(printable("a\n\u{1b}[2J\u{202e}b"), "a\u{fffd}\u{fffd}[2J\u{fffd}b");
         let fits = "a".repeat(AUDIT_TEXT_BYTES_MAX);
         assert_eq!(printable(&fits), fits);
+        for end in ["a", "ä", "a\n"] {
+            assert_eq!(printable(&format!("{fits}{end}")), format!("{}…", &fits[3..]));
+        }
         let cut = printable(&"ä".repeat(AUDIT_TEXT_BYTES_MAX));
         assert!(cut.len() <= AUDIT_TEXT_BYTES_MAX && cut.ends_with("ä…"), "{cut}");
     }
