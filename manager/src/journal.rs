@@ -1,35 +1,69 @@
 //! Writes the entries of the audit log to the daemon's log as JSON, where they can stay longer than in the state.
 
 use rswarm_types::access::audit::{AuditEntry, FieldChange};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 pub fn write(entry: &AuditEntry) {
     tracing::info!(entry = %as_json(entry), "audit");
 }
 
-fn as_json(entry: &AuditEntry) -> Value {
+#[derive(Serialize)]
+struct Line<'a> {
+    action: &'a str,
+    address: &'a str,
+    caller: &'a str,
+    changes: Vec<Change<'a>>,
+    client: &'a str,
+    count: u64,
+    index: u64,
+    is_change: bool,
+    kind: String,
+    object: &'a str,
+    refusal: &'a str,
+    stack: &'a str,
+    subject: &'a str,
+    time: Option<String>,
+    token: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Change<'a> {
+    after: &'a str,
+    before: &'a str,
+    field: &'a str,
+    object: &'a str,
+}
+
+fn as_json(entry: &AuditEntry) -> String {
     let AuditEntry { index, at, author, subject, note, is_change, changes, count } = entry;
     let time = i64::try_from(at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
-    let time = time.map(|time| time.to_string());
-    let change = |change: &FieldChange| {
-        let FieldChange { object, field, before, after } = change;
-        json!({ "object": object, "field": field, "before": before, "after": after })
+    let changes =
+        changes.iter().map(|FieldChange { object, field, before, after }| Change { after, before, field, object });
+    let line = Line {
+        action: &note.action,
+        address: &author.address,
+        caller: &author.name,
+        changes: changes.collect(),
+        client: &author.client,
+        count: *count,
+        index: *index,
+        is_change: *is_change,
+        kind: author.kind.to_string(),
+        object: &note.object,
+        refusal: &note.refusal,
+        stack: &note.stack,
+        subject,
+        time: time.map(|time| time.to_string()),
+        token: author.token.map(|id| id.to_string()),
     };
-    let changes: Vec<Value> = changes.iter().map(change).collect();
-    let (kind, token) = (author.kind.to_string(), author.token.map(|id| id.to_string()));
-    json!({
-        "index": index, "time": time,
-        "kind": kind, "caller": author.name, "subject": subject, "token": token,
-        "address": author.address, "client": author.client,
-        "action": note.action, "object": note.object, "stack": note.stack, "refusal": note.refusal,
-        "is_change": is_change, "changes": changes, "count": count,
-    })
+    serde_json::to_string(&line).expect("texts and numbers are valid JSON")
 }
 
 #[cfg(test)]
 mod tests {
     use rswarm_types::TimestampMs;
     use rswarm_types::access::audit::{Author, Note};
+    use serde_json::Value;
 
     use super::*;
 
@@ -43,7 +77,7 @@ mod tests {
             changes: vec![FieldChange { after: "web:2".into(), ..FieldChange::default() }],
             ..AuditEntry::default()
         };
-        let line = as_json(&entry).to_string();
+        let line = as_json(&entry);
         assert_eq!(line.lines().count(), 1);
         let read: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(read["time"], "2023-11-14T22:13:20Z");
