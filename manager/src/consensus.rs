@@ -218,6 +218,11 @@ impl Consensus {
         self.inner.feed.subscribe()
     }
 
+    /// Subscribes to the changes of the entries that `wants` selects.
+    pub fn subscribe_if(&self, wants: fn(&Changed) -> bool) -> Arc<Inbox> {
+        self.inner.feed.subscribe_if(wants)
+    }
+
     /// Subscribes to changes of nodes only.
     pub fn subscribe_to_nodes(&self) -> Arc<Inbox> {
         self.inner.feed.subscribe_to_nodes()

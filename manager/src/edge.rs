@@ -30,7 +30,8 @@ pub struct Replicated<'a> {
 
 impl<'a> Replicated<'a> {
     pub fn new(consensus: &'a Consensus) -> Self {
-        Self { consensus, inbox: consensus.subscribe() }
+        let inbox = consensus.subscribe_if(|changed| changed.concerns_edge() || !changed.nodes.is_empty());
+        Self { consensus, inbox }
     }
 }
 
@@ -48,12 +49,7 @@ impl Cluster for Replicated<'_> {
         if steps > 0 {
             tokio::time::sleep(COLLECT * steps).await;
         }
-        loop {
-            let changed = self.inbox.changed().await;
-            if changed.concerns_edge() || !changed.nodes.is_empty() {
-                return;
-            }
-        }
+        self.inbox.changed().await;
     }
 
     async fn store(&self, change: EdgeChange) -> Result<(), String> {

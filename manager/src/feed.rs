@@ -13,6 +13,8 @@ pub struct Inbox {
     woken: Notify,
     /// The subscriber only wants changes of nodes.
     only_nodes: bool,
+    /// Selects the entries whose changes the subscriber wants; `None` = all.
+    wants: Option<fn(&Changed) -> bool>,
 }
 
 impl Inbox {
@@ -41,6 +43,9 @@ impl Inbox {
     }
 
     fn put(&self, changed: &Changed) {
+        if self.wants.is_some_and(|wants| !wants(changed)) {
+            return;
+        }
         let mut pending = self.lock();
         // The subscriber only waits while its inbox is empty.
         let was_empty = pending.is_empty();
@@ -93,6 +98,11 @@ impl Feed {
     /// Like [`Feed::subscribe`], but only for changes of nodes.
     pub fn subscribe_to_nodes(&self) -> Arc<Inbox> {
         self.add(Inbox { only_nodes: true, ..Inbox::default() })
+    }
+
+    /// Like [`Feed::subscribe`], but only for the entries that `wants` selects.
+    pub fn subscribe_if(&self, wants: fn(&Changed) -> bool) -> Arc<Inbox> {
+        self.add(Inbox { wants: Some(wants), ..Inbox::default() })
     }
 
     fn add(&self, inbox: Inbox) -> Arc<Inbox> {

@@ -131,7 +131,7 @@ async fn reign(core: &Core, term: u64) {
 
 /// Takes the next step of each group of volumes as soon as it is possible, because tasks may be waiting for it.
 async fn step_volumes(consensus: &Consensus, term: u64) {
-    let inbox = consensus.subscribe();
+    let inbox = consensus.subscribe_if(steps::Memory::is_concerned);
     let mut changed = Changed { cluster: true, ..Changed::default() };
     let mut memory = steps::Memory::default();
     while reigns(consensus, term) {

@@ -71,6 +71,11 @@ impl Memory {
         changes
     }
 
+    /// Returns whether these changes give [`Self::decide`] a group to look at.
+    pub fn is_concerned(changed: &Changed) -> bool {
+        changed.cluster || !changed.nodes.is_empty() || !changed.groups.is_empty()
+    }
+
     /// Returns the cluster time at which a step may become possible without a change of the state.
     pub fn wake_at(&self) -> Option<TimestampMs> {
         self.wakes.values().min().copied()
