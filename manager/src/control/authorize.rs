@@ -176,7 +176,8 @@ impl ControlService {
     }
 
     fn check(&self, claim: &Claim, need: Need) -> Result<Permit, Status> {
-        decide(&self.core.consensus.local(), self.node, claim, need, self.core.consensus.wall())
+        let wall = self.core.consensus.wall();
+        self.core.consensus.peek(|snapshot| decide(snapshot, self.node, claim, need, wall))
     }
 
     /// Returns the caller of a refused call, if it comes from a node of the cluster.
