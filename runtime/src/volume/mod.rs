@@ -290,6 +290,8 @@ impl VolumeStore {
         self.apart(name)
             .map_or(Ok(()), |apart| gone(fs::remove_dir_all(apart)))
             .and_then(|()| fs::rename(&path, &aside))
+            // Otherwise, a power failure could bring the volume back without some of its files.
+            .and_then(|()| sync(&self.dir))
             .and_then(|()| fs::remove_dir_all(&aside))
             .and_then(|()| project.map_or(Ok(()), |project| quota::free(&self.dir, project)))
             .map_err(|source| VolumeError::Io { path, source })
