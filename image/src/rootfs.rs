@@ -22,6 +22,8 @@ use rustix::io::Errno;
 const TEXT_BYTES_MAX: u64 = 4 * 1_024 * 1_024;
 /// Maximum number of attempts to resolve a path.
 const OPEN_TRIES: u32 = 128;
+/// Maximum number of dangling symlinks to follow for one path. The kernel has the same limit for all symlinks.
+const LINKS_MAX: u32 = 40;
 const DEPTH_MAX: usize = 256;
 const XATTR_BYTES_MAX: usize = 64 * 1_024;
 
@@ -68,33 +70,65 @@ impl Root {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Creates a folder and its missing parent folders, owned by root.
+    /// Creates a folder and its missing parent folders, owned by root. A dangling symlink gets its target.
     pub fn make_dirs(&self, path: &str) -> io::Result<()> {
+        self.make_dirs_counting(path, &mut 0)
+    }
+
+    /// Creates an empty file and its missing parent folders, unless the file exists. A dangling symlink gets its target.
+    pub fn make_file(&self, path: &str) -> io::Result<()> {
+        let (mut path, mut links) = (path.to_owned(), 0);
+        loop {
+            self.make_dirs_counting(split(&path).0, &mut links)?;
+            match self.open_in(&path, OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY) {
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+                made => return File::from(made?).set_permissions(Permissions::from_mode(0o644)),
+            }
+            match self.open_in(&path, OFlags::PATH) {
+                Err(e) if e.kind() == io::ErrorKind::NotFound => path = self.follow(&path, &mut links)?,
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    fn make_dirs_counting(&self, path: &str, links: &mut u32) -> io::Result<()> {
         match self.open_in(path, OFlags::PATH | OFlags::DIRECTORY) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             other => return other.map(drop),
         }
-        let trimmed = path.trim_end_matches('/');
-        let (above, name) = trimmed.rsplit_once('/').unwrap_or(("", trimmed));
-        let above = if above.is_empty() { "/" } else { above };
-        self.make_dirs(above)?;
+        let (above, name) = split(path);
+        self.make_dirs_counting(above, links)?;
         let above = self.open_in(above, OFlags::PATH | OFlags::DIRECTORY)?;
         match mkdirat(&above, name, Mode::from_raw_mode(0o755)) {
-            // A dangling symlink has this name, so it is unclear where to create the folder.
-            Err(Errno::EXIST) => self.open_in(path, OFlags::PATH | OFlags::DIRECTORY).map(drop),
+            Err(Errno::EXIST) => match self.open_in(path, OFlags::PATH | OFlags::DIRECTORY) {
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                    let target = self.follow(path, links)?;
+                    self.make_dirs_counting(&target, links)
+                }
+                opened => opened.map(drop),
+            },
             other => Ok(other?),
         }
     }
 
-    /// Creates an empty file and its missing parent folders, unless the file exists.
-    pub fn make_file(&self, path: &str) -> io::Result<()> {
-        let above = path.rsplit_once('/').map(|(above, _)| above).filter(|above| !above.is_empty());
-        self.make_dirs(above.unwrap_or("/"))?;
-        match self.open_in(path, OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY) {
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            made => File::from(made?).set_permissions(Permissions::from_mode(0o644)),
+    /// Returns the target of the symlink at `path`, and counts it. Only [`Self::open_in`] may resolve the result.
+    fn follow(&self, path: &str, links: &mut u32) -> io::Result<String> {
+        *links += 1;
+        if *links > LINKS_MAX {
+            return Err(Errno::LOOP.into());
         }
+        let (above, name) = split(path);
+        let target = readlinkat(self.open_in(above, OFlags::PATH | OFlags::DIRECTORY)?, name, Vec::new())?;
+        let target = target.into_string().map_err(io::Error::other)?;
+        Ok(if target.starts_with('/') { target } else { format!("{above}/{target}") })
     }
+}
+
+/// Splits a path into its parent folder and its last name.
+fn split(path: &str) -> (&str, &str) {
+    let trimmed = path.trim_end_matches('/');
+    let (above, name) = trimmed.rsplit_once('/').unwrap_or(("", trimmed));
+    (if above.is_empty() { "/" } else { above }, name)
 }
 
 /// Copies the folder `path` of the image into an empty volume, including owners, modes, times and extended attributes.
@@ -238,7 +272,21 @@ mod tests {
         fs::create_dir(root_path.join("etc")).unwrap();
         root.make_dirs("/absolute/a/b/").unwrap();
         assert!(root_path.join("etc/a/b").is_dir());
-        assert!(root.make_dirs("/up/x").is_err());
+        root.make_dirs("/up/x").unwrap();
+        assert!(root_path.join("secret/x").is_dir() && dir.path().join("secret").is_file());
+    }
+
+    #[test]
+    fn a_dangling_symlink_gets_its_target_unless_it_loops() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("etc")).unwrap();
+        for (link, target) in [("etc/conf", "../next"), ("next", "var/stub/conf"), ("var", "/run/"), ("a", "b/../a")] {
+            symlink(target, dir.path().join(link)).unwrap();
+        }
+        let root = Root::open(dir.path()).unwrap();
+        root.make_file("/etc/conf").unwrap();
+        assert!(dir.path().join("run/stub/conf").is_file() && dir.path().join("etc/conf").is_symlink());
+        assert_eq!(root.make_dirs("/a").unwrap_err().raw_os_error(), Some(Errno::LOOP.raw_os_error()));
     }
 
     #[test]

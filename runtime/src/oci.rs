@@ -205,7 +205,8 @@ fn devices(all: &[PlannedDevice], user: &User) -> Vec<Value> {
 
 fn hooks(plan: &ContainerPlan) -> Value {
     let mut all: Map<String, Value> = Map::new();
-    for hook in &plan.hooks {
+    // The daemon runs the `poststop` hooks. An OCI runtime would run them too, if it cannot create the container.
+    for hook in plan.hooks.iter().filter(|hook| hook.name != crate::shim::POSTSTOP) {
         let mut one = json!({"path": hook.path, "args": hook.args, "env": hook.env});
         if let Some(timeout) = hook.timeout_seconds {
             one["timeout"] = timeout.into();

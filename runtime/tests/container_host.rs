@@ -36,6 +36,8 @@ on_both! {
     cgroups_are_read_only
     sysctls_of_the_host_are_refused
     hooks_run_in_their_order
+    a_mount_target_can_be_a_dangling_symlink
+    the_umask_of_the_daemon_is_not_inherited
     a_file_can_be_mounted_in_the_root_folder
     system_folders_of_the_host_can_be_mounted
     a_dev_folder_that_the_user_mounts_is_left_unchanged
@@ -131,18 +133,40 @@ async fn hooks_run_in_their_order(lab: Lab) {
         env: vec!["PATH=/usr/bin:/bin".to_owned()],
         timeout_seconds: None,
     };
-    let names = ["prestart", "createRuntime", "createContainer", "poststart"];
+    let names = ["prestart", "createRuntime", "createContainer", "poststart", "poststop"];
     let mut plan = lab.plan("t", &["cat", "/tmp/inside"]);
     let note = |name| hook(name, format!("grep -q bundle && echo {name} >> {}", log.display()));
     plan.hooks = names.into_iter().rev().map(note).collect();
     plan.hooks.push(hook("startContainer", "echo ran > /tmp/inside".to_owned()));
     assert_eq!(lab.run(plan).await.stdout, ["ran"]);
+    lab.runtime().delete("t", true).await.unwrap();
     assert_eq!(fs::read_to_string(&log).unwrap().lines().collect::<Vec<_>>(), names);
 
     let mut plan = lab.plan("f", &["true"]);
     plan.hooks.push(hook("createContainer", "exit 3".to_owned()));
+    plan.hooks.extend([hook("poststop", "exit 4".to_owned()), note("poststop")]);
     let error = lab.runtime().start(plan).await.unwrap_err();
     assert!(error.text.contains("hook"), "{error}");
+    assert_eq!(fs::read_to_string(&log).unwrap().matches("poststop").count(), 2);
+}
+
+async fn a_mount_target_can_be_a_dangling_symlink(lab: Lab) {
+    let layer = lab.dir.path().join("layer");
+    std::os::unix::fs::symlink("../run/resolve/stub.conf", layer.join("etc/resolv.conf")).unwrap();
+    std::os::unix::fs::symlink("/new/place", layer.join("link")).unwrap();
+    let mounts = vec![mount(MountKind::Tmpfs, Path::new(""), "/link")];
+    let line = "cat /etc/resolv.conf; grep -c ' /new/place tmpfs' /proc/mounts";
+    let ended = lab.shell("t", line, |service| service.task.container.mounts = mounts).await;
+    assert_eq!(ended.stdout, ["nameserver 127.0.0.11", "1"], "{:?}", ended.stderr);
+}
+
+async fn the_umask_of_the_daemon_is_not_inherited(lab: Lab) {
+    // All tests share the umask. A stricter one would hide their files from the users of containers.
+    rustix::process::umask(rustix::fs::Mode::WOTH);
+    lab.runtime().start(lab.plan("t", &["sleep", "600"])).await.unwrap();
+    let argv = ["sh", "-c", "umask"].map(str::to_owned).to_vec();
+    let added = lab.runtime().exec("t", argv, Vec::new(), None, Duration::from_secs(30)).await;
+    assert_eq!(String::from_utf8(added.unwrap().output).unwrap(), "0022\n");
 }
 
 async fn a_file_can_be_mounted_in_the_root_folder(lab: Lab) {

@@ -25,6 +25,8 @@ pub(super) fn remove_files(inner: &Inner, id: &str, with_logs: bool) -> io::Resu
     inner.remove_cgroup(&cgroup)?;
     gone(fs::remove_dir_all(inner.run_dir(id)))?;
     let dir = inner.dir(id);
+    // The container may have ended while no daemon ran.
+    crate::shim::run_poststop(&dir);
     if with_logs {
         // The next daemon keeps logs that have no plan.
         gone(fs::remove_dir_all(dir.join("logs")))?;

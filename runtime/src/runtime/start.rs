@@ -15,7 +15,7 @@ use rustix::process::{Pid, PidfdFlags};
 use super::remove::{free_project, gone};
 use super::{ContainerState, Exit, Inner, is_good_id};
 use crate::plan::ContainerPlan;
-use crate::shim::{Failure, FailureKind, Report};
+use crate::shim::{Failure, FailureKind, Report, run_poststop};
 use crate::state::{AGAIN, LAID_OUT, Order, ProcessId, StateDir, write_whole};
 use crate::volume::quota::{limit_layer, project_of};
 
@@ -147,6 +147,7 @@ pub(super) fn start_again(inner: &Arc<Inner>, plan: ContainerPlan) -> Result<Sta
 /// Removes the state of the last run, except for the container's files and logs.
 fn forget_run(inner: &Inner, dir: &StateDir, order: &Order) -> io::Result<()> {
     inner.remove_cgroup(&order.cgroup)?;
+    run_poststop(dir);
     for file in ["exit", "started", "init", "shim"] {
         gone(fs::remove_file(dir.join(file)))?;
     }
@@ -277,6 +278,7 @@ fn register(
 /// Removes everything that a failed start created.
 fn clean(inner: &Inner, dir: &StateDir, order: &Order) {
     let killed = inner.remove_cgroup(&order.cgroup);
+    run_poststop(dir);
     let project = project_of(&dir.join("upper"));
     let removed = fs::remove_dir_all(&dir.0).and_then(|()| free_project(inner, project));
     for result in [killed, fs::remove_dir_all(&order.run_dir), removed] {

@@ -39,6 +39,8 @@ pub(super) async fn watch(inner: Arc<Inner>, id: String, shim: OwnedFd) {
 /// Records and reports how a container ended. Call this after its shim has exited.
 fn settle(inner: &Inner, id: &str) {
     let outcome = outcome(inner, id);
+    // Before the new state, so that these hooks do not overlap with those of the next start.
+    crate::shim::run_poststop(&inner.dir(id));
     let state = match &outcome {
         Outcome::Exited(exit) => ContainerState::Exited(*exit),
         Outcome::Lost(why) => ContainerState::Lost(why.clone()),

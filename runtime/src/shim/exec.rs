@@ -81,6 +81,7 @@ pub(super) fn not_running(dir: &StateDir) -> Failure {
 }
 
 fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Result<(), Failure> {
+    rustix::process::umask(super::UMASK);
     let (init, alive) = init_of(dir)?.ok_or_else(|| not_running(dir))?;
     let mut plan = order.plan.clone();
     if wanted.is_privileged || plan.host.is_privileged {

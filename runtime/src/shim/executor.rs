@@ -74,9 +74,8 @@ impl<'a> Confined<'a> {
         sys::close_all_but(channel.as_fd()).map_err(|e| Failure::of("cannot close the host's files", &e))?;
         let cwd = &self.process.cwd;
         // `current_dir` fails if a link in `/proc` has led out of the container.
-        let changed = std::env::set_current_dir(cwd).and_then(|()| std::env::current_dir());
-        changed.map_err(|e| Failure::of(&format!("working directory \"{cwd}\""), &e))?;
-        self.become_user().map_err(|e| Failure::of("cannot become the container's user", &e))
+        let enter = || std::env::set_current_dir(cwd).and_then(|()| std::env::current_dir()).map(drop);
+        enter_as_root_or_user(cwd, &enter, &|| self.become_user())
     }
 
     fn become_user(&self) -> io::Result<()> {
@@ -124,6 +123,19 @@ impl<'a> Confined<'a> {
         let Err(errno) = nix::unistd::execve(&program, &argv, &envp);
         Err(exec_failure(&path, errno))
     }
+}
+
+/// Enters the working directory and becomes the container's user. Root tries first, because the user may lack access.
+/// On a file server or in a user namespace, root may lack it instead.
+fn enter_as_root_or_user(
+    cwd: &str,
+    enter: &dyn Fn() -> io::Result<()>,
+    become_user: &dyn Fn() -> io::Result<()>,
+) -> Result<(), Failure> {
+    let as_root = enter();
+    become_user().map_err(|e| Failure::of("cannot become the container's user", &e))?;
+    let entered = as_root.or_else(|e| if e.kind() == io::ErrorKind::PermissionDenied { enter() } else { Err(e) });
+    entered.map_err(|e| Failure::of(&format!("working directory \"{cwd}\""), &e))
 }
 
 fn set_ulimit(Ulimit { name, soft, hard }: &Ulimit) -> Result<(), Failure> {
@@ -235,4 +247,25 @@ pub(super) fn classify(text: String) -> Failure {
         FailureKind::Other
     };
     Failure { kind, text }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_working_directory_needs_access_for_root_or_for_the_user() {
+        for (root_may, user_may) in [(true, false), (false, true), (false, false)] {
+            let may = Cell::new(root_may);
+            let enter = || if may.get() { Ok(()) } else { Err(io::Error::from(Errno::ACCESS)) };
+            let become_user = || {
+                may.set(user_may);
+                Ok(())
+            };
+            assert_eq!(enter_as_root_or_user("/data", &enter, &become_user).is_ok(), root_may || user_may);
+            assert_eq!(may.get(), user_may);
+        }
+    }
 }

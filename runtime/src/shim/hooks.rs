@@ -1,5 +1,6 @@
 //! Runs the hooks of the OCI runtime specification, which the descriptions of devices can contain.
 
+use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
@@ -11,11 +12,13 @@ use serde_json::{Value, json};
 use super::Failure;
 use super::bundle::Config;
 use crate::plan::{ContainerPlan, PlannedHook};
-use crate::state::StateDir;
+use crate::state::{StateDir, write_whole};
 
 /// Maximum duration of a hook that names no timeout. The daemon waits five minutes for the whole start.
 const RUN_MAX: Duration = Duration::from_secs(240);
 const STEP: Duration = Duration::from_millis(1);
+/// Name of the hooks that the daemon runs after a container's end, and of the file that lists those that are due.
+pub(crate) const POSTSTOP: &str = "poststop";
 
 /// The hooks of a container.
 pub(super) struct Hooks<'a> {
@@ -32,6 +35,15 @@ impl Hooks<'_> {
         })
     }
 
+    /// Saves the `poststop` hooks for [`run_poststop`], because the shim has ended when they are due.
+    pub fn save_poststop(&self) -> io::Result<()> {
+        let due: Vec<_> = self.plan.hooks.iter().filter(|hook| hook.name == POSTSTOP).collect();
+        if due.is_empty() {
+            return Ok(());
+        }
+        write_whole(&self.dir.join(POSTSTOP), &serde_json::to_vec(&(due, self.state("stopped", 0)))?)
+    }
+
     /// Returns the container's state in the format of the specification.
     pub fn state(&self, status: &str, pid: u32) -> Value {
         json!({
@@ -42,6 +54,29 @@ impl Hooks<'_> {
             "bundle": self.dir.join("bundle"),
             "annotations": self.config.annotations,
         })
+    }
+}
+
+/// Runs the `poststop` hooks of a container that has ended or could not start, at most once for each start. A failure
+/// is only logged, as the specification requires.
+pub(crate) fn run_poststop(dir: &StateDir) {
+    let path = dir.join(POSTSTOP);
+    let take = || -> io::Result<(Vec<PlannedHook>, Value)> {
+        let text = fs::read(&path)?;
+        fs::remove_file(&path)?;
+        Ok(serde_json::from_slice(&text)?)
+    };
+    match take() {
+        Ok((hooks, state)) => {
+            let id = state["id"].as_str().unwrap_or_default();
+            for hook in &hooks {
+                if let Err(error) = run(hook, &state) {
+                    tracing::warn!(container.id = id, hook = hook.path, %error, "poststop hook failed");
+                }
+            }
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => tracing::warn!(file = %path.display(), %error, "cannot read a container's poststop hooks"),
     }
 }
 

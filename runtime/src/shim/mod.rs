@@ -35,11 +35,16 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::attributes::apart;
+pub(crate) use self::hooks::{POSTSTOP, run_poststop};
 use crate::cgroup::Hierarchies;
 use crate::state::{Backend, ProcessId, StateDir};
+
+/// The umask 0022, with which every process of a container starts, as in Docker.
+const UMASK: Mode = Mode::WGRP.union(Mode::WOTH);
 
 /// A report from the shim to the daemon, as one JSON document per line. Only the last one counts.
 #[derive(Debug, Serialize, Deserialize)]
@@ -128,7 +133,7 @@ fn report(report: &Report) {
 fn run(dir: &StateDir) -> Result<std::convert::Infallible, Failure> {
     // This would fail if the process were a group leader, but a child of the daemon never is.
     rustix::process::setsid().map_err(io::Error::from)?;
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    rustix::process::umask(UMASK);
     let lock = dir.lock().map_err(|e| Failure::other(format!("another shim has this container's lock: {e}")))?;
     let order = dir.order().map_err(|e| Failure::of("cannot read the container's plan", &e))?;
     ProcessId::of(std::process::id()).and_then(|me| me.save(&dir.join("shim")))?;
@@ -139,6 +144,7 @@ fn run(dir: &StateDir) -> Result<std::convert::Infallible, Failure> {
     let prepared = prepare::prepare(dir, &order)?;
     let hierarchies = Hierarchies::of_this_machine()?;
     hierarchies.make(&order.cgroup).map_err(|e| Failure::of("cannot create the container's cgroup", &e))?;
+    hooks::Hooks { dir, plan: &order.plan, config: &prepared.config }.save_poststop()?;
     let started = match &order.backend {
         Backend::Embedded => embedded::start(dir, &order, &hierarchies, &prepared),
         Backend::Oci(program) => binary::start(dir, &order, &hierarchies, program),
