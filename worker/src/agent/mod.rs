@@ -484,7 +484,12 @@ impl Agent {
                 // The managers in the last orders may have been removed, too. The current list contains the one that
                 // removed this node.
                 let managers = self.shared.managers.borrow().clone();
-                self.take_orders(Assignments { tasks, services, endpoints, managers, ..known }, false).await;
+                // A removed node must not keep the cluster's secrets, or the keys of its domains.
+                let (payloads, edge) = (Table::default(), Arc::default());
+                let orders = Assignments { tasks, services, endpoints, managers, payloads, edge, ..known };
+                self.take_orders(orders, false).await;
+                // Without the secrets, the files of the stopping containers cannot be replaced.
+                self.outdated.clear();
             }
             Event::Networks { order, result } => {
                 self.take_build_networks(&order, &result);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
+use rswarm_api::orders::Received;
 use rswarm_api::pb::EnterFailure;
 use rswarm_types::assignment::LogId;
 use rswarm_types::examination::ExamineRequest;
@@ -70,13 +71,19 @@ pub struct SessionClient {
 
 impl SessionClient {
     pub async fn run(self) {
+        self.keep_sessions().await;
+        // The orders contain secrets and keys, and no session continues them.
+        *self.shared.received.lock().unwrap_or_else(PoisonError::into_inner) = Received::default();
+    }
+
+    async fn keep_sessions(&self) {
         let mut tries = Tries::default();
         // Streams continue when the session moves, because their readers may use another manager.
         let mut streams = JoinSet::new();
         loop {
             let leaving = self.shared.leaving.subscribe();
             let Some((manager, connection)) = self.connect(&mut tries).await else { return };
-            let mut session = Session::new(&self, manager, connection, leaving, &mut streams);
+            let mut session = Session::new(self, manager, connection, leaving, &mut streams);
             let end = session.serve().await;
             let has_lasted = session.has_lasted();
             // Close the connection before the next attempt.

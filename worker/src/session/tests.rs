@@ -293,6 +293,29 @@ async fn a_removed_node_remembers_only_the_manager_that_removed_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_is_removed_or_stops_forgets_the_orders_of_its_sessions() {
+    for is_removed in [true, false] {
+        let ledger = MemoryLedger::default();
+        let mut bench = Bench::start(&ledger, FakeHost::new(), 1).await;
+        let mut session = bench.session().await;
+        session.orders(orders(4)).await;
+        session.next(|up| matches!(up, Up::Applied { index: 4 }).then_some(())).await;
+        let shared = Arc::clone(&bench.worker.inner.shared);
+        let kept = || format!("{:?}", *shared.received.lock().unwrap());
+        let nothing = format!("{:?}", Received::default());
+        assert_ne!(kept(), nothing);
+        if is_removed {
+            let (reason, message) = (CloseReason::Removed, "node rm".to_owned());
+            session.send(Down::Closed { reason, message, retry_after: Duration::ZERO }).await;
+        } else {
+            shared.leaving.send_replace(Some(Leaving::Shutdown));
+        }
+        tokio::time::sleep(2 * GOODBYE_TIMEOUT).await;
+        assert_eq!(kept(), nothing, "{is_removed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_goodbye_says_why_and_ends_the_session() {
     let ledger = MemoryLedger::default();
     let mut bench = Bench::start(&ledger, FakeHost::new(), 1).await;
