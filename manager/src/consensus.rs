@@ -492,6 +492,11 @@ impl Consensus {
                 return Err(ReadError(self.silence().await.unwrap_or(problem)));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
+            // A failed engine never answers. The node may be waiting for this read, for example to renew its
+            // certificate, and cannot restart the manager until then.
+            if let Some(why) = self.inner.engine.status().fatal {
+                return Err(ReadError(format!("this manager has stopped: {why}")));
+            }
         }
     }
 

@@ -330,6 +330,44 @@ async fn a_worker_is_admitted_by_its_token_and_gets_its_assignments() {
     manager.stop().await;
 }
 
+// With one thread, this test sees the answer before the session can store many more descriptions.
+#[tokio::test]
+async fn a_lease_does_not_wait_for_the_log_entries_of_its_session() {
+    const LAST: usize = 200;
+    let folder = tempfile::tempdir().unwrap();
+    let (manager, tokens) = start(folder.path()).await;
+    let (core, node) = (manager.core(), join(&manager, &tokens).await.identity().node);
+    let (up, up_receiver) = mpsc::channel(2 * LAST);
+    let (down_sender, mut down) = mpsc::channel(16);
+    let identity = Identity { cluster: CLUSTER, node, role: Role::Worker, as_of: None };
+    core.serve(Arrival { identity, address: None, up: up_receiver, down: down_sender });
+    let called = |number: usize| NodeDescription { hostname: format!("n{number}"), ..described(2) };
+    let open = Open { node, boot_id: "boot".into(), description: called(0), ..Open::default() };
+    up.send(Up::Open(Box::new(open))).await.unwrap();
+    until(&mut down, |message| matches!(message, Down::Opened { .. })).await;
+    for number in 1..=LAST {
+        up.send(Up::Describe(Box::new(called(number)))).await.unwrap();
+    }
+    up.send(Up::AskLeases { uptime: Duration::from_secs(7) }).await.unwrap();
+    until(&mut down, |message| matches!(message, Down::Leases { uptime, .. } if uptime.as_secs() == 7)).await;
+    assert_ne!(core.consensus.local().state.node(node).unwrap().description.hostname, called(LAST).hostname);
+    drop(down);
+    manager.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_that_cannot_write_the_snapshot_of_autolock_tells_readers_why() {
+    let folder = tempfile::tempdir().unwrap();
+    let (manager, _) = start(folder.path()).await;
+    std::fs::remove_dir_all(folder.path().join("snapshot")).unwrap();
+    manager.wrap_keys(Some(rswarm_manager::WrapKey::new([7; 32]))).await.unwrap();
+    let why = tokio::time::timeout(Duration::from_secs(60), manager.until_ended()).await.unwrap();
+    assert!(why.contains("snapshot/"), "{why}");
+    let error = manager.core().consensus.read().await.map(drop).unwrap_err();
+    assert_eq!(error.0, format!("this manager has stopped: {why}"));
+    manager.stop().await;
+}
+
 /// Returns a request with the id `id`. A client repeats a request with the same id if it got no reply.
 fn again<T>(message: T, id: &str) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);

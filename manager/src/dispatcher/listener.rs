@@ -1,7 +1,9 @@
-//! Answers a worker's heartbeats, and ends its session when the supervisor says so. This runs beside the rest of the
-//! session, which may wait for the leader or for the connection, and must not make either side seem silent.
+//! Answers a worker's heartbeats and requests for leases, and ends its session when the supervisor says so. This runs
+//! beside the rest of the session, which may wait for the leader or for the connection. That wait must not make either
+//! side seem silent, or let a lease expire.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use rswarm_store::State;
 use rswarm_types::NodeId;
@@ -11,9 +13,10 @@ use tokio::sync::{mpsc, watch};
 
 use super::Sessions;
 use super::door::RETRY_AFTER_MIN;
-use super::session::End;
+use super::session::{End, node_of_session};
 use super::supervise::Dismissal;
 use crate::consensus::Consensus;
+use crate::volumes::steps;
 
 /// Returns the size factor of a session.
 pub fn size_factor(state: &State, is_favoured: bool) -> u32 {
@@ -33,10 +36,11 @@ pub struct Listener<'a> {
 }
 
 impl Listener<'_> {
-    /// Passes all messages except heartbeats from `up` to `rest`. Returns when the session must end.
+    /// Passes the messages that it does not answer from `up` to `rest`. Returns when the session must end.
     pub async fn run(self, up: mpsc::Receiver<Up>, rest: mpsc::Sender<Up>) -> Option<End> {
+        let (ask, asked) = watch::channel(Duration::ZERO);
         let listening = async {
-            self.listen(up, rest).await;
+            self.listen(up, rest, &ask).await;
             // The session ends when it has handled the remaining messages.
             std::future::pending::<Option<End>>().await
         };
@@ -44,6 +48,7 @@ impl Listener<'_> {
             biased;
             end = listening => end,
             end = self.until_dismissed() => end,
+            end = self.renew_leases(asked) => end,
         }
     }
 
@@ -51,17 +56,37 @@ impl Listener<'_> {
         self.is_favoured.load(Ordering::Relaxed)
     }
 
-    async fn listen(&self, mut up: mpsc::Receiver<Up>, rest: mpsc::Sender<Up>) {
+    async fn listen(&self, mut up: mpsc::Receiver<Up>, rest: mpsc::Sender<Up>, ask: &watch::Sender<Duration>) {
         while let Some(message) = up.recv().await {
             self.sessions.heard(self.node, self.epoch);
-            if matches!(message, Up::AskLeases { .. }) {
+            if let Up::AskLeases { uptime } = message {
                 self.is_favoured.store(true, Ordering::Relaxed);
-            }
-            if matches!(message, Up::Heartbeat) {
+                ask.send_replace(uptime);
+            } else if matches!(message, Up::Heartbeat) {
                 self.answer();
             } else if rest.send(message).await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Answers the latest request for leases. `asked` has the node's uptime in it. Returns when the session must end.
+    async fn renew_leases(&self, mut asked: watch::Receiver<Duration>) -> Option<End> {
+        loop {
+            asked.changed().await.ok()?;
+            let uptime = *asked.borrow_and_update();
+            // A read with a majority sees every `Revoke` that was committed before the worker asked.
+            let leases = match self.sessions.read.latest(self.consensus).await {
+                Ok(snapshot) => match node_of_session(&snapshot, self.node, self.epoch) {
+                    Ok(_) => steps::leases(&snapshot.state, self.node),
+                    Err(end) => return end,
+                },
+                Err(error) => {
+                    tracing::warn!(node.id = %self.node, %error, "cannot renew the leases of a node's volumes");
+                    continue;
+                }
+            };
+            self.down.send(Down::Leases { uptime, leases }).await.ok()?;
         }
     }
 

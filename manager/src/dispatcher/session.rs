@@ -335,13 +335,13 @@ impl Session {
     }
 
     async fn take(&mut self, up: Up, arrival: &Arrival) -> Result<(), Option<End>> {
-        // Other messages must not overtake a report. For example, the session ends soon after `GoingAway`. A lease does
-        // not depend on reports, and could end while one waits behind those of other nodes.
-        if !matches!(up, Up::Heartbeat | Up::Applied { .. } | Up::Statuses { .. } | Up::AskLeases { .. }) {
+        // Other messages must not overtake a report. For example, the session ends soon after `GoingAway`.
+        if !matches!(up, Up::Applied { .. } | Up::Statuses { .. }) {
             self.reporter.finish().await;
         }
         match up {
-            Up::Heartbeat => Ok(()),
+            // The listener answers these.
+            Up::Heartbeat | Up::AskLeases { .. } => Ok(()),
             Up::Open(_) => Err(Some(End(CloseReason::Stale, "the session is already open".into()))),
             Up::Applied { index } => {
                 self.orders.confirm(index);
@@ -360,18 +360,6 @@ impl Session {
                 Some(at) => send(arrival, Down::VolumesReported { number, at }).await,
                 // The worker sends the reports again.
                 None => Ok(()),
-            },
-            // A read with a majority sees every `Revoke` that was committed before the worker asked.
-            Up::AskLeases { uptime } => match self.sessions.read.latest(&self.consensus).await {
-                Ok(snapshot) => {
-                    self.node(&snapshot)?;
-                    let leases = steps::leases(&snapshot.state, self.node);
-                    send(arrival, Down::Leases { uptime, leases }).await
-                }
-                Err(error) => {
-                    tracing::warn!(node.id = %self.node, %error, "cannot renew the leases of a node's volumes");
-                    Ok(())
-                }
             },
             Up::Describe(mut description) => {
                 if let Some(known) = self.consensus.local().state.node(self.node) {
@@ -418,7 +406,7 @@ impl Session {
     /// Sends orders about the node itself, and the changes of its desired state. The first call sends the whole state.
     async fn push(&mut self, arrival: &Arrival, ordered: &mut Option<Down>) -> Result<(), Option<End>> {
         let (snapshot, messages) = self.orders.take();
-        let node = self.node(&snapshot)?;
+        let node = node_of_session(&snapshot, self.node, self.epoch)?;
         let heartbeat = heartbeat(&snapshot);
         let (role, member) = (node.membership.role, node.membership.member);
         let is_leaving = node.description.is_leaving;
@@ -444,21 +432,21 @@ impl Session {
         }
         Ok(())
     }
+}
 
-    /// Returns the node's record, or an error if the session must end.
-    fn node<'a>(&self, snapshot: &'a Snapshot) -> Result<&'a Node, Option<End>> {
-        let Some(node) = snapshot.state.node(self.node) else { return Err(Some(removed(self.node))) };
-        if node.session_epoch > self.epoch {
-            let text = "a newer session of this node is open".to_owned();
-            return Err(Some(End(CloseReason::Superseded, text)));
-        }
-        if node.session_epoch == self.epoch && node.status.state == NodeState::Down {
-            // The leader has not heard of this session in time. The node only becomes ready again with a new session.
-            let text = format!("the cluster considers this node down ({}); open a new session", node.status.message);
-            return Err(Some(End(CloseReason::Stale, text)));
-        }
-        Ok(node)
+/// Returns the node's record, or an error if its session with this epoch must end.
+pub(super) fn node_of_session(snapshot: &Snapshot, id: NodeId, epoch: u64) -> Result<&Node, Option<End>> {
+    let Some(node) = snapshot.state.node(id) else { return Err(Some(removed(id))) };
+    if node.session_epoch > epoch {
+        let text = "a newer session of this node is open".to_owned();
+        return Err(Some(End(CloseReason::Superseded, text)));
     }
+    if node.session_epoch == epoch && node.status.state == NodeState::Down {
+        // The leader has not heard of this session in time. The node only becomes ready again with a new session.
+        let text = format!("the cluster considers this node down ({}); open a new session", node.status.message);
+        return Err(Some(End(CloseReason::Stale, text)));
+    }
+    Ok(node)
 }
 
 async fn send(arrival: &Arrival, message: Down) -> Result<(), Option<End>> {
