@@ -63,7 +63,9 @@ pub use local::cpus;
 pub use network::taken_ports;
 pub use newest_image::{ClusterImages, CopiedImage, ImageUse, NewestError};
 pub use news::WorkerEvent;
-pub use rswarm_overlay::{AddressNews, Narrow, has_run_since_boot, host_network, mac_on, narrow_paths_from};
+pub use rswarm_overlay::{
+    AddressNews, Narrow, has_run_since_boot, has_sandboxes, host_network, mac_on, narrow_paths_from,
+};
 pub use rswarm_types::session::Leaving;
 pub use start::{ClusterPlace, Parts, WorkerConfig, WorkerError};
 pub use view::{ContainerView, NetworkView};

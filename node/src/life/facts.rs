@@ -16,7 +16,7 @@ pub struct Facts {
     pub files: Files,
     /// Whether a worker without managers runs, for containers outside services.
     pub has_own_worker: bool,
-    /// Whether there are containers outside services.
+    /// Whether there are containers outside services, or the network of an interrupted build.
     pub has_own_containers: bool,
     /// The worker that belongs to the cluster, if it runs.
     pub worker: Option<WorkerFacts>,

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use rswarm_types::MemberId;
 use rswarm_types::session::Leaving;
 use rswarm_types::spec::Control;
-use rswarm_worker::{Worker, WorkerEvent};
+use rswarm_types::{MemberId, TaskId};
+use rswarm_worker::{Worker, WorkerEvent, has_sandboxes};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::local_addresses;
@@ -243,6 +243,15 @@ impl Owner {
         }
     }
 
+    /// Returns whether an earlier daemon has left a sandbox that no task uses. A worker removes it when it starts.
+    fn has_build_leftovers(&self) -> bool {
+        let runtime = &self.daemon.runtime;
+        // Tasks keep running if the node has lost its files, and still need their networks.
+        let is_task = |id: &str| id.parse::<TaskId>().is_ok();
+        let is_idle = || !runtime.observe().keys().any(|id| is_task(id)) && runtime.strays().is_empty();
+        !self.has_worked && has_sandboxes(&self.daemon.settings.run_dir) && is_idle()
+    }
+
     async fn remove_networks(&mut self) {
         for worker in self.stopped.drain(..) {
             if let Err(left) = worker.sweep().await {
@@ -429,7 +438,7 @@ impl Shell for Owner {
             is_first_since_boot: self.is_first_since_boot,
             files,
             has_own_worker: self.own_worker.is_some(),
-            has_own_containers: self.daemon.has_own_containers(),
+            has_own_containers: self.daemon.has_own_containers() || self.has_build_leftovers(),
             worker: worker.map(|worker| worker_facts(worker, advertise)),
             manager: self.manager.as_ref().map(OwnManager::facts),
         }

@@ -192,6 +192,12 @@ pub fn has_run_since_boot(run_dir: &Path) -> bool {
     run_dir.join(PINS).exists()
 }
 
+/// Returns whether a daemon with this `run_dir` has left a sandbox. An unreadable folder counts as one, so that the
+/// caller looks closer.
+pub fn has_sandboxes(run_dir: &Path) -> bool {
+    !sandboxes_in(&run_dir.join(PINS)).is_ok_and(|found| found.is_empty())
+}
+
 impl Overlay {
     /// Takes over the state and netd of an earlier daemon, or starts netd. The calling thread must be in the host's
     /// network namespace.

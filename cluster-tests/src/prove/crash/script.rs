@@ -33,7 +33,7 @@ pub struct Step {
     pub command: &'static str,
     /// The view after the command.
     pub then: &'static str,
-    /// A build that fails may keep finished parts in the cache, and its network until the next container starts.
+    /// A build that fails may keep finished parts in the cache, and the node's bridge.
     pub is_build: bool,
 }
 

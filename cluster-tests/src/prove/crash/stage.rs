@@ -69,6 +69,7 @@ impl<'a> Stage<'a> {
             self.await_quiet()?;
             let points = self.injector.end();
             ensure!(!points.is_empty(), "`{}` has changed no file", step.command);
+            ensure_flushed_before_deleting(&points)?;
             recording.points.push(points);
             self.await_view(&[step.then])?;
             recording.inventories.push(self.inventory()?);
@@ -107,8 +108,9 @@ impl<'a> Stage<'a> {
             is_complete = view == step.then;
             let expected = &recording.inventories[index + usize::from(is_complete || step.is_build)];
             let mut found = self.inventory()?;
-            let is_network = |thing: &str| thing == "interface" || thing.starts_with("mount /run/rswarm/netns/");
-            found.retain(|thing, _| !(step.is_build && is_network(thing)));
+            // The build's own sandbox must be gone. Without one, no worker starts that could remove the shared bridge.
+            let is_bridge = |thing: &str| thing == "interface" || thing.starts_with("mount /run/rswarm/netns/net-");
+            found.retain(|thing, _| !(step.is_build && is_bridge(thing)));
             ensure_no_more(&found, &[expected, last])
         };
         eventually("the command is complete or absent", is_whole).context("after the restart")?;
@@ -216,6 +218,21 @@ fn eventually(what: &str, mut check: impl FnMut() -> Result<()>) -> Result<()> {
         last.is_ok()
     });
     waited.map(drop).or_else(|timeout| last.context(timeout))
+}
+
+/// Fails if a volume loses files before its removal is on the disk. A power failure could then bring back the rest.
+fn ensure_flushed_before_deleting(points: &[Point]) -> Result<()> {
+    let mut is_flushed = true;
+    for point in points {
+        let is_aside = point.change.path.contains(".removed.");
+        match point.change.call.as_str() {
+            "rename" if is_aside => is_flushed = false,
+            "fsync" if point.change.path == "volumes" => is_flushed = true,
+            "unlink" if is_aside => ensure!(is_flushed, "{point} comes before the fsync of the volumes' folder"),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Fails if `found` has more of a thing than each of the expected inventories.
