@@ -102,13 +102,21 @@ impl DataDir {
     ///
     /// If the copy cannot be read, or the identity cannot be written.
     pub fn repair_node(&self) -> Result<(), FilesError> {
-        if matches!(self.node(), Ok(Some(_))) {
-            return Ok(());
-        }
+        let original = match self.node() {
+            Ok(Some(_)) => return Ok(()),
+            // An older version removes the identity and the certificates first when it leaves, and the copy last.
+            Ok(None) if !self.join("certificates").exists() => return Ok(()),
+            Ok(None) => None,
+            Err(_) => self.read("node.json").ok().flatten(),
+        };
         let Some(copy) = self.read(NODE_COPY)?.filter(|copy| from_json::<NodeFile>(copy).is_ok()) else {
             return Ok(());
         };
         tracing::warn!(copy = %self.join(NODE_COPY).display(), "node.json is missing or damaged; using its copy");
+        // A user may have edited the file and kept its checksum.
+        if let Some(original) = original {
+            self.replace("node.damaged", &original)?;
+        }
         self.replace("node.json", &copy)
     }
 }
@@ -171,10 +179,15 @@ mod tests {
         data.save_node(&latest).unwrap();
         data.remove("node.json").unwrap();
         data.repair_node().unwrap();
+        assert_eq!(data.node().unwrap(), None, "an older version has begun to leave");
+        fs::create_dir(data.join("certificates")).unwrap();
+        data.repair_node().unwrap();
         assert_eq!(data.node().unwrap(), Some(latest.clone()));
-        data.replace("node.json", &to_json(&latest).replace("2377", "2376")).unwrap();
+        let edited = to_json(&latest).replace("2377", "2376");
+        data.replace("node.json", &edited).unwrap();
         data.repair_node().unwrap();
         assert_eq!(data.node().unwrap(), Some(latest));
+        assert_eq!(data.read("node.damaged").unwrap(), Some(edited));
     }
 
     #[test]

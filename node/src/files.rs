@@ -377,7 +377,8 @@ impl DataDir {
         self.mark_no_cluster();
         self.remove_node_copy()?;
         self.remove("node.json")?;
-        self.remove_cluster_files()
+        self.remove_cluster_files()?;
+        self.unmark_no_cluster()
     }
 
     /// Removes the certificate, the log, the ledger and the lock file.

@@ -4,8 +4,9 @@ use std::fs::File;
 
 use crate::files::{DataDir, FilesError, remove_dir};
 
-/// Empty file that says that the node has given up its cluster on purpose. Without it, a log that has no identity may
-/// be the last copy of a cluster's state, and must stay.
+/// Empty file that exists only while the node enters or leaves a cluster. Without it, a log that has no identity may be
+/// the last copy of a cluster's state, and must stay. If the file stayed longer, it would also condemn a log that an
+/// older version creates later, or that a user copies into the folder.
 const NO_CLUSTER: &str = "no-cluster";
 /// Files that are written and then renamed. They are listed by name, because the data folder may have other files.
 const UNFINISHED: [&str; 8] = [
@@ -28,7 +29,7 @@ impl DataDir {
         }
     }
 
-    /// Removes the mark after a new identity was stored.
+    /// Removes the mark after a new identity was stored, or the cluster's files were removed.
     ///
     /// # Errors
     ///
@@ -51,11 +52,11 @@ impl DataDir {
         for name in ["certificates.next", "raft.next"] {
             remove_dir(&self.join(name))?;
         }
-        if self.read("node.json")?.is_some() {
-            return self.unmark_no_cluster();
-        }
         let has_rest = self.has_lock() || ["certificates", "raft"].iter().any(|name| self.join(name).exists());
-        if has_rest && self.join(NO_CLUSTER).exists() { self.remove_cluster_files() } else { Ok(()) }
+        if has_rest && self.join(NO_CLUSTER).exists() && self.read("node.json")?.is_none() {
+            self.remove_cluster_files()?;
+        }
+        self.unmark_no_cluster()
     }
 }
 
@@ -89,9 +90,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let data = DataDir::open(folder.path()).unwrap();
         let cluster = ["raft/keys.json", "certificates/node.key"];
-        data.forget_cluster().unwrap();
+        data.mark_no_cluster();
         assert!(survivors(&data, &cluster).is_empty());
+        data.mark_no_cluster();
         assert_eq!(survivors(&data, &["ledger/db"]), ["ledger/db"], "a node without a cluster has a ledger too");
+        assert_eq!(survivors(&data, &cluster), cluster, "the log came after the cleanup");
+
+        data.forget_cluster().unwrap();
+        assert_eq!(survivors(&data, &cluster), cluster, "the log came after the leave");
 
         data.save_node(&node()).unwrap();
         data.remove("node.json").unwrap();

@@ -159,6 +159,9 @@ impl Owner {
 
     async fn write(&mut self, ticket: Ticket) -> Result<(), MembershipError> {
         let Some(call) = self.calls.get_mut(&ticket) else { return Ok(()) };
+        if matches!(call.prepared, Some(Prepared::Init(_) | Prepared::Join(_) | Prepared::Restore(_))) {
+            self.daemon.data.mark_no_cluster();
+        }
         match call.prepared.take() {
             Some(Prepared::Init(cluster)) => {
                 let (manager, tokens) = cluster.write(&self.daemon).await?;
