@@ -286,7 +286,8 @@ struct Session {
     keys: GossipKeys,
     /// The root certificates that the node should use, and the root change for which they were computed.
     roots: (Option<(u64, bool)>, Option<Roots>),
-    /// The node's last description with the feature level at which it was stored. It is stored again at the next level.
+    /// The node's last description and the feature level at that time, if the state may lack parts of it. It is stored
+    /// again at the next level, or with the next version of the edge's table.
     described: Option<(u32, Box<NodeDescription>)>,
     reporter: Reporter,
 }
@@ -381,7 +382,11 @@ impl Session {
                 Ok(())
             }
             Up::EdgeVersion(version) => {
-                if let Err(error) =
+                // The state may lack parts of this description, and storing it later would bring back the old version.
+                if let Some((_, mut description)) = self.described.take() {
+                    description.edge.version = version;
+                    self.describe(description).await;
+                } else if let Err(error) =
                     self.consensus.propose_collected(Body::SetEdgeVersion { node: self.node, version }).await
                 {
                     tracing::warn!(node.id = %self.node, %error, "cannot store the version of an edge's table");
@@ -409,9 +414,10 @@ impl Session {
 
     async fn describe(&mut self, description: Box<NodeDescription>) {
         self.described = self.consensus.peek(|snapshot| below_top_level(snapshot, &description));
-        let body = Body::DescribeNode { node: self.node, description };
+        let body = Body::DescribeNode { node: self.node, description: description.clone() };
         if let Err(error) = self.consensus.propose_collected(body).await {
             tracing::warn!(node.id = %self.node, %error, "cannot store a node's description");
+            self.described = Some((self.consensus.peek(|now| now.state.level()), description));
         }
     }
 
