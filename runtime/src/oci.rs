@@ -108,6 +108,11 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
         None if host.is_privileged => Vec::new(),
         None => default.iter().map(|path| (*path).to_owned()).collect(),
     };
+    let mut read_only = paths(&host.read_only_paths, &READ_ONLY);
+    if !resolved.is_embedded && !host.is_privileged && !is_covered(plan, CGROUPS) {
+        // With cgroup v1, runc leaves the folder that contains the hierarchies writable.
+        read_only.push(CGROUPS.to_owned());
+    }
     let mut linux = json!({
         "namespaces": namespaces,
         "cgroupsPath": resolved.cgroup,
@@ -116,7 +121,7 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
         "sysctl": plan.sysctls,
         "devices": devices(resolved.devices, resolved.user),
         "maskedPaths": paths(&host.masked_paths, &MASKED),
-        "readonlyPaths": paths(&host.read_only_paths, &READ_ONLY),
+        "readonlyPaths": read_only,
     });
     if plan.seccomp && !resolved.is_embedded {
         linux["seccomp"] = seccomp::oci(&plan.capabilities);

@@ -298,7 +298,8 @@ async fn files_go_in_and_out(lab: Lab) {
             let order = EnterOrder::WriteFiles(WriteOrder { path: path.to_owned(), ..WriteOrder::default() });
             let mut entered = enter(&lab, "t", &order).await;
             entered.inward.send(&Inward::Input(archive.clone())).await.unwrap();
-            entered.inward.send(&Inward::InputEnd).await.unwrap();
+            // The process may already have ended at the archive's end marker.
+            let _ = entered.inward.send(&Inward::InputEnd).await;
             assert_eq!(next(&mut entered).await, Outward::Ended(0));
             assert!(rest(&mut enter(&lab, "t", &read(path)).await).await.0.contains("mine\n"), "{path}");
         }

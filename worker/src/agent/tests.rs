@@ -439,7 +439,8 @@ async fn a_running_container_gets_a_new_config_version_even_after_a_daemon_resta
     assert_eq!(exchanges(&host), ["exchange 1 [1]", "exchange 1 [2]"], "once it runs, and when there is more");
     bench.worker.stop(Leaving::Restart).await;
     let mut bench = Bench::start(&ledger.kill(), Arc::clone(&host), 1).await;
-    bench.session().await.orders(with_config(3, 3)).await;
+    let session = bench.session().await;
+    session.orders(with_config(3, 3)).await;
     until(3).await;
     assert_eq!(exchanges(&host)[2..], ["exchange 1 [3]"], "what is remembered has no content");
 }
