@@ -59,8 +59,10 @@ pub struct Counts {
     pub sessions: BTreeMap<IpAddr, u64>,
     /// Attempts to connect to a manager for a session.
     pub attempts: u64,
-    /// Sessions that ended after they had received orders.
+    /// Sessions that ended after they had received orders, unless they were moved.
     pub lost: u64,
+    /// Workers that a manager with too many sessions has sent away, and that are on their way to another one.
+    pub moving: u64,
     /// Messages that managers have sent in sessions, except answers to heartbeats.
     pub messages: u64,
     pub started: u64,
@@ -72,6 +74,11 @@ pub struct Counts {
 impl Counts {
     pub fn connected(&self) -> u64 {
         self.sessions.values().sum()
+    }
+
+    /// Returns the number of workers that have not lost their session through a fault.
+    pub fn present(&self) -> u64 {
+        self.connected() + self.moving
     }
 
     pub fn running(&self) -> u64 {

@@ -132,7 +132,7 @@ impl Scale {
         loop {
             let counts = self.counts()?;
             let unbroken = whole.filter(|(_, lost)| *lost == counts.lost).unwrap_or((Instant::now(), counts.lost));
-            whole = (counts.connected() == u64::from(nodes)).then_some(unbroken);
+            whole = (counts.present() == u64::from(nodes)).then_some(unbroken);
             match whole {
                 Some((since, _)) if since.elapsed() >= calm => {
                     return Ok(Waited { took: since - began, is_reached: true });

@@ -35,8 +35,9 @@ impl Watcher {
         // An overloaded manager may open sessions without ever sending orders, so only orders count.
         if matches!(message, Down::Assignments(_) | Down::Changes(_) | Down::Orders(_)) {
             self.has_orders = true;
-            facts.manager = Some(self.manager);
+            (facts.manager, facts.is_moving) = (Some(self.manager), false);
         }
+        facts.is_moving |= matches!(message, Down::Closed { message, .. } if message.contains("more than its share"));
     }
 }
 
@@ -45,7 +46,7 @@ impl Drop for Watcher {
         if self.has_orders {
             let mut facts = self.node.facts();
             facts.manager = None;
-            facts.lost += 1;
+            facts.lost += u64::from(!facts.is_moving);
         }
     }
 }

@@ -21,6 +21,7 @@ pub struct Facts {
     pub manager: Option<IpAddr>,
     pub attempts: u64,
     pub lost: u64,
+    pub is_moving: bool,
     pub messages: u64,
     pub started: u64,
     pub stopped: u64,
@@ -56,6 +57,7 @@ impl Node {
         }
         counts.attempts += facts.attempts;
         counts.lost += facts.lost;
+        counts.moving += u64::from(facts.is_moving && facts.manager.is_none());
         counts.messages += facts.messages;
         counts.started += facts.started;
         counts.stopped += facts.stopped;

@@ -138,7 +138,7 @@ impl Run<'_> {
     }
 
     fn missing_nodes(&self, key: &str) -> Result<()> {
-        count(&format!("{key}-missing"), "nodes", u64::from(self.nodes) - self.scale.counts()?.connected());
+        count(&format!("{key}-missing"), "nodes", u64::from(self.nodes) - self.scale.counts()?.present());
         Ok(())
     }
 
