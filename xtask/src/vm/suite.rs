@@ -21,6 +21,14 @@ const TESTS: &[(&str, &[&str])] = &[
     ("container_older", &["mounts_are_as_restricted_as_on_newer_kernels"]),
     ("container_enter", &["files_are_copied_to_and_from_running_and_stopped_containers"]),
     (
+        "container_host",
+        &[
+            "embedded::a_device_needs_a_rule",
+            "embedded::cgroups_are_read_only",
+            "embedded::swap_is_limited_with_memory",
+        ],
+    ),
+    (
         "kernel",
         &[
             "a_published_port_answers_on_every_node_and_shows_the_clients_address",
