@@ -161,7 +161,8 @@ impl Raft {
             // Watch only the server metrics, which change seldom. The full metrics change with every heartbeat.
             let mut server = self.inner.engine.server_metrics();
             let leads = |now: &RaftServerMetrics<TypeConfig>| {
-                (now.state == ServerState::Leader && self.fatal(None).is_none()).then_some(now.vote.leader_id.term)
+                // An engine that has failed keeps its last state in the server metrics.
+                (now.state == ServerState::Leader && self.stopped().is_none()).then_some(now.vote.leader_id.term)
             };
             while leads(&server.borrow_watched()) == known {
                 if server.changed().await.is_err() {
