@@ -81,7 +81,12 @@ async fn any_user_can_open_the_standard_streams_by_path(lab: Lab) {
 }
 
 async fn swap_is_limited_with_memory(lab: Lab) {
-    let line = "cd /sys/fs/cgroup/memory; cat memory.limit_in_bytes memory.memsw.limit_in_bytes memory.swappiness";
+    // Version 2 limits swap separately, and has no swappiness.
+    let (line, count) = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
+        ("cd /sys/fs/cgroup; cat memory.max; echo $(($(cat memory.max) + $(cat memory.swap.max)))", 2)
+    } else {
+        ("cd /sys/fs/cgroup/memory; cat memory.limit_in_bytes memory.memsw.limit_in_bytes memory.swappiness", 3)
+    };
     for (id, swap, both) in [("a", None, "134217728"), ("b", Some(0), "67108864"), ("c", Some(4 << 20), "71303168")] {
         let ended = lab
             .shell(id, line, |service| {
@@ -90,7 +95,7 @@ async fn swap_is_limited_with_memory(lab: Lab) {
                 service.task.resources.swappiness = Some(7);
             })
             .await;
-        assert_eq!(ended.stdout, ["67108864", both, "7"], "{swap:?}: {:?}", ended.stderr);
+        assert_eq!(ended.stdout, ["67108864", both, "7"][..count], "{swap:?}: {:?}", ended.stderr);
     }
 }
 
