@@ -6,7 +6,7 @@ use rswarm_types::session::Down;
 
 const MISMATCH: &str = "the manager's changes do not match its previous orders";
 
-/// The last orders that a worker has received. They outlive the session, so that the next manager sends less.
+/// A worker's latest orders. The worker keeps them between sessions, so that the next manager can leave out known rows.
 #[derive(Debug, Default)]
 pub struct Received {
     orders: Option<Assignments>,

@@ -10,7 +10,7 @@ use super::Violation;
 
 const NAME: &str = "I4";
 
-/// What a member knows.
+/// The Raft state that a member must still have after a restart.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Knowledge {
     /// Term of its vote.
@@ -19,7 +19,7 @@ pub struct Knowledge {
     pub entry: Option<u64>,
 }
 
-/// What each member knew when its process ended.
+/// The Raft state of each member at the end of its process.
 #[derive(Clone, Debug, Default)]
 pub struct Members {
     known: BTreeMap<MemberId, Knowledge>,

@@ -22,7 +22,7 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time for all of them.
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// What the managers list.
+/// Objects from the managers' API, with which the workers' orders are compared.
 struct Listed {
     nodes: Vec<Node>,
     services: Vec<Service>,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use self::Effect::{Changes, Grows, Syncs};
 use self::Target::{At, Descriptor, Named};
 
-/// What a call does to the disk. It decides which faults can happen there.
+/// A system call's effect on the disk, which decides the faults that can be injected into the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Effect {
     /// May need free space.
@@ -121,7 +121,7 @@ pub fn change(waiting: &seccomp_notif, folder: &Path) -> Option<Change> {
         At(at) => thread.path(args[at] as i32, args[at + 1])?,
     };
     let inside = path.strip_prefix(folder).ok()?.to_string_lossy();
-    // These folders of a container are file systems of their own, and restic looks after its own cache.
+    // A container's `/dev` and `/sys` are not on the disk, and restic looks after its own cache.
     if inside.contains("/rootfs/dev/") || inside.contains("/rootfs/sys/") || inside.starts_with("restic/") {
         return None;
     }

@@ -29,7 +29,7 @@ const FULL_MAX: Duration = Duration::from_millis(300);
 /// Files, mounts, interfaces, cgroups and processes, each with its number.
 pub type Inventory = BTreeMap<String, usize>;
 
-/// What a scene does without faults.
+/// The record of a scene that ran without faults. Runs with faults are compared with it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Recording {
     /// Changes of each step.

@@ -37,7 +37,7 @@ pub enum Target {
     Ledger,
 }
 
-/// What happens to a file, from a byte on.
+/// The kind of damage to a file, starting at a chosen byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Harm {
     Flip { mask: u8 },

@@ -26,15 +26,15 @@ const NO_SPACE: &str = "no space left on device";
 const ON_WORKERS: &str = "--detach --no-resolve-image --constraint node.role==worker";
 const REPLICAS: usize = 4;
 
-/// What happens to the leader.
+/// A fault that a case injects while clients read and write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Kill,
     Pause,
     Isolate,
-    /// It receives packets, but its own are dropped.
+    /// The leader receives packets, but its own are dropped.
     CutOutgoing,
-    /// Its packets arrive, but it receives none.
+    /// The leader's packets arrive, but it receives none.
     CutIncoming,
     /// It cannot reach one follower. The third manager reaches both.
     CutFollower,

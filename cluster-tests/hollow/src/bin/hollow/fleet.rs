@@ -44,7 +44,7 @@ pub struct Fleet {
     open_files: u64,
     /// Runtimes of the thin and of the complete workers.
     runtimes: [Handle; 2],
-    /// These tasks end with the process.
+    /// Background tasks of the fleet. Nobody awaits them, because they run until the process ends.
     tasks: TaskTracker,
     joins: Semaphore,
     nodes: Mutex<Vec<Arc<Node>>>,

@@ -24,7 +24,7 @@ impl Run<'_> {
         let manager = self.scale.managers()[0];
         let pid = manager.daemon_pid()?;
         self.peaks.note(self.scale);
-        // This resets the peak of the daemon's memory to its current use.
+        // Writing 5 makes the kernel reset the daemon's peak memory, so that only the lists count.
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
         let before = memory_mib(pid, "VmHWM")?;
         for line in ["node ls", "service ls", "status"] {
