@@ -223,6 +223,12 @@ impl Worker {
         let (opened, remembered) = open_ledger(&ledger).await?;
         let netd_cgroups = netd_cgroups(&config.cgroup_parent);
         let ring = KeyRing::open(&config.data_dir.join(TUNNEL_KEYS)).map_err(WorkerError::TunnelKeys)?;
+        let standalone = Some(config.data_dir.join(STANDALONE));
+        let records = open_records(standalone.clone(), config.is_first).await?;
+        let records = name_volumes(records, config.images.clone()).await?;
+        let is_alone = config.place.is_none() && config.shut_out.is_none();
+        let managed = Managed::open(&config.runtime, &config.volumes, is_alone).await.map_err(WorkerError::Marks)?;
+        // The overlay comes after all steps that a full disk can fail, because only a worker removes its mount and netd.
         let overlay = Overlay::open(OverlayConfig {
             run_dir: config.run_dir.clone(),
             data_path_address: config.data_path_address,
@@ -240,9 +246,7 @@ impl Worker {
         })
         .await?;
         let keeper = KeyKeeper { ring, overlay: overlay.clone(), life: config.tunnel_key_life };
-        let is_alone = config.place.is_none() && config.shut_out.is_none();
-        let managed = Managed::open(&config.runtime, &config.volumes, is_alone).await;
-        let host = config.host(overlay.clone(), managed.map_err(WorkerError::Marks)?, netd_cgroups);
+        let host = config.host(overlay.clone(), managed, netd_cgroups);
         host.restic.clean().await;
         let running = host.containers().into_iter().filter(|(_, container)| container.is_running());
         host.payloads.keep_only(&running.map(|(id, _)| id).collect());
@@ -260,15 +264,13 @@ impl Worker {
             host: Arc::new(host),
             link,
             ledger,
-            standalone: Some(config.data_dir.join(STANDALONE)),
+            standalone,
             networks: Some(config.networks.clone()),
             managers,
             description: NodeDescription { tunnel_keys: keeper.public(), ..config.description.clone() },
             boot_id: config.boot_id.clone(),
             raft_lost,
         };
-        let records = open_records(parts.standalone.clone(), config.is_first).await?;
-        let records = name_volumes(records, config.images.clone()).await?;
         let (worker, events) = Self::begin(parts, opened, remembered, records);
         worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(hooks).boxed());
         if config.place.is_some() {
