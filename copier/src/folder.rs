@@ -196,7 +196,8 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
         fs::rename(&new, path)?;
         split(path)?.0.sync_all()
     };
-    write().cannot("write", path.display())
+    // The first error is the one to report.
+    write().inspect_err(|_| drop(fs::remove_file(&new))).cannot("write", path.display())
 }
 
 pub(crate) fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>> {

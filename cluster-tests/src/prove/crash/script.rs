@@ -33,12 +33,13 @@ pub struct Step {
     pub command: &'static str,
     /// The view after the command.
     pub then: &'static str,
-    /// A build that fails may keep finished parts in the cache, and the node's bridge.
-    pub is_build: bool,
+    /// If the command fails, it may keep finished work for the next attempt. That is anything that it creates without
+    /// faults, and the things in the inventory that start with one of these texts.
+    pub may_keep: &'static [&'static str],
 }
 
 const fn step(command: &'static str, then: &'static str) -> Step {
-    Step { command, then, is_build: false }
+    Step { command, then, may_keep: &[] }
 }
 
 pub const SCENES: &[Scene] = &[INIT, SERVICES, KEYS, AUTOLOCK, SNAPSHOTS, IMAGES, CONTAINERS, BUILDS, VOLUMES, RESTORE];
@@ -178,7 +179,12 @@ const BUILDS: Scene = Scene {
         if [ -n "$built" ]; then rswarm run --rm --network none built cat /file /made; fi"#,
     first: "",
     steps: &[
-        Step { command: "rswarm build -q -t built context", then: "copied made", is_build: true },
+        Step {
+            command: "rswarm build -q -t built context",
+            then: "copied made",
+            // The build's own sandbox must be gone. Without one, no worker starts that could remove the shared bridge.
+            may_keep: &["interface", "mount /run/rswarm/netns/net-"],
+        },
         step("rswarm builder prune -af; rswarm rmi built", ""),
     ],
 };
@@ -210,10 +216,12 @@ const BACKUPS: Scene = Scene {
     first: "saved",
     steps: &[
         // A backup of the cluster follows in the background.
-        step(
-            "rswarm volume backup -q data; sleep 0.3; while ls /var/lib/rswarm/cluster-backup | grep -q .; do sleep 0.1; done",
-            "backup saved",
-        ),
+        Step {
+            command: "rswarm volume backup -q data; sleep 0.3; while ls /var/lib/rswarm/cluster-backup | grep -q .; do sleep 0.1; done",
+            then: "backup saved",
+            // The next backup continues the transfer to the volume's copy.
+            may_keep: &["file volumes/_groups/*/copy/", "file volumes/_groups/*/sent/"],
+        },
         step("rswarm volume restore -q --as trial data", "backup saved saved"),
     ],
 };

@@ -106,11 +106,9 @@ impl<'a> Stage<'a> {
         let is_whole = || {
             let view = self.view_among(&allowed)?;
             is_complete = view == step.then;
-            let expected = &recording.inventories[index + usize::from(is_complete || step.is_build)];
+            let expected = &recording.inventories[index + usize::from(is_complete || !step.may_keep.is_empty())];
             let mut found = self.inventory()?;
-            // The build's own sandbox must be gone. Without one, no worker starts that could remove the shared bridge.
-            let is_bridge = |thing: &str| thing == "interface" || thing.starts_with("mount /run/rswarm/netns/net-");
-            found.retain(|thing, _| !(step.is_build && is_bridge(thing)));
+            found.retain(|thing, _| !step.may_keep.iter().any(|start| thing.starts_with(start)));
             ensure_no_more(&found, &[expected, last])
         };
         eventually("the command is complete or absent", is_whole).context("after the restart")?;
