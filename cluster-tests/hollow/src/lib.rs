@@ -59,7 +59,7 @@ pub struct Counts {
     pub sessions: BTreeMap<IpAddr, u64>,
     /// Attempts to connect to a manager for a session.
     pub attempts: u64,
-    /// Sessions that ended after they had received orders, unless they were moved.
+    /// Sessions that ended after they had received orders, unless they were moved in one attempt.
     pub lost: u64,
     /// Workers that a manager with too many sessions has sent away, and that are on their way to another one.
     pub moving: u64,

@@ -35,9 +35,12 @@ impl Watcher {
         // An overloaded manager may open sessions without ever sending orders, so only orders count.
         if matches!(message, Down::Assignments(_) | Down::Changes(_) | Down::Orders(_)) {
             self.has_orders = true;
-            (facts.manager, facts.is_moving) = (Some(self.manager), false);
+            (facts.manager, facts.moved_at) = (Some(self.manager), None);
         }
-        facts.is_moving |= matches!(message, Down::Closed { message, .. } if message.contains("more than its share"));
+        // A manager names a pause at the end of an open session only if it moves the session.
+        if self.has_orders && matches!(message, Down::Closed { retry_after, .. } if !retry_after.is_zero()) {
+            facts.moved_at = Some(facts.attempts);
+        }
     }
 }
 
@@ -46,7 +49,7 @@ impl Drop for Watcher {
         if self.has_orders {
             let mut facts = self.node.facts();
             facts.manager = None;
-            facts.lost += u64::from(!facts.is_moving);
+            facts.lost += u64::from(facts.moved_at.is_none());
         }
     }
 }
@@ -68,7 +71,7 @@ fn without_shared_rows(mut message: Down) -> Down {
 #[async_trait]
 impl Link for CountingLink {
     async fn connect(&self, manager: SocketAddr) -> Result<Connection, String> {
-        self.node.facts().attempts += 1;
+        self.node.note_attempt();
         let mut connection = source::with(self.node.address(), self.link.connect(manager)).await?;
         let mut watcher = Watcher { node: Arc::clone(&self.node), manager: manager.ip(), has_orders: false };
         let is_complete = self.is_complete;

@@ -21,7 +21,8 @@ pub struct Facts {
     pub manager: Option<IpAddr>,
     pub attempts: u64,
     pub lost: u64,
-    pub is_moving: bool,
+    /// The value of `attempts` when a manager sent the worker away, until it has orders again or the move has failed.
+    pub moved_at: Option<u64>,
     pub messages: u64,
     pub started: u64,
     pub stopped: u64,
@@ -43,6 +44,16 @@ impl Node {
         lock(&self.facts)
     }
 
+    /// Counts an attempt to connect. A moved session counts as lost if it needs a second one.
+    pub fn note_attempt(&self) {
+        let mut facts = self.facts();
+        let before = facts.attempts;
+        if facts.moved_at.take_if(|at| *at < before).is_some() {
+            facts.lost += 1;
+        }
+        facts.attempts += 1;
+    }
+
     /// Counts the start or the stop of a container.
     pub fn note_running(&self, is_running: bool) {
         let mut facts = self.facts();
@@ -57,7 +68,7 @@ impl Node {
         }
         counts.attempts += facts.attempts;
         counts.lost += facts.lost;
-        counts.moving += u64::from(facts.is_moving && facts.manager.is_none());
+        counts.moving += u64::from(facts.moved_at.is_some() && facts.manager.is_none());
         counts.messages += facts.messages;
         counts.started += facts.started;
         counts.stopped += facts.stopped;
