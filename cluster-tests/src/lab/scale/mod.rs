@@ -137,7 +137,8 @@ impl Scale {
                 Some((since, _)) if since.elapsed() >= calm => {
                     return Ok(Waited { took: since - began, is_reached: true });
                 }
-                None if began.elapsed() >= limit * patience() => {
+                // Sessions that end and reopen between two looks must not extend the wait for ever.
+                _ if whole.map_or_else(Instant::now, |(since, _)| since) - began >= limit * patience() => {
                     return Ok(Waited { took: began.elapsed(), is_reached: false });
                 }
                 _ => std::thread::sleep(POLL_PERIOD),

@@ -4,12 +4,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use rswarm_cluster_tests::lab::Host;
+use rswarm_cluster_tests::lab::scale::Waited;
+use rswarm_hollow::Counts;
 
 use super::{Run, count, figures, note, waited};
 
 /// Time for which no session may end before all nodes count as back. Managers that have lost their leader close their
 /// sessions only after a while.
 const CALM: Duration = Duration::from_secs(10);
+/// Like [`CALM`], for slow managers. Among 5,000 nodes, a worker needs up to 17 s to leave one that does not answer.
+const STARVED_CALM: Duration = Duration::from_secs(30);
 /// Limits of the waits: at least twice the targets, so that a miss still has a figure.
 const RETURN_LIMIT: Duration = Duration::from_secs(120);
 const STARVED_LIMIT: Duration = Duration::from_secs(300);
@@ -19,54 +23,72 @@ const STARVED_PERCENT: u32 = 20;
 
 impl Run<'_> {
     pub(super) fn kill(&self) -> Result<()> {
-        self.lose("kill", &[self.scale.busiest()?], false, RETURN_LIMIT)?;
+        let before = self.scale.counts()?;
+        let back = self.lose("kill", &[self.scale.busiest()?], false, CALM, RETURN_LIMIT)?;
         self.start_managers()?;
-        self.await_managers()
+        self.count_replaced("kill", &before, back)
     }
 
     pub(super) fn restart(&self) -> Result<()> {
-        self.lose("restart", &self.scale.managers(), true, RETURN_LIMIT)?;
-        self.await_managers()
+        let before = self.scale.counts()?;
+        let back = self.lose("restart", &self.scale.managers(), true, CALM, RETURN_LIMIT)?;
+        self.count_replaced("restart", &before, back)
     }
 
     pub(super) fn starve(&self) -> Result<()> {
-        let (busiest, tasks) = (self.scale.busiest()?, self.scale.counts()?.running());
+        let (busiest, before) = (self.scale.busiest()?, self.scale.counts()?);
         self.scale.limit_managers(Some(STARVED_PERCENT))?;
         // The manager returns at once, because two that are this slow may be too few even for an idle cluster.
-        let result = self.lose("starve", &[busiest], true, STARVED_LIMIT);
+        let result = self.lose("starve", &[busiest], true, STARVED_CALM, STARVED_LIMIT);
         self.scale.limit_managers(None)?;
         result?;
-        let after = self.scale.await_sessions(self.nodes, Instant::now(), CALM, RETURN_LIMIT)?;
-        if !after.is_reached {
+        let back = self.scale.await_sessions(self.nodes, Instant::now(), CALM, RETURN_LIMIT)?;
+        if !back.is_reached {
             note("the nodes did not return after the managers had all their CPU time again");
         }
-        self.await_services(tasks)
+        self.count_replaced("starve", &before, back)
     }
 
     /// Kills managers, and measures how the nodes return.
-    fn lose(&self, key: &str, managers: &[&Host], is_restarted: bool, limit: Duration) -> Result<()> {
+    fn lose(
+        &self,
+        key: &str,
+        managers: &[&Host],
+        is_restarted: bool,
+        calm: Duration,
+        limit: Duration,
+    ) -> Result<Waited> {
         let scale = self.scale;
         self.peaks.note(scale);
         let (before, began) = (scale.counts()?, Instant::now());
+        let missing = u64::from(self.nodes) - before.present();
+        if missing > 0 {
+            note(&format!("{missing} nodes had no session before the phase {key}"));
+        }
         managers.iter().try_for_each(|host| host.sigkill_daemon())?;
         if is_restarted {
             self.start_managers()?;
         }
-        let back = scale.await_sessions(self.nodes, began, CALM, limit)?;
+        let back = scale.await_sessions(self.nodes, began, calm, limit)?;
         waited(key, back);
         self.missing_nodes(key)?;
         let attempts = scale.counts()?.attempts - before.attempts;
         figures(&format!("{key}-attempts"), "/node", &[attempts as f64 / f64::from(self.nodes)]);
-        if back.is_reached {
-            self.await_services(before.running())?;
+        Ok(back)
+    }
+
+    /// Counts the tasks that a fault has replaced. Waits for the managers first, because they may decide late.
+    fn count_replaced(&self, key: &str, before: &Counts, back: Waited) -> Result<()> {
+        if !back.is_reached {
+            note(&format!("{key}-replaced has no figure, because nodes without a session get no orders"));
+            return Ok(());
         }
+        self.await_managers()?;
+        self.await_services(before.running())?;
         // A replacement has a stop and a start, but only one of them may have happened yet.
-        let after = scale.counts()?;
-        count(
-            &format!("{key}-replaced"),
-            "tasks",
-            (after.started - before.started).max(after.stopped - before.stopped),
-        );
+        let after = self.scale.counts()?;
+        let replaced = (after.started - before.started).max(after.stopped - before.stopped);
+        count(&format!("{key}-replaced"), "tasks", replaced);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use rswarm_cluster_tests::lab::cluster::{BUSYBOX, words};
 use rswarm_cluster_tests::lab::scale::{Scale, Waited, Workload};
+use rswarm_cluster_tests::lab::until;
 use rswarm_hollow::LABEL;
 
 use self::progress::{Peaks, memory_mib};
@@ -22,6 +23,8 @@ const COMPLETE_WORKERS: u32 = 20;
 const JOIN_LIMIT: Duration = Duration::from_secs(300);
 const START_LIMIT: Duration = Duration::from_secs(900);
 const UPDATE_LIMIT: Duration = Duration::from_secs(120);
+/// Time in which the real nodes must be ready again before a check. The waits for sessions see only hollow workers.
+const READY_LIMIT: Duration = Duration::from_secs(30);
 /// Time in which the work that follows an earlier phase ends.
 const SETTLE: Duration = Duration::from_secs(5);
 /// Length of the measurement of idle daemons: two periods of the leader's rarest regular work.
@@ -195,7 +198,11 @@ impl Run<'_> {
     }
 
     fn check(&mut self) -> Result<()> {
-        self.scale.all_are_ready(self.nodes)?;
+        let are_ready = || self.scale.all_are_ready(self.nodes);
+        if until("all nodes are ready", READY_LIMIT, || are_ready().is_ok()).is_err() {
+            // This error has the numbers.
+            are_ready()?;
+        }
         let wrong = self.scale.wrong_orders()?;
         self.wrong.push(wrong.len() as f64);
         ensure!(wrong.is_empty(), "wrong orders: {}", wrong.join("; "));
