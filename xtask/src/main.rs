@@ -49,7 +49,7 @@ cargo xtask COMMAND
   test --long         move PostgreSQL 20 times under load while its hosts fail, then fail it
                       over, and check each acknowledged transaction; also test `node add` and
                       `node upgrade` with all their faults; needs root
-  bench scale [--nodes=N] [--phases=NAME,…]
+  bench scale [--nodes=N] [--phases=NAME,…] [--workload=full|published]
                       measure three managers with N hollow workers [default: 5000] and 30
                       tasks for each; the phases after the join are start, idle, lists,
                       latency, update, kill, restart, cut, starve and check [default: all]

@@ -89,7 +89,7 @@ pub const ROWS: &[Row] = &[
     row("idle-memory", "the same, memory of each", "<= 49 MB", &[]),
     row("scale-join", "hollow nodes: all join", "<= 120 s", &[]),
     row("scale-join-missing", "the same, nodes without a session at the end", "0", &[]),
-    row("scale-start", "30 tasks for each node: all run", "<= 300 s", &[]),
+    row("scale-start", "all services are created, and all tasks run", "<= 300 s", &[]),
     row("scale-start-missing", "the same, tasks that do not run at the end", "0", &[]),
     row("scale-idle", "idle: CPU time of each manager", "<= 15 % of a core", &[]),
     row("scale-idle-memory", "the same, memory of each", "<= 1024 MiB", &[]),

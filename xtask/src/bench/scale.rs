@@ -7,12 +7,13 @@ use super::{Report, measured_with, note_failure, print, program};
 use crate::rights::Rights;
 use crate::{Result, images, install, lab, sh};
 
-const OPTIONS: [&str; 2] = ["--nodes=", "--phases="];
+const OPTIONS: [&str; 3] = ["--nodes=", "--phases=", "--workload="];
 
 pub fn run(args: &[&str]) -> Result<ExitCode> {
     let options: Vec<&str> = args.iter().copied().filter(|arg| *arg != "scale").collect();
     if let Some(other) = options.iter().find(|arg| !OPTIONS.iter().any(|option| arg.starts_with(option))) {
-        return Err(format!("{other} cannot be used with scale\n       allowed: --nodes=N, --phases=NAME,…").into());
+        let allowed = "--nodes=N, --phases=NAME,…, --workload=full|published";
+        return Err(format!("{other} cannot be used with scale\n       allowed: {allowed}").into());
     }
     Rights::Hosts.require("the benchmark")?;
     install::ensure(&[install::DEMO])?;

@@ -22,6 +22,7 @@ const COMPLETE_WORKERS: u32 = 20;
 /// Limits of the waits: at least twice the targets, so that a miss still has a figure.
 const JOIN_LIMIT: Duration = Duration::from_secs(300);
 const START_LIMIT: Duration = Duration::from_secs(900);
+const PUBLISHED_START_LIMIT: Duration = Duration::from_secs(240);
 const UPDATE_LIMIT: Duration = Duration::from_secs(120);
 /// Time in which the real nodes must be ready again before a check. The waits for sessions see only hollow workers.
 const READY_LIMIT: Duration = Duration::from_secs(30);
@@ -40,6 +41,18 @@ pub struct Sizes {
     /// Phases of the group scale; the nodes always join [default: all]
     #[arg(long, value_enum, value_delimiter = ',')]
     phases: Vec<Phase>,
+    /// Services of the group scale
+    #[arg(long, value_enum, default_value_t = Load::Full)]
+    workload: Load,
+}
+
+/// The services that the phase `start` creates.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Load {
+    /// 30 tasks for each node, nearly all on overlay networks
+    Full,
+    /// Two tasks with a published port for each node, which managers of version 0.3.0 can still start
+    Published,
 }
 
 /// All phases, in the order in which they run.
@@ -62,6 +75,7 @@ struct Run<'a> {
     scale: &'a Scale,
     peaks: &'a Peaks,
     nodes: u32,
+    load: Load,
     /// Set once the phase `start` has begun.
     workload: Option<Workload>,
     /// Number of workers with wrong orders in each check.
@@ -74,7 +88,8 @@ pub fn run(sizes: &Sizes) -> Result<()> {
     // Leave some thin workers, because the last tenth is cut off.
     let scale = Scale::new(REAL_WORKERS, COMPLETE_WORKERS.min(sizes.nodes / 2))?;
     let peaks = Peaks::default();
-    let mut run = Run { scale: &scale, peaks: &peaks, nodes: sizes.nodes, workload: None, wrong: Vec::new() };
+    let (nodes, load) = (sizes.nodes, sizes.workload);
+    let mut run = Run { scale: &scale, peaks: &peaks, nodes, load, workload: None, wrong: Vec::new() };
     let (mut failed, mut lateness) = (Vec::new(), Vec::new());
     for phase in Phase::value_variants().iter().copied().filter(is_wanted) {
         let name = format!("{phase:?}").to_lowercase();
@@ -146,16 +161,20 @@ impl Run<'_> {
     }
 
     fn start(&mut self) -> Result<()> {
-        let (scale, services) = (self.scale, self.nodes);
-        let published = services.div_ceil(100);
+        let scale = self.scale;
+        let (services, published, limit) = match self.load {
+            Load::Full => (self.nodes, self.nodes.div_ceil(100), START_LIMIT),
+            // The real workers' containers need one network.
+            Load::Published => (1, self.nodes.div_ceil(15), PUBLISHED_START_LIMIT),
+        };
         let workload =
             Workload { name: "load".to_owned(), services, services_per_network: 10, published, replicas: 30 };
         self.workload = Some(workload.clone());
         let (began, tasks) = (Instant::now(), workload.tasks(self.nodes));
-        let created = workload.create(&scale.api, began + START_LIMIT);
+        let created = workload.create(&scale.api, began + limit);
         if created.is_ok() {
             note(&format!("creating the services took {:.1?}", began.elapsed()));
-            waited("start", scale.await_tasks(began, START_LIMIT, &|| Ok(scale.counts()?.running() >= tasks))?);
+            waited("start", scale.await_tasks(began, limit, &|| Ok(scale.counts()?.running() >= tasks))?);
         }
         count("start-missing", "tasks", tasks.saturating_sub(scale.counts()?.running()));
         created?;

@@ -32,7 +32,7 @@ impl Run<'_> {
             measure(&line.replace(' ', "-"), LIST_ROUNDS, &mut |_| manager.rswarm(&words)?.text().map(drop));
         }
         let socket = manager.socket().with_file_name("docker.sock");
-        let service = self.workload.as_ref().map(|workload| ("service", workload.service(self.nodes / 2)));
+        let service = self.workload.as_ref().map(|workload| ("service", workload.service(workload.services / 2)));
         for (kind, name) in [("node", hostname(self.nodes / 2))].into_iter().chain(service) {
             let path = format!("/tasks?filters={}", http::quoted(&format!(r#"{{"{kind}":["{name}"]}}"#)));
             measure(&format!("tasks-of-{kind}"), LIST_ROUNDS, &mut |_| {
