@@ -202,6 +202,21 @@ mod tests {
     }
 
     #[test]
+    fn damaged_and_missing_checksums_are_written_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let data = DataDir::open(folder.path()).unwrap();
+        data.save_open(&CertificateFiles { root: "r".into(), chain: "c".into(), key: "k".into() }).unwrap();
+        let path = data.join("certificates/checksums.json");
+        let whole = fs::read(&path).unwrap();
+        fs::write(&path, &whole[..9]).unwrap();
+        data.repair_checksums().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), whole);
+        fs::remove_file(&path).unwrap();
+        data.repair_checksums().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), whole);
+    }
+
+    #[test]
     fn a_flipped_bit_in_a_certificate_is_named_and_one_in_the_checksums_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let data = DataDir::open(folder.path()).unwrap();

@@ -268,6 +268,18 @@ impl DataDir {
         })
     }
 
+    /// Replaces missing or damaged checksums of the certificate files. Call this only if the files are usable.
+    ///
+    /// # Errors
+    ///
+    /// If the files cannot be read, or the checksums cannot be written.
+    pub fn repair_checksums(&self) -> Result<(), FilesError> {
+        let text = |name: &str| self.read(&format!("certificates/{name}")).map(Option::unwrap_or_default);
+        let (root, chain, key) = (text("root.pem")?, text("node.pem")?, text("node.key")?);
+        let sums = checksums([("root.pem", root.as_str()), ("node.pem", chain.as_str()), ("node.key", key.as_str())]);
+        if text(CHECKSUMS)? == sums { Ok(()) } else { self.replace(&format!("certificates/{CHECKSUMS}"), &sums) }
+    }
+
     /// Stores the certificate files. With autolock, a manager's key is encrypted.
     ///
     /// # Errors

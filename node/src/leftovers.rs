@@ -9,8 +9,9 @@ use crate::files::{DataDir, FilesError, remove_dir};
 /// older version creates later, or that a user copies into the folder.
 const NO_CLUSTER: &str = "no-cluster";
 /// Files that are written and then renamed. They are listed by name, because the data folder may have other files.
-const UNFINISHED: [&str; 8] = [
+const UNFINISHED: [&str; 9] = [
     "autolock.tmp",
+    "certificates/checksums.tmp",
     "engine-id.tmp",
     "formats.tmp",
     "former-nodes.tmp",

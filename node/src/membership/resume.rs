@@ -62,6 +62,10 @@ impl Identity {
         let damaged = |reason: &str| daemon.data.damaged_certificate("certificates", reason);
         let files = daemon.data.certificates()?.ok_or_else(|| damaged("a file is missing"))?;
         let credentials = files.credentials().map_err(|error| damaged(&chain(&error)))?;
+        // Loading verifies no signatures. Without checksums, later damage would only show as failed connections.
+        if let Err(error) = daemon.data.repair_checksums() {
+            tracing::warn!(error = chain(&error), "cannot store the checksums of the certificates");
+        }
         let mut identity = Self { file, credentials, renew_at: TimestampMs(0) };
         identity.plan_renewal(&daemon.environment);
         Ok(identity)
