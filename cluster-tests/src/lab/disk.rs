@@ -13,8 +13,9 @@ use super::{Host, shown, until};
 const RELEASED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Takes most of the free space without writing it, and the rest with zeros. `cat` must end with an error.
+/// `fallocate` fails if the daemon has taken some of the space meanwhile.
 const FILL: &str = r#"
-fallocate --length $(( $(stat --file-system --format '%a * %S' "$0") - (1 << 20) )) "$0/filler"
+fallocate --length $(( $(stat --file-system --format '%a * %S' "$0") - (1 << 20) )) "$0/filler" || true
 ! cat /dev/zero >> "$0/filler""#;
 
 /// An ext4 file system in a file. Only the host sees it, so [`Host::data_dir`] stays empty.

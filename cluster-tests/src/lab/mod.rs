@@ -36,7 +36,7 @@ pub use self::files::{binary, image};
 pub use self::host::Host;
 pub use self::outside::{NameServer, OUTSIDE, within};
 pub use self::process::Identity as Process;
-pub use self::remove::{gc, names, remove};
+pub use self::remove::{NOT_GONE, gc, names, remove};
 pub use self::wait::until;
 
 /// Network part of all addresses. 10.99.0.0/24 and fd99::/64 exist only inside a lab.

@@ -10,6 +10,9 @@ use super::command::tool;
 use super::host::{namespace, network_file};
 use super::{cgroup, files, process, switch};
 
+/// Words in the error for a lab that was not removed completely.
+pub const NOT_GONE: &str = "is not gone";
+
 /// Returns the names of all labs.
 #[must_use]
 pub fn names() -> Vec<String> {
@@ -60,7 +63,7 @@ fn remove_locked(lab: &str) -> Result<()> {
             let _ = std::fs::remove_dir(folder);
         }
     }
-    if errors.is_empty() { Ok(()) } else { bail!("lab {lab} is not gone: {}", errors.join("; ")) }
+    if errors.is_empty() { Ok(()) } else { bail!("lab {lab} {NOT_GONE}: {}", errors.join("; ")) }
 }
 
 /// Removes all processes and namespaces of a host, like a power failure. Its disk stays.

@@ -19,14 +19,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 pub use self::case::{Case, with_logs};
 pub use self::progress::Length;
 pub use self::report::Report;
 pub use self::run::Run;
-use crate::lab;
+use crate::lab::cluster::Cluster;
+use crate::lab::{self, Host};
 
 /// All parts, in the order of the table.
 pub const PARTS: &[Part] = &[
@@ -94,6 +95,24 @@ pub fn require_lab() -> Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "the lab makes namespaces, mounts and cgroups: run it as root");
     lab::binary()?;
     lab::image("busybox").map(drop)
+}
+
+/// Returns everything that a host's daemons have logged.
+fn log_of(host: &Host) -> Result<String> {
+    let bytes = std::fs::read(host.log("daemon")).with_context(|| format!("cannot read the log of {}", host.name()))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Fails if a daemon has panicked.
+fn ensure_no_panic(cluster: &Cluster) -> Result<()> {
+    // The worker expects that sled panics on some damage, also after a power failure, and then creates a new ledger.
+    let is_panic = |line: &&str| line.contains("panicked at") && !line.contains("/sled-");
+    for name in cluster.names() {
+        if let Some(line) = log_of(cluster.host(name))?.lines().find(is_panic) {
+            bail!("{name}: {line}");
+        }
+    }
+    Ok(())
 }
 
 /// Returns the program of the previous release, if `RSWARM_OLD` names one.

@@ -19,6 +19,8 @@ use crate::lab;
 
 /// File in which a case's process leaves its result.
 const RESULT: &str = "result.json";
+/// File with the output of a case's process.
+const LOG: &str = "case.log";
 
 /// The cases of one seed, for the programs as they are now.
 pub struct Run {
@@ -125,7 +127,7 @@ impl Run {
             std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
         }
         std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
-        let log = File::create(folder.join("case.log"))?;
+        let log = File::create(folder.join(LOG))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args([part.name, "--seed", &self.seed.to_string(), "--case", &number.to_string(), "--inside"]);
         command.arg(folder).env("RSWARM_LAB_LOGS", folder);
@@ -142,6 +144,11 @@ impl Run {
         } else {
             Err(format!("the case's process ended with {status}"))
         };
+        // The log of a case that passes is removed, but the rest of its lab would pile up unnoticed.
+        let output = std::fs::read(folder.join(LOG))?;
+        for line in String::from_utf8_lossy(&output).lines().filter(|line| line.contains(lab::NOT_GONE)) {
+            eprintln!("warning: {line}");
+        }
         // A case that hangs or aborts leaves its lab running.
         if result.is_err()
             && nix::unistd::geteuid().is_root()

@@ -70,6 +70,15 @@ impl Target {
         matches!(self, Target::WorkerCertificate | Target::Ledger)
     }
 
+    /// Returns whether this damage justifies the printed steps. A backup would hide that the node has lost its log.
+    pub fn may_need(self, steps: &str) -> bool {
+        match self {
+            Target::LogCount | Target::Identity | Target::Ledger => false,
+            Target::Certificate => !steps.contains("backup restore"),
+            _ => true,
+        }
+    }
+
     /// Returns the target's files in a data folder, sorted by name.
     pub fn files(self, data: &Path) -> Vec<PathBuf> {
         let (folder, ending) = match self {
@@ -130,7 +139,8 @@ pub fn damage(data: &Path, target: Target, dice: &Dice) -> Result<&'static str> 
                 "flipped bits"
             }
             Harm::Zero { bytes } => {
-                content[at..].iter_mut().take(bytes).for_each(|byte| *byte = 0);
+                // Files have gaps, in which zeros would change nothing.
+                content[at..].iter_mut().skip_while(|byte| **byte == 0).take(bytes).for_each(|byte| *byte = 0);
                 "zeroed ranges"
             }
             Harm::Cut => {
@@ -197,11 +207,11 @@ mod tests {
     fn each_kind_of_damage_changes_the_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.json");
-        let mut kinds = std::collections::BTreeSet::new();
+        let (mut kinds, content) = (std::collections::BTreeSet::new(), format!("a{}b", "\0".repeat(10_000)));
         for seed in 0..100 {
-            std::fs::write(&path, "content").unwrap();
+            std::fs::write(&path, &content).unwrap();
             kinds.insert(damage(folder.path(), Target::Identity, &Dice::new(seed)).unwrap());
-            assert_ne!(std::fs::read(&path).unwrap_or_default(), b"content");
+            assert_ne!(std::fs::read(&path).unwrap_or_default(), content.as_bytes());
         }
         assert_eq!(kinds.len(), 4);
         assert!(damage(folder.path(), Target::Snapshot, &Dice::new(0)).is_err());

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::harm::{Target, damage};
 use crate::lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, rswarm, start};
 use crate::lab::page::type_lines;
 use crate::lab::{Host, Lab, Process};
-use crate::prove::Counts;
+use crate::prove::{Counts, ensure_no_panic};
 use crate::sim::dice::Dice;
 
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
@@ -126,7 +126,10 @@ impl<'a> Stage<'a> {
             self.start(host)?;
         }
         match self.steps(victim, &unlocked) {
-            Some(steps) => self.follow(&steps, victim, old_id.trim())?,
+            Some(steps) => {
+                ensure!(target.may_need(&steps), "{} must not need these steps: {steps}", victim.name());
+                self.follow(&steps, victim, old_id.trim())?;
+            }
             None => self.counts.add("starts without help", 1),
         }
         self.check(target)
@@ -172,7 +175,11 @@ impl<'a> Stage<'a> {
         if !self.has_autolock || host.name() == WORKER {
             return Ok(String::new());
         }
-        Ok(host.exec(&["sh", "-c", &format!("echo {} | rswarm unlock", self.unlock_key)])?.stderr)
+        let output = host.exec(&["sh", "-c", &format!("echo {} | rswarm unlock", self.unlock_key)])?;
+        if !output.is_success() {
+            eprintln!("{} cannot be unlocked: {}", host.name(), output.stderr);
+        }
+        Ok(output.stderr)
     }
 
     /// Returns the start of the line with the steps for this host.
@@ -236,15 +243,7 @@ impl<'a> Stage<'a> {
         }
         let now = self.cluster.processes("httpd");
         ensure!(now == self.containers, "containers were restarted: {:?} became {now:?}", self.containers);
-        for name in self.cluster.names() {
-            let log = std::fs::read(self.cluster.host(name).log("daemon"))?;
-            // The worker expects that sled panics on some damage, and then creates a new ledger.
-            let is_panic = |line: &&str| line.contains("panicked at") && !line.contains("/sled-");
-            if let Some(line) = String::from_utf8_lossy(&log).lines().find(is_panic) {
-                bail!("{name}: {line}");
-            }
-        }
-        Ok(())
+        ensure_no_panic(self.cluster)
     }
 
     /// Checks that a manager's first answer has exactly the acknowledged configs.

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::check::Operation;
 use super::clients::Clients;
 use crate::lab::cluster::{BUSYBOX, Cluster, HTTPD, load, rswarm};
 use crate::lab::disk::Disk;
 use crate::lab::{Host, Lab, Process};
-use crate::prove::{Case, Counts};
+use crate::prove::{Case, Counts, ensure_no_panic, log_of};
 use crate::sim::dice::Dice;
 
 pub const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
@@ -244,11 +244,7 @@ impl<'a> Stage<'a> {
         self.compare_states()?;
         let tasks = self.cluster.tasks("web");
         ensure!(tasks.len() == REPLICAS, "tasks were replaced: {tasks:?}");
-        for name in self.cluster.names() {
-            if let Some(line) = log_of(self.cluster.host(name))?.lines().find(|line| line.contains("panicked at")) {
-                bail!("{name}: {line}");
-            }
-        }
+        ensure_no_panic(self.cluster)?;
         Ok((history, self.counts))
     }
 
@@ -269,9 +265,4 @@ fn await_all_nodes(cluster: &Cluster) {
         voters == MANAGERS.len()
             && nodes.iter().filter(|node| node.status == "Ready").count() == cluster.names().count()
     });
-}
-
-fn log_of(host: &Host) -> Result<String> {
-    let bytes = std::fs::read(host.log("daemon")).with_context(|| format!("cannot read the log of {}", host.name()))?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
