@@ -83,8 +83,8 @@ impl<'a> Stage<'a> {
         steps[..index].iter().try_for_each(|step| self.complete(step))?;
         let (step, before) = (&steps[index], index.checked_sub(1).map_or(self.scene.first, |last| steps[last].then));
         self.await_quiet()?;
-        let answer = self.interrupt(step, fault, point)?;
-        if self.injector.has_struck() {
+        let (has_struck, answer) = self.interrupt(step, fault, point)?;
+        if has_struck {
             counts.add(fault.plural(), 1);
             counts.add(&format!("points in {}", self.scene.name), 1);
             eprintln!("the interrupted command: {answer:?}");
@@ -124,8 +124,8 @@ impl<'a> Stage<'a> {
         Ok(counts)
     }
 
-    /// Runs a step with a fault. The inner result is the command's.
-    fn interrupt(&self, step: &Step, fault: Fault, point: &Point) -> Result<Result<()>> {
+    /// Runs a step with a fault. Returns whether the fault has happened, and the command's result.
+    fn interrupt(&self, step: &Step, fault: Fault, point: &Point) -> Result<(bool, Result<()>)> {
         self.injector.begin(Some((fault, point.clone())));
         std::thread::scope(|scope| {
             let command = scope.spawn(|| self.perform(step));
@@ -151,7 +151,7 @@ impl<'a> Stage<'a> {
                 result = result.and_then(|()| self.restart());
             }
             let answer = command.join().map_err(|_| anyhow!("the command has panicked"))?;
-            result.map(|()| answer)
+            result.map(|()| (if fault == Fault::Kill { is_killed } else { self.injector.has_struck() }, answer))
         })
     }
 
