@@ -168,6 +168,19 @@ async fn a_shim_that_died_with_the_daemon_is_reported_as_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_container_with_a_damaged_plan_does_not_keep_running() {
+    let mut lab = Lab::embedded();
+    lab.runtime().start(lab.plan("t", &["sleep", "600"])).await.unwrap();
+    let dir = lab.config.containers_dir.join("t");
+    fs::write(dir.join("plan.json"), "").unwrap();
+    lab.reopen().await;
+    assert!(matches!(lab.state("t"), Some(ContainerState::Lost(_))), "{:?}", lab.state("t"));
+    lab.until("the reaper writes the exit", async || dir.join("exit").exists()).await;
+    lab.runtime().delete("t", true).await.unwrap();
+    assert_eq!(lab.leftovers(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_changed_its_user_does_not_survive_its_shim_either() {
     let lab = Lab::embedded();
     // When a process changes its user, the kernel no longer signals it if its parent exits.

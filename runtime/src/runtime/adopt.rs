@@ -23,10 +23,23 @@ pub(super) fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
         let Some(id) = name.to_str().filter(|id| is_good_id(id)) else { continue };
         if let Err(error) = adopt(inner, id) {
             tracing::warn!(container.id = id, %error, "cannot read a container's state");
+            if let Err(error) = kill(inner, id) {
+                tracing::error!(container.id = id, %error, "cannot kill the processes of a lost container");
+            }
             lose(inner, id, None, format!("cannot read the container's state: {error}"));
         }
     }
     Ok(())
+}
+
+/// Kills a container that cannot be adopted. Otherwise, it would use its volumes together with its replacement.
+fn kill(inner: &Inner, id: &str) -> io::Result<()> {
+    inner.hierarchies.kill(&inner.cgroup(id))?;
+    // Without the plan, a cgroup below another parent is unknown.
+    match inner.dir(id).process("init").map(ProcessId::open).transpose()?.flatten() {
+        Some(init) => crate::sys::send_signal(&init, libc::SIGKILL),
+        None => Ok(()),
+    }
 }
 
 /// Returns containers that were started since the host's last boot, but whose state folder no longer exists.
