@@ -12,8 +12,8 @@ use crate::plan::{ContainerPlan, DEV, PlannedDevice};
 /// Character devices that the embedded runtime creates in every container, with their major and minor numbers.
 pub(crate) const STANDARD: [(&str, u32, u32); 6] =
     [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("tty", 5, 0), ("urandom", 1, 9), ("random", 1, 8)];
-/// Devices that every container has.
-const OF_EVERY: [&str; 8] = ["console", "full", "null", "ptmx", "random", "tty", "urandom", "zero"];
+/// Devices that belong to the container's own terminals.
+const OF_TERMINALS: [&str; 2] = ["console", "ptmx"];
 /// Folders in `/dev` that every container has for itself.
 const OWN_FOLDERS: [&str; 5] = ["fd", "hugepages", "mqueue", "pts", "shm"];
 
@@ -43,12 +43,18 @@ pub(crate) fn all(plan: &ContainerPlan) -> Vec<PlannedDevice> {
         found.retain(|other| other.path != device.path);
         found.push(device.clone());
     }
-    let is_of_every = |device: &PlannedDevice| {
-        let name = device.path.strip_prefix(DEV).and_then(|name| name.strip_prefix('/'));
-        name.is_some_and(|name| OF_EVERY.contains(&name))
-    };
     found.retain(|device| !is_of_every(device));
     found
+}
+
+/// Returns whether every container already has this device. Another device at a standard path replaces the usual one,
+/// as in `--device /dev/urandom:/dev/random`.
+fn is_of_every(device: &PlannedDevice) -> bool {
+    let name = device.path.strip_prefix(DEV).and_then(|name| name.strip_prefix('/'));
+    let is_character = !device.is_block && !device.is_fifo;
+    name.is_some_and(|name| {
+        OF_TERMINALS.contains(&name) || is_character && STANDARD.contains(&(name, device.major, device.minor))
+    })
 }
 
 /// Finds the devices in a folder and its subfolders. Devices that disappear in the meantime are ignored.
@@ -87,8 +93,11 @@ mod tests {
             gid: None,
             access: "r".into(),
         };
-        let wanted = ContainerPlan { devices: vec![device("/dev/null"), device("/dev/hole")], ..plan() };
-        assert_eq!(all(&wanted), [device("/dev/hole")]);
+        let wanted = ContainerPlan {
+            devices: ["/dev/null", "/dev/ptmx", "/dev/zero", "/dev/hole"].map(device).into(),
+            ..plan()
+        };
+        assert_eq!(all(&wanted), [device("/dev/zero"), device("/dev/hole")]);
     }
 
     #[test]

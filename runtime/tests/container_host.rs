@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use container_support::Lab;
-use rswarm_runtime::{Backend, PlannedHook};
+use rswarm_runtime::{Backend, PlannedDevice, PlannedHook};
 use rswarm_types::spec::{Mount, MountKind};
 use rswarm_types::units::Bytes;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
@@ -33,12 +33,14 @@ on_both! {
     any_user_can_open_the_standard_streams_by_path
     swap_is_limited_with_memory
     a_device_needs_a_rule
+    a_device_can_replace_a_standard_one
     cgroups_are_read_only
     sysctls_of_the_host_are_refused
     hooks_run_in_their_order
     a_mount_target_can_be_a_dangling_symlink
     the_umask_of_the_daemon_is_not_inherited
     a_file_can_be_mounted_in_the_root_folder
+    a_file_cannot_be_mounted_over_a_folder
     system_folders_of_the_host_can_be_mounted
     a_dev_folder_that_the_user_mounts_is_left_unchanged
     a_tmpfs_has_the_mode_of_the_folder_that_it_covers
@@ -108,6 +110,23 @@ async fn a_device_needs_a_rule(lab: Lab) {
         let said = lab.run(plan).await.stderr.concat();
         assert!(said.starts_with("cat:") && said.contains(error), "{id}: {said}");
     }
+}
+
+async fn a_device_can_replace_a_standard_one(lab: Lab) {
+    let mut plan = lab.plan("t", &["stat", "-c", "%t:%T", "/dev/random"]);
+    plan.devices = vec![PlannedDevice {
+        path: "/dev/random".to_owned(),
+        is_block: false,
+        is_fifo: false,
+        major: 1,
+        minor: 9,
+        mode: 0o666,
+        uid: None,
+        gid: None,
+        access: "rwm".to_owned(),
+    }];
+    let ended = lab.run(plan).await;
+    assert_eq!(ended.stdout, ["1:9"], "{:?}", ended.stderr);
 }
 
 async fn cgroups_are_read_only(lab: Lab) {
@@ -180,6 +199,15 @@ async fn a_file_can_be_mounted_in_the_root_folder(lab: Lab) {
     let mounts = vec![mount(MountKind::Bind, &file, "/new")];
     let ended = lab.shell("t", "cat /new", |service| service.task.container.mounts = mounts).await;
     assert_eq!(ended.stdout, ["of the host"], "{:?}", ended.stderr);
+}
+
+async fn a_file_cannot_be_mounted_over_a_folder(lab: Lab) {
+    let file = lab.dir.path().join("file");
+    fs::write(&file, "").unwrap();
+    let mut service = lab.service(&["true"]);
+    service.task.container.mounts = vec![mount(MountKind::Bind, &file, "/data")];
+    let error = lab.runtime().start(lab.plan_of("t", &service, rswarm_runtime::NetNs::None)).await.unwrap_err();
+    assert!(error.text.contains("a directory"), "{error}");
 }
 
 async fn system_folders_of_the_host_can_be_mounted(lab: Lab) {

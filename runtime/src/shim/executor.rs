@@ -143,7 +143,12 @@ fn set_ulimit(Ulimit { name, soft, hard }: &Ulimit) -> Result<(), Failure> {
     let resource = resource(&name).ok_or_else(|| Failure::other(format!("unknown ulimit \"{name}\"")))?;
     // The kernel takes the largest number as "unlimited".
     rustix::process::setrlimit(resource, Rlimit { current: Some(*soft), maximum: Some(*hard) })
-        .map_err(|e| Failure::of(&format!("this host does not permit --ulimit {name}={soft}:{hard}"), &e))
+        .map_err(|e| Failure::of(&format!("this host does not permit --ulimit {name}={}", as_typed(*soft, *hard)), &e))
+}
+
+/// Returns two limits in the form of `--ulimit`, where -1 means "unlimited".
+fn as_typed(soft: u64, hard: u64) -> String {
+    [soft, hard].map(|limit| if limit == u64::MAX { "-1".to_owned() } else { limit.to_string() }).join(":")
 }
 
 fn resource(name: &str) -> Option<Resource> {
@@ -254,6 +259,11 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[test]
+    fn an_unlimited_ulimit_is_shown_as_minus_one() {
+        assert_eq!(as_typed(1_024, u64::MAX), "1024:-1");
+    }
 
     #[test]
     fn a_working_directory_needs_access_for_root_or_for_the_user() {

@@ -93,7 +93,12 @@ impl Rootfs {
 
     fn bind(&self, source: &Path, target: &str, options: &Options<'_>) -> io::Result<()> {
         let mount = Detached::of_host(source, options.is_recursive)?;
-        let place = if mount.is_folder()? { self.folder(target, FOLDER)? } else { self.file(target)? };
+        let is_folder = mount.is_folder()?;
+        let place = if is_folder { self.folder(target, FOLDER)? } else { self.file(target)? };
+        // The kernel would only report an invalid argument.
+        if !is_folder && FileType::from_raw_mode(rustix::fs::fstat(&place)?.st_mode) == FileType::Directory {
+            return Err(io::Error::other("the source is a file, but the target is a directory"));
+        }
         mount.put_over(&place)?;
         mount.restrict(options.own, false)?;
         self.finish(&mount, options)
@@ -164,7 +169,7 @@ impl Rootfs {
 
     fn fill_dev(&self, devices: &[Device]) -> Result<(), Failure> {
         let dev = self.folder(DEV, FOLDER).map_err(|e| Failure::of(DEV, &e))?;
-        let core = Path::new("/proc/kcore").exists().then_some(("kcore", "/proc/kcore"));
+        let core = Path::new("/proc/kcore").exists().then_some(("core", "/proc/kcore"));
         for (name, target) in LINKS.into_iter().chain(core) {
             match symlinkat(target, &dev, name) {
                 // The user has mounted something there.
@@ -172,13 +177,14 @@ impl Rootfs {
                 Err(error) => return Err(Failure::of(&format!("cannot create {DEV}/{name}"), &error)),
             }
         }
+        // These come first, because they can replace standard devices.
+        for device in devices {
+            self.device(device).map_err(|e| Failure::of(&format!("cannot create {}", device.path), &e))?;
+        }
         for (name, major, minor) in device::STANDARD {
             let path = format!("{DEV}/{name}");
             self.node(&dev, &path, FileType::CharacterDevice, 0o666, makedev(major, minor))
                 .map_err(|e| Failure::of(&format!("cannot create {path}"), &e))?;
-        }
-        for device in devices {
-            self.device(device).map_err(|e| Failure::of(&format!("cannot create {}", device.path), &e))?;
         }
         Ok(())
     }
