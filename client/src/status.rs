@@ -64,7 +64,8 @@ pub fn of_managers(nodes: &[NodeView]) -> Vec<String> {
 pub fn of_manager(view: &NodeView) -> Option<String> {
     let name = view.node.display_name();
     match manager_status(view) {
-        "Unreachable" => Some(format!("{name} does not answer the others")),
+        "Unreachable" if view.manager_note.is_empty() => Some(format!("{name} does not answer the others")),
+        "Unreachable" => Some(format!("{name} does not answer the others ({})", view.manager_note)),
         _ if !view.manager_note.is_empty() => Some(format!("{name}: {}", view.manager_note)),
         _ => None,
     }
@@ -137,5 +138,19 @@ pub fn replicas(view: &ServiceView) -> String {
         _ if view.service.spec.is_asleep() => format!("{counts} (asleep)"),
         (_, 0) => counts,
         (_, max) => format!("{counts} (max {max} per node)"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreachable_manager_is_shown_with_the_known_reason() {
+        let mut view = NodeView::default();
+        view.node.membership.role = Role::Manager;
+        assert!(of_manager(&view).is_some_and(|text| text.ends_with("does not answer the others")));
+        view.manager_note = "not running: no space left on device".into();
+        assert!(of_manager(&view).is_some_and(|text| text.ends_with("(not running: no space left on device)")));
     }
 }

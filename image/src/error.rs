@@ -90,7 +90,9 @@ pub enum ImageError {
     #[error("\"{0}\" contains a digest: use a tag instead")]
     Pinned(String),
     /// A blob of the image is missing, so it cannot be pushed.
-    #[error("blob {digest} of image \"{reference}\" is not in this store: pull or load the image again")]
+    #[error(
+        "blob {digest} of image \"{reference}\" is not in this store, or is damaged: remove the image, then pull or load it again"
+    )]
     BlobMissing { reference: String, digest: Digest },
     /// A name stands for several platforms, and the image for one of them no longer exists.
     #[error("\"{0}\" was built for several platforms, but one of its images was removed: build it again")]

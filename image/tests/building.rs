@@ -129,7 +129,7 @@ async fn a_layer_that_was_changed_on_the_disk_is_not_saved() {
     let store = store(&root.path().join("images"));
     built(&store, folder(root.path(), "step", &["file"]), "app").await;
     fs::write(store.get("app").unwrap().layers[0].join("file"), "FILE").unwrap();
-    assert!(refused(store.save(&["app".to_owned()], Vec::new())).contains("is not in this store"));
+    assert!(refused(store.save(&["app".to_owned()], Vec::new())).contains("or is damaged: remove the image"));
 }
 
 #[tokio::test]

@@ -105,8 +105,7 @@ pub fn note(node: &Node, status: &Status, standing: Option<&Standing>) -> Option
     let trouble = &node.description.manager_trouble;
     if node.status.state == NodeState::Ready && !trouble.is_empty() {
         // The text must fit into a table cell. `rswarm info` on that node shows the complete error.
-        let first: String = trouble.lines().next().unwrap_or_default().chars().take(TROUBLE_CHARS).collect();
-        return Some(format!("not running: {first}"));
+        return Some(format!("not running: {}", start_of(trouble)));
     }
     let votes = status.voters.contains_key(&RaftMember(membership.member.0));
     if !votes && node.status.state != NodeState::Ready {
@@ -124,5 +123,24 @@ pub fn note(node: &Node, status: &Status, standing: Option<&Standing>) -> Option
             Some(format!("lagging: has {} of {entries} log entries", entries.saturating_sub(standing.lacks)))
         }
         _ => None,
+    }
+}
+
+/// Returns the start of an error. It marks a cut, because a part of a path looks like another path.
+fn start_of(trouble: &str) -> String {
+    let first = trouble.lines().next().unwrap_or_default();
+    let mark = if first.chars().count() > TROUBLE_CHARS { "…" } else { "" };
+    first.chars().take(TROUBLE_CHARS).chain(mark.chars()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortened_error_is_marked() {
+        let fitting = "x".repeat(TROUBLE_CHARS);
+        assert_eq!(start_of(&format!("{fitting}\nadvice")), fitting);
+        assert_eq!(start_of(&format!("{fitting}y")), format!("{fitting}…"));
     }
 }
