@@ -270,3 +270,30 @@ fn removing_images_frees_a_full_disk_and_a_restart_on_it_loses_nothing() {
     assert_eq!(must(w1, "ps --quiet").lines().count(), 2);
     m1.resume().unwrap();
 }
+
+#[test]
+fn a_worker_that_cannot_open_its_files_leaves_no_mount() {
+    let lab = Lab::builder().hosts(["m1"]).build().unwrap();
+    let m1 = lab.host("m1");
+    start(m1).unwrap();
+    std::fs::write(m1.data_dir().join("standalone"), "not a folder").unwrap();
+    let init = rswarm(m1, "init --advertise-addr eth0");
+    assert!(!init.is_success() && init.stderr.contains("records of this node's containers"), "{}", init.stderr);
+    let mounts = m1.exec(&["cat", "/proc/self/mounts"]).unwrap().stdout;
+    assert!(!mounts.contains("/run/rswarm/netns"), "{mounts}");
+}
+
+#[test]
+fn a_manager_that_joins_uses_the_snapshot_interval_of_the_cluster() {
+    let cluster = Cluster::on_disks(Lab::builder().hosts(["m1", "m2"]).build().unwrap());
+    cluster.names().for_each(|name| start(cluster.host(name)).unwrap());
+    cluster.run("init --advertise-addr eth0 --snapshot-interval 20");
+    cluster.join("m2").unwrap();
+    for number in 0..25 {
+        cluster.run(&format!("node update --label-add number={number} m1"));
+    }
+    cluster.until("the second manager has a snapshot", || {
+        let files = std::fs::read_dir(cluster.host("m2").data_dir().join("raft/snapshot"));
+        files.into_iter().flatten().flatten().any(|file| file.path().extension().is_some_and(|ending| ending == "snap"))
+    });
+}

@@ -8,6 +8,7 @@ use rswarm_api::identity::{Identity, Peer, source};
 use rswarm_api::{Wire, pb, status};
 use rswarm_types::NodeId;
 use rswarm_types::command::{self, Body, Caller};
+use rswarm_types::level::LOG_SETTINGS_LEVEL;
 use rswarm_types::limits::CONTROL_PORT;
 use rswarm_types::session::{Down, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
@@ -98,6 +99,7 @@ impl pb::ca_server::Ca for CaService {
         tracing::info!(node.id = %issued.node, role = %issued.role, "certificate issued");
         let snapshot = self.core.consensus.local();
         let managers = snapshot.membership.voters.values().cloned().collect();
+        let cluster = snapshot.state.cluster().filter(|_| snapshot.state.level() >= LOG_SETTINGS_LEVEL);
         Ok(Response::new(pb::IssueCertificateReply {
             node: issued.node.to_pb(),
             cluster: issued.cluster.to_pb(),
@@ -107,6 +109,8 @@ impl pb::ca_server::Ca for CaService {
             unlock_key: issued.unlock_key.to_pb(),
             root: issued.root,
             warnings: issued.warnings,
+            snapshot_interval: cluster.map_or(0, |cluster| cluster.spec.snapshot_interval),
+            entries_kept: cluster.map_or(0, |cluster| cluster.spec.entries_kept),
         }))
     }
 
@@ -123,11 +127,7 @@ impl pb::ca_server::Ca for CaService {
             node: node.id.to_pb(),
             cluster: snapshot.state.cluster().map(|c| c.id).unwrap_or_default().to_pb(),
             role: node.membership.role.to_pb(),
-            chain: String::new(),
-            managers: Vec::new(),
-            unlock_key: None,
-            root: String::new(),
-            warnings: Vec::new(),
+            ..Default::default()
         }))
     }
 }

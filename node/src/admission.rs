@@ -59,6 +59,9 @@ pub struct Admitted {
     pub unlock_key: Option<UnlockKey>,
     /// For the user.
     pub warnings: Vec<String>,
+    /// The cluster's settings for the log, which a worker needs once it is promoted. `None` stands for the default.
+    pub snapshot_interval: Option<u64>,
+    pub entries_kept: Option<u64>,
 }
 
 fn failure(address: SocketAddr, status: &Status) -> AdmissionError {
@@ -201,6 +204,8 @@ fn admitted(
         managers,
         unlock_key: Wire::from_pb(issued.unlock_key).map_err(wire)?,
         warnings: issued.warnings,
+        snapshot_interval: Some(issued.snapshot_interval).filter(|entries| *entries > 0),
+        entries_kept: Some(issued.entries_kept).filter(|entries| *entries > 0),
     })
 }
 

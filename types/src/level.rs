@@ -81,6 +81,9 @@ pub const SILENCE_LEVEL: u32 = 4;
 /// heartbeats.
 pub const HEARTBEAT_LEVEL: u32 = 4;
 
+/// Level from which a joining node gets the cluster's settings for snapshots and the log.
+pub const LOG_SETTINGS_LEVEL: u32 = 4;
+
 /// Feature level from which nodes attach programs with tcx.
 pub const TCX_LEVEL: u32 = 4;
 

@@ -145,8 +145,8 @@ pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipE
         advertise,
         data_path,
         managers: admitted.managers.clone(),
-        snapshot_interval: rswarm_types::limits::SNAPSHOT_INTERVAL,
-        entries_kept: None,
+        snapshot_interval: admitted.snapshot_interval.unwrap_or(rswarm_types::limits::SNAPSHOT_INTERVAL),
+        entries_kept: admitted.entries_kept,
         given: Some(given),
     };
     let node = NewNode { file, admitted, credentials };

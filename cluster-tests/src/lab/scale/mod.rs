@@ -71,8 +71,10 @@ impl Scale {
         let mut words = vec![program.as_str(), "--socket", &socket, "--token", token.trim(), "--complete", &complete];
         words.extend(managers.iter().map(String::as_str));
         client.spawn(HOLLOW, &words)?;
-        until("the hollow workers' process answers", ANSWER_TIMEOUT, || scale.counts().is_ok())
-            .with_context(|| std::fs::read_to_string(client.log(HOLLOW)).unwrap_or_default())?;
+        until("the hollow workers' process answers", ANSWER_TIMEOUT, || scale.counts().is_ok()).with_context(|| {
+            let log = std::fs::read_to_string(client.log(HOLLOW)).unwrap_or_default();
+            scale.counts().err().map_or_else(String::new, |error| format!("{error:#}\n")) + &log
+        })?;
         Ok(scale)
     }
 
