@@ -6236,6 +6236,7 @@ pub struct CertificateStatusRequest {
 /// unlock_key: only for managers of a cluster with autolock.
 /// root: the root certificate to trust from now on. Empty: no change.
 /// warnings: for the user who joins the node.
+/// snapshot_interval, entries_kept: the cluster's settings for the log. 0: the default.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueCertificateReply {
     #[prost(bytes = "bytes", tag = "1")]
@@ -6254,6 +6255,10 @@ pub struct IssueCertificateReply {
     pub root: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "870")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "871")]
+    pub snapshot_interval: u64,
+    #[prost(uint64, tag = "872")]
+    pub entries_kept: u64,
 }
 /// image: a name, with or without a digest.
 /// architecture: images for this processor are preferred.
