@@ -22,7 +22,8 @@ const EXPLAINED_MAX: usize = 10;
 const LINKS_WITHIN: Duration = Duration::from_secs(7);
 
 pub async fn run(client: &Client) -> Result<()> {
-    let (nodes, services) = (nodes(client).await?, services(client).await?);
+    let (nodes, services) = tokio::join!(nodes(client), services(client));
+    let (nodes, services) = (nodes?, services?);
     let mut reasons = BTreeMap::new();
     for view in services.iter().filter(|view| status::is_short(view)).take(EXPLAINED_MAX) {
         let name = &view.service.spec.name;
