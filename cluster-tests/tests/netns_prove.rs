@@ -1,10 +1,10 @@
-//! The short run of `cargo xtask prove`.
+//! The short run of `cargo xtask prove`, and crash points at which long runs have found faults.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
 use std::process::Command;
 
-use rswarm_cluster_tests::prove::PARTS;
+use rswarm_cluster_tests::prove::{PARTS, repeat_crash};
 
 /// Returns whether the run passed, its table, and its lines about single cases.
 fn prove(folder: &Path, args: &[&str]) -> (bool, String, String) {
@@ -29,4 +29,9 @@ fn the_short_run_passes_and_only_another_seed_starts_it_again() {
     let (has_passed, table, cases) = prove(&folder, &["simulator", "--minutes", "0", "--seed", "2"]);
     assert!(has_passed && cases.contains("simulator, case 0: passed"), "{cases}{table}");
     std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
+fn a_failed_sync_while_the_ledger_closes_does_not_end_the_worker() {
+    repeat_crash(r#"scene init, `rswarm leave --force`, FailedSync at fsync number 1 of "ledger/db""#).unwrap();
 }

@@ -23,6 +23,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 pub use self::case::{Case, with_logs};
+pub use self::crash::repeat_crash;
 pub use self::progress::Length;
 pub use self::report::Report;
 pub use self::run::Run;

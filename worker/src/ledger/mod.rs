@@ -99,6 +99,20 @@ pub struct Folder {
     orders: Written,
     /// Time of the next flush, if there are unflushed changes.
     flush_at: Option<Instant>,
+    /// Must stay the last field, so that it is dropped after the other handles.
+    _last: LastHandle,
+}
+
+/// Closes the database. sled panics if its last `fsync` fails, which would end the worker's agent.
+#[derive(Debug)]
+struct LastHandle(Option<sled::Db>);
+
+impl Drop for LastHandle {
+    fn drop(&mut self) {
+        if catch_unwind(AssertUnwindSafe(|| drop(self.0.take()))).is_err() {
+            tracing::error!("cannot flush the ledger while closing it");
+        }
+    }
 }
 
 /// Content of the ledger.
@@ -282,7 +296,8 @@ impl Folder {
             let db = open_db(path).map_err(|e| e.to_string())?;
             let statuses = db.open_tree(STATUSES).map_err(|e| e.to_string())?;
             let orders = Written::read(&db)?;
-            let folder = Self { path: path.to_owned(), db, statuses, orders, flush_at: None };
+            let last = LastHandle(Some(db.clone()));
+            let folder = Self { path: path.to_owned(), db, statuses, orders, flush_at: None, _last: last };
             let remembered = folder.remembered()?;
             Ok((folder, remembered))
         }));

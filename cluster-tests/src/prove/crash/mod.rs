@@ -52,6 +52,31 @@ struct Trial<'a> {
     point: &'a Point,
 }
 
+impl Trial<'_> {
+    fn title(&self, scene: &Scene) -> String {
+        format!("scene {}, `{}`, {:?} at {}", scene.name, scene.steps[self.step].command, self.fault, self.point)
+    }
+
+    fn play(&self, scene: &'static Scene, recording: &Recording) -> Result<Counts> {
+        let title = self.title(scene);
+        eprintln!("{title}");
+        on_stage(scene, |stage| stage.play(recording, self.step, self.fault, self.point)).context(title)
+    }
+}
+
+/// Plays the trial that a failure names, as a test for its fix. Unlike the number of a case, the title stays the same
+/// when the program changes.
+///
+/// # Errors
+/// Returns an error if the trial fails, or if the program no longer has its point.
+pub fn repeat_crash(title: &str) -> Result<Counts> {
+    let is_named = |scene: &&Scene| title.starts_with(&format!("scene {},", scene.name));
+    let scene = SCENES.iter().chain(SLOW_SCENES).find(is_named).context("no such scene")?;
+    let recordings = [on_stage(scene, |stage| stage.record())?];
+    let trial = trials(&recordings, 1).into_iter().find(|trial| trial.title(scene) == title);
+    trial.context("the scene has no such point")?.play(scene, &recordings[0])
+}
+
 fn prepare(scenes: &'static [Scene], setting: &Setting) -> Result<Option<u64>> {
     require_lab()?;
     let file = recordings_file(setting);
@@ -81,12 +106,7 @@ fn run(scenes: &'static [Scene], case: &Case) -> Result<Counts> {
     let recordings = recordings(&case.setting)?;
     let trials = trials(&recordings, case.setting.seed);
     let own = trials.chunks(TRIALS_PER_CASE).nth(usize::try_from(case.number)?).context("no such case")?;
-    let results = at_once(own, |&Trial { scene, step, fault, point }| {
-        let (recording, scene) = (&recordings[scene], &scenes[scene]);
-        let title = format!("scene {}, `{}`, {fault:?} at {point}", scene.name, scene.steps[step].command);
-        eprintln!("{title}");
-        on_stage(scene, |stage| stage.play(recording, step, fault, point)).context(title)
-    })?;
+    let results = at_once(own, |trial| trial.play(&scenes[trial.scene], &recordings[trial.scene]))?;
     let mut counts = Counts::default();
     for result in &results {
         counts.merge(result);

@@ -120,7 +120,9 @@ impl<'a> Stage<'a> {
         steps[index + 1..].iter().try_for_each(|step| self.complete(step)).context("in a later step")?;
         eventually("the scene leaves nothing", || ensure_no_more(&self.inventory()?, &[last]))?;
         let log = std::fs::read_to_string(self.host.log("daemon"))?;
-        ensure!(!log.contains("panicked at"), "the daemon has panicked");
+        // The worker catches the panic with which sled answers a failed `fsync` while it closes.
+        let caught = log.matches("cannot flush the ledger while closing it").count();
+        ensure!(log.matches("panicked at").count() <= caught, "the daemon has panicked");
         Ok(counts)
     }
 
