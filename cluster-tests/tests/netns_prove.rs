@@ -35,3 +35,11 @@ fn the_short_run_passes_and_only_another_seed_starts_it_again() {
 fn a_failed_sync_while_the_ledger_closes_does_not_end_the_worker() {
     repeat_crash(r#"scene init, `rswarm leave --force`, FailedSync at fsync number 1 of "ledger/db""#).unwrap();
 }
+
+#[test]
+fn a_failed_write_of_the_first_orders_does_not_block_the_worker() {
+    let create =
+        "rswarm create --name box --network own --stop-signal KILL busybox:1.35 sh -c 'echo hello; exec sleep 1000'";
+    repeat_crash(&format!(r#"scene containers, `{create}`, FailedSync at sync_file_range number 2 of "ledger/db""#))
+        .unwrap();
+}

@@ -210,6 +210,7 @@ impl Agent {
         let board = Arc::clone(&self.shared.board);
         let mut open = self.shared.volumes.open.subscribe();
         loop {
+            self.mend_ledger().await;
             let wake = self.act();
             self.shared.volumes.containers.notify_one();
             // Every branch is cancel-safe: channels, a join set, a stream and a timer.
@@ -251,7 +252,7 @@ impl Agent {
     }
 
     /// Rewrites the ledger after a disk error, at most once per [`MEND_PERIOD`].
-    fn mend_ledger(&mut self) {
+    async fn mend_ledger(&mut self) {
         if !self.ledger.is_refused() || self.mended_at.elapsed() < MEND_PERIOD {
             return;
         }
@@ -260,7 +261,7 @@ impl Agent {
             statuses: self.tasks.iter().map(|(id, local)| (id, local.status.clone())).collect(),
             gateway: self.gateway,
         };
-        self.ledger.mend(&known);
+        self.ledger.mend(&known).await;
         self.mended_at = Instant::now();
     }
 
@@ -276,7 +277,6 @@ impl Agent {
             self.tasks.touch_all();
         }
         let idle = self.whole_at;
-        self.mend_ledger();
         self.observe();
         self.look_at_networks();
         self.release_build_sandboxes();

@@ -8,15 +8,17 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use ipnet::Ipv4Net;
 use prost::Message as _;
 use rswarm_api::{Wire, pb};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::task::TaskStatus;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::limits::LEDGER_CACHE_BYTES;
 use crate::local::durable::make_private;
@@ -36,6 +38,9 @@ const OPEN_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum time until changes are written to disk. sled's own timer is not used, because it would keep an idle disk
 /// awake.
 const FLUSH_AFTER: Duration = Duration::from_millis(500);
+/// Time after which a flush is repeated. It doubles with each repetition, so the last one comes after seven minutes.
+const FLUSH_PATIENCE: Duration = Duration::from_millis(100);
+const FLUSH_REPEATS: u32 = 12;
 /// The disk counts as full if it has no space for this many bytes. sled writes less than this when it opens the ledger.
 const PROBE_BYTES: usize = 1 << 20;
 
@@ -199,8 +204,8 @@ impl Ledger {
         match self {
             Self::Folder(folder) => {
                 folder.flush_at = None;
-                let flushed = folder.db.flush_async().await;
-                self.check(flushed.map(drop));
+                let flushed = flush(&folder.db).await;
+                self.check(flushed);
             }
             Self::Refused(_) => {}
             Self::Memory(memory) => memory.flush(),
@@ -242,10 +247,10 @@ impl Ledger {
     }
 
     /// Recreates the ledger with this content, if the disk has space again. This call blocks.
-    pub fn mend(&mut self, known: &Remembered) {
+    pub async fn mend(&mut self, known: &Remembered) {
         let Self::Refused(path) = self else { return };
         let Ok((mut folder, _)) = Folder::open(path) else { return };
-        match folder.replace(known) {
+        match folder.replace(known).await {
             Ok(()) => {
                 tracing::info!(ledger = %path.display(), "the ledger can be written again");
                 *self = Self::Folder(Box::new(folder));
@@ -314,14 +319,14 @@ impl Folder {
     }
 
     /// Replaces the complete content.
-    fn replace(&mut self, known: &Remembered) -> sled::Result<()> {
+    async fn replace(&mut self, known: &Remembered) -> sled::Result<()> {
         if let Some(orders) = &known.orders {
             self.orders.put(&self.db, orders)?;
         }
         self.statuses.clear()?;
         known.statuses.iter().try_for_each(|(task, status)| self.put_status(*task, status))?;
         known.gateway.map_or(Ok(()), |gateway| self.put_gateway(gateway))?;
-        self.db.flush().map(drop)
+        flush(&self.db).await
     }
 
     fn remembered(&self) -> Result<Remembered, String> {
@@ -335,6 +340,21 @@ impl Folder {
         found.gateway = gateway.and_then(|text| std::str::from_utf8(&text).ok()?.parse().ok());
         Ok(found)
     }
+}
+
+/// Waits until all changes are on disk, or the disk has refused them.
+///
+/// If the write of a batch fails, sled does not wake a flush that already waits for it. A later flush does.
+async fn flush(db: &sled::Db) -> sled::Result<()> {
+    let mut first = pin!(db.flush_async());
+    for doublings in 0..FLUSH_REPEATS {
+        match timeout(FLUSH_PATIENCE * (1 << doublings), &mut first).await {
+            Ok(flushed) => return flushed.map(drop),
+            // Polling it once starts the flush in one of sled's threads.
+            Err(_) => drop(db.flush_async().now_or_never()),
+        }
+    }
+    first.await.map(drop)
 }
 
 /// Removes files that sled had not finished when the daemon ended. It would take them for damage.
