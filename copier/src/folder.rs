@@ -196,7 +196,7 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
         fs::rename(&new, path)?;
         split(path)?.0.sync_all()
     };
-    // The first error is the one to report.
+    // A failed removal of the temporary file is ignored, so that it does not hide why the write failed.
     write().inspect_err(|_| drop(fs::remove_file(&new))).cannot("write", path.display())
 }
 

@@ -228,7 +228,7 @@ impl Worker {
         let records = name_volumes(records, config.images.clone()).await?;
         let is_alone = config.place.is_none() && config.shut_out.is_none();
         let managed = Managed::open(&config.runtime, &config.volumes, is_alone).await.map_err(WorkerError::Marks)?;
-        // The overlay comes after all steps that a full disk can fail, because only a worker removes its mount and netd.
+        // Open the files above first. If they failed later, no worker would exist to remove the overlay's mount and netd.
         let overlay = Overlay::open(OverlayConfig {
             run_dir: config.run_dir.clone(),
             data_path_address: config.data_path_address,

@@ -177,7 +177,7 @@ impl Rootfs {
                 Err(error) => return Err(Failure::of(&format!("cannot create {DEV}/{name}"), &error)),
             }
         }
-        // These come first, because they can replace standard devices.
+        // Create the user's devices first, because they can take the paths of standard devices.
         for device in devices {
             self.device(device).map_err(|e| Failure::of(&format!("cannot create {}", device.path), &e))?;
         }

@@ -104,7 +104,7 @@ pub struct Folder {
     orders: Written,
     /// Time of the next flush, if there are unflushed changes.
     flush_at: Option<Instant>,
-    /// Must stay the last field, so that it is dropped after the other handles.
+    /// This handle must stay the last field, so that it is dropped after the other handles.
     _last: LastHandle,
 }
 
@@ -350,7 +350,7 @@ async fn flush(db: &sled::Db) -> sled::Result<()> {
     for doublings in 0..FLUSH_REPEATS {
         match timeout(FLUSH_PATIENCE * (1 << doublings), &mut first).await {
             Ok(flushed) => return flushed.map(drop),
-            // Polling it once starts the flush in one of sled's threads.
+            // One poll starts another flush in a thread of sled. That flush wakes the first one.
             Err(_) => drop(db.flush_async().now_or_never()),
         }
     }

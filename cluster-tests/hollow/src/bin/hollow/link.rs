@@ -37,7 +37,7 @@ impl Watcher {
             self.has_orders = true;
             (facts.manager, facts.moved_at) = (Some(self.manager), None);
         }
-        // A manager names a pause at the end of an open session only if it moves the session.
+        // A manager closes an open session with a `retry_after` only to move it to another manager.
         if self.has_orders && matches!(message, Down::Closed { retry_after, .. } if !retry_after.is_zero()) {
             facts.moved_at = Some(facts.attempts);
         }

@@ -219,7 +219,7 @@ impl Run<'_> {
     fn check(&mut self) -> Result<()> {
         let are_ready = || self.scale.all_are_ready(self.nodes);
         if until("all nodes are ready", READY_LIMIT, || are_ready().is_ok()).is_err() {
-            // This error has the numbers.
+            // Ask once more, because the timeout does not say how many nodes are ready.
             are_ready()?;
         }
         let wrong = self.scale.wrong_orders()?;
