@@ -8,7 +8,6 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -18,6 +17,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::task::TaskStatus;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::limits::LEDGER_CACHE_BYTES;
@@ -346,15 +346,29 @@ impl Folder {
 ///
 /// If the write of a batch fails, sled does not wake a flush that already waits for it. A later flush does.
 async fn flush(db: &sled::Db) -> sled::Result<()> {
-    let mut first = pin!(db.flush_async());
+    let mut first = start_flush(db)?;
     for doublings in 0..FLUSH_REPEATS {
         match timeout(FLUSH_PATIENCE * (1 << doublings), &mut first).await {
-            Ok(flushed) => return flushed.map(drop),
-            // One poll starts another flush in a thread of sled. That flush wakes the first one.
-            Err(_) => drop(db.flush_async().now_or_never()),
+            Ok(flushed) => return flushed,
+            Err(_) => drop(start_flush(db)),
         }
     }
-    first.await.map(drop)
+    first.await
+}
+
+/// Starts a flush in a new thread.
+///
+/// sled's `flush_async` waits in the pool of threads that also writes. Seven such flushes can block that pool for ever.
+fn start_flush(db: &sled::Db) -> io::Result<impl Future<Output = sled::Result<()>> + Unpin + use<>> {
+    let (done, flushed) = oneshot::channel();
+    let db = db.clone();
+    std::thread::Builder::new().name("ledger-flush".into()).spawn(move || {
+        let result = db.flush().map(drop);
+        // The caller may close and open the ledger as soon as it has the result.
+        drop(db);
+        let _ = done.send(result);
+    })?;
+    Ok(flushed.map(|result| result.unwrap_or_else(|_| Err(io::Error::other("sled panicked during a flush").into()))))
 }
 
 /// Removes files that sled had not finished when the daemon ended. It would take them for damage.
@@ -493,6 +507,18 @@ mod tests {
         copy(&path, &left).unwrap();
         assert_eq!(open(&left).1.statuses.len(), 1);
         tokio::time::timeout(Duration::from_secs(3_600), ledger.flush_in_time()).await.unwrap_err();
+    }
+
+    /// The paused clock makes every flush look slow, so all its repetitions start at once.
+    #[tokio::test(start_paused = true)]
+    async fn repeated_flushes_do_not_block_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut ledger, _) = open(&dir.path().join("ledger"));
+        for pid in 0..200 {
+            ledger.put_status(TaskId(7), &TaskStatus { pid, ..Default::default() });
+            ledger.flush().await;
+        }
+        assert!(!ledger.is_refused());
     }
 
     #[test]
