@@ -10,24 +10,24 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use ipnet::Ipv4Net;
 use prost::Message as _;
 use rswarm_api::{Wire, pb};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::task::TaskStatus;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use crate::limits::LEDGER_CACHE_BYTES;
 use crate::local::durable::make_private;
 
+mod flush;
 mod memory;
 mod orders;
 
 pub use memory::MemoryLedger;
 
+use flush::{Flush, LastHandle};
 use orders::{Written, without_credentials, without_payloads};
 
 const GATEWAY: &[u8] = b"gateway";
@@ -38,9 +38,6 @@ const OPEN_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum time until changes are written to disk. sled's own timer is not used, because it would keep an idle disk
 /// awake.
 const FLUSH_AFTER: Duration = Duration::from_millis(500);
-/// Time after which a flush is repeated. It doubles with each repetition, so the last one comes after seven minutes.
-const FLUSH_PATIENCE: Duration = Duration::from_millis(100);
-const FLUSH_REPEATS: u32 = 12;
 /// The disk counts as full if it has no space for this many bytes. sled writes less than this when it opens the ledger.
 const PROBE_BYTES: usize = 1 << 20;
 
@@ -51,6 +48,8 @@ pub enum LedgerError {
     Aside { path: PathBuf, source: io::Error },
     #[error("cannot create the ledger {path}: {reason}", path = path.display())]
     Make { path: PathBuf, reason: String },
+    #[error("the ledger {path} is still open in another worker", path = path.display())]
+    Locked { path: PathBuf },
 }
 
 /// Location of a ledger.
@@ -104,20 +103,10 @@ pub struct Folder {
     orders: Written,
     /// Time of the next flush, if there are unflushed changes.
     flush_at: Option<Instant>,
+    /// The last flush, until its result has been read.
+    flushing: Option<Flush>,
     /// This handle must stay the last field, so that it is dropped after the other handles.
     _last: LastHandle,
-}
-
-/// Closes the database. sled panics if its last `fsync` fails, which would end the worker's agent.
-#[derive(Debug)]
-struct LastHandle(Option<sled::Db>);
-
-impl Drop for LastHandle {
-    fn drop(&mut self) {
-        if catch_unwind(AssertUnwindSafe(|| drop(self.0.take()))).is_err() {
-            tracing::error!("cannot flush the ledger while closing it");
-        }
-    }
 }
 
 /// Content of the ledger.
@@ -140,7 +129,7 @@ impl Ledger {
     ///
     /// # Errors
     ///
-    /// If nothing can be written to the folder.
+    /// If nothing can be written to the folder, or if the ledger is still open.
     pub fn open(path: &Path, spare: &Path) -> Result<(Self, Remembered), LedgerError> {
         // Earlier releases let other users read a damaged ledger.
         let _ = fs::set_permissions(aside(path), Permissions::from_mode(0o700));
@@ -148,6 +137,10 @@ impl Ledger {
             Ok((folder, remembered)) => return Ok((Self::Folder(Box::new(folder)), remembered)),
             Err(why) => why,
         };
+        // sled has no kind of error for this.
+        if why.contains("could not acquire lock") {
+            return Err(LedgerError::Locked { path: path.to_owned() });
+        }
         if is_full(path) {
             tracing::error!(ledger = %path.display(), why, "the disk is full; the ledger is read-only until there is space");
             return Ok((Self::Refused(path.to_owned()), read_copy(path, spare).unwrap_or_default()));
@@ -203,8 +196,7 @@ impl Ledger {
     pub async fn flush(&mut self) {
         match self {
             Self::Folder(folder) => {
-                folder.flush_at = None;
-                let flushed = flush(&folder.db).await;
+                let flushed = folder.flush().await;
                 self.check(flushed);
             }
             Self::Refused(_) => {}
@@ -219,9 +211,14 @@ impl Ledger {
     /// The next call continues.
     pub async fn flush_in_time(&mut self) {
         let Self::Folder(folder) = self else { return std::future::pending().await };
-        let Some(at) = folder.flush_at else { return std::future::pending().await };
-        sleep_until(at).await;
-        self.flush().await;
+        let flushed = if folder.flushing.is_some() {
+            folder.finish_flush().await
+        } else {
+            let Some(at) = folder.flush_at else { return std::future::pending().await };
+            sleep_until(at).await;
+            folder.flush().await
+        };
+        self.check(flushed);
     }
 
     fn write(&mut self, write: impl FnOnce(&mut Folder) -> sled::Result<()>) {
@@ -301,8 +298,9 @@ impl Folder {
             let db = open_db(path).map_err(|e| e.to_string())?;
             let statuses = db.open_tree(STATUSES).map_err(|e| e.to_string())?;
             let orders = Written::read(&db)?;
-            let last = LastHandle(Some(db.clone()));
-            let folder = Self { path: path.to_owned(), db, statuses, orders, flush_at: None, _last: last };
+            let last = LastHandle::of(&db);
+            let folder =
+                Self { path: path.to_owned(), db, statuses, orders, flush_at: None, flushing: None, _last: last };
             let remembered = folder.remembered()?;
             Ok((folder, remembered))
         }));
@@ -326,7 +324,23 @@ impl Folder {
         self.statuses.clear()?;
         known.statuses.iter().try_for_each(|(task, status)| self.put_status(*task, status))?;
         known.gateway.map_or(Ok(()), |gateway| self.put_gateway(gateway))?;
-        flush(&self.db).await
+        self.flush().await
+    }
+
+    async fn flush(&mut self) -> sled::Result<()> {
+        // An earlier flush may lack the latest changes.
+        self.finish_flush().await?;
+        self.flush_at = None;
+        self.flushing = Some(Flush::start(&self.db)?);
+        self.finish_flush().await
+    }
+
+    /// Waits for the running flush, if there is one. If this call is cancelled, the next one gets the result.
+    async fn finish_flush(&mut self) -> sled::Result<()> {
+        let Some(flush) = &mut self.flushing else { return Ok(()) };
+        let result = flush.result().await;
+        self.flushing = None;
+        result
     }
 
     fn remembered(&self) -> Result<Remembered, String> {
@@ -340,35 +354,6 @@ impl Folder {
         found.gateway = gateway.and_then(|text| std::str::from_utf8(&text).ok()?.parse().ok());
         Ok(found)
     }
-}
-
-/// Waits until all changes are on disk, or the disk has refused them.
-///
-/// If the write of a batch fails, sled does not wake a flush that already waits for it. A later flush does.
-async fn flush(db: &sled::Db) -> sled::Result<()> {
-    let mut first = start_flush(db)?;
-    for doublings in 0..FLUSH_REPEATS {
-        match timeout(FLUSH_PATIENCE * (1 << doublings), &mut first).await {
-            Ok(flushed) => return flushed,
-            Err(_) => drop(start_flush(db)),
-        }
-    }
-    first.await
-}
-
-/// Starts a flush in a new thread.
-///
-/// sled's `flush_async` waits in the pool of threads that also writes. Seven such flushes can block that pool for ever.
-fn start_flush(db: &sled::Db) -> io::Result<impl Future<Output = sled::Result<()>> + Unpin + use<>> {
-    let (done, flushed) = oneshot::channel();
-    let db = db.clone();
-    std::thread::Builder::new().name("ledger-flush".into()).spawn(move || {
-        let result = db.flush().map(drop);
-        // The caller may close and open the ledger as soon as it has the result.
-        drop(db);
-        let _ = done.send(result);
-    })?;
-    Ok(flushed.map(|result| result.unwrap_or_else(|_| Err(io::Error::other("sled panicked during a flush").into()))))
 }
 
 /// Removes files that sled had not finished when the daemon ended. It would take them for damage.
@@ -509,16 +494,27 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(3_600), ledger.flush_in_time()).await.unwrap_err();
     }
 
-    /// The paused clock makes every flush look slow, so all its repetitions start at once.
     #[tokio::test(start_paused = true)]
-    async fn repeated_flushes_do_not_block_each_other() {
+    async fn the_result_of_a_cancelled_flush_is_not_lost() {
         let dir = tempfile::tempdir().unwrap();
         let (mut ledger, _) = open(&dir.path().join("ledger"));
-        for pid in 0..200 {
-            ledger.put_status(TaskId(7), &TaskStatus { pid, ..Default::default() });
-            ledger.flush().await;
-        }
-        assert!(!ledger.is_refused());
+        let Ledger::Folder(folder) = &mut ledger else { unreachable!() };
+        let (done, flush) = Flush::pending();
+        folder.flushing = Some(flush);
+        tokio::time::timeout(Duration::from_secs(1), ledger.flush()).await.unwrap_err();
+        done.send(Err(io::Error::from(io::ErrorKind::StorageFull).into())).unwrap();
+        tokio::time::timeout(Duration::from_secs(1), ledger.flush_in_time()).await.unwrap();
+        assert!(ledger.is_refused());
+    }
+
+    #[test]
+    fn a_ledger_that_is_still_open_does_not_count_as_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger");
+        let _first = open(&path);
+        let second = Ledger::open(&path, &dir.path().join("spare"));
+        assert!(matches!(second, Err(LedgerError::Locked { .. })), "{second:?}");
+        assert!(!aside(&path).exists());
     }
 
     #[test]
