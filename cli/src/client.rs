@@ -27,7 +27,7 @@ use crate::patience::{SILENCE_MAX, waits_for};
 const LOOK_AFTER: Duration = Duration::from_millis(1_100);
 const LOOK_TIMEOUT: Duration = Duration::from_millis(600);
 const _: () = assert!(LOOK_AFTER.as_millis() + LOOK_TIMEOUT.as_millis() < SILENCE_MAX.as_millis());
-const NO_ANSWER: &str = "the managers have not answered yet";
+pub const NO_ANSWER: &str = "the managers have not answered yet";
 /// Progress message while a manager waits for the subnets of a new network. A removed network keeps its subnets until
 /// its last container has stopped.
 const SUBNETS: &str = "containers on a removed network may still have a subnet that is asked for";

@@ -22,8 +22,11 @@ const EXPLAINED_MAX: usize = 10;
 const LINKS_WITHIN: Duration = Duration::from_secs(7);
 
 pub async fn run(client: &Client) -> Result<()> {
+    // Each call restores the message that it found, so both must find the same one.
+    let before = waits_for(crate::client::NO_ANSWER);
     let (nodes, services) = tokio::join!(nodes(client), services(client));
     let (nodes, services) = (nodes?, services?);
+    waits_for(before);
     let mut reasons = BTreeMap::new();
     for view in services.iter().filter(|view| status::is_short(view)).take(EXPLAINED_MAX) {
         let name = &view.service.spec.name;
