@@ -6,7 +6,9 @@ use rswarm_store::State;
 use rswarm_types::Refusal;
 use rswarm_types::cluster::JoinTokens;
 use rswarm_types::command::Body;
+use rswarm_types::node::NodeState;
 
+use crate::diagnose::{Check, Finding, shorten};
 use crate::token;
 
 /// Returns the last step of the change, if every node has a certificate from the new root. `fresh` returns 128 random
@@ -35,11 +37,28 @@ pub fn check_settled(state: &State) -> Result<(), Refusal> {
         return Ok(());
     }
     let waits =
-        if names.is_empty() { String::new() } else { format!("; these nodes are not ready yet: {}", names.join(", ")) };
+        if names.is_empty() { String::new() } else { format!("; these nodes are not ready yet: {}", shorten(&names)) };
     Err(Refusal::Conflict(format!(
         "the root certificate is already being changed{waits}\n       \
          remove nodes that are lost permanently with: rswarm node rm --force NODE",
     )))
+}
+
+/// Reports a change that cannot finish, because nodes are down. The old root stays valid until then.
+pub(crate) fn trouble(state: &State) -> Option<Finding> {
+    let wanted = roots::wanted(state.cluster().filter(|cluster| cluster.root_change.is_some())?);
+    let is_down = |state| matches!(state, NodeState::Down | NodeState::Disconnected);
+    let away = state.nodes().filter(|node| node.description.roots != wanted && is_down(node.status.state));
+    let nodes: Vec<String> = away.map(|node| node.display_name()).collect();
+    (!nodes.is_empty()).then(|| Finding {
+        code: "rotation-waits",
+        check: Check::Certificates,
+        object: "root certificate".into(),
+        is_fault: false,
+        problem: format!("the rotation of the root certificate waits for nodes that are down: {}", shorten(&nodes)),
+        nodes,
+        advice: "start these nodes, or remove those that are lost permanently: rswarm node rm --force NODE".into(),
+    })
 }
 
 #[cfg(test)]
@@ -63,6 +82,20 @@ mod tests {
         let roots = Some(Roots { trusted: name(trusted), signed_by: name(signed_by) });
         let description = Box::new(NodeDescription { roots, ..node.description.clone() });
         lab.run(Body::DescribeNode { node: node.id, description }).expect("described");
+    }
+
+    #[test]
+    fn a_change_that_waits_for_a_down_node_is_reported() {
+        let mut lab = Lab::new(2);
+        let node = lab.state.nodes().last().expect("a node").clone();
+        let set = |lab: &mut Lab, state| {
+            let (node, epoch, grace_until) = (node.id, node.session_epoch, TimestampMs(0));
+            lab.run(Body::SetNodeState { node, epoch, state, message: String::new(), grace_until }).expect("set");
+        };
+        lab.run(Body::ChangeRoot { next: Box::new(root()), cross: "cross".into() }).expect("begun");
+        assert!(trouble(&lab.state).is_none(), "ready nodes finish by themselves");
+        set(&mut lab, NodeState::Down);
+        assert_eq!(trouble(&lab.state).expect("it waits").nodes, [node.display_name()]);
     }
 
     #[test]

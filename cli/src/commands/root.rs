@@ -20,6 +20,8 @@ use crate::output::{draw, line, note};
 use crate::patience::waits_for;
 use crate::view::NodeView;
 
+/// Maximum number of nodes that the progress names.
+const NAMED_MAX: usize = 5;
 /// How often to check the progress of the nodes.
 const LOOK: Duration = Duration::from_millis(200);
 
@@ -121,7 +123,9 @@ fn progress(cluster: &Cluster, nodes: &[NodeView]) -> (Vec<String>, bool) {
     let is_away = |view: &&NodeView| of(view) != next && view.node.status.state != NodeState::Ready;
     let away: Vec<String> = nodes.iter().filter(is_away).map(|view| view.node.display_name()).collect();
     if !away.is_empty() {
-        lines.push(format!("  waiting for {}; gone for good? rswarm node rm --force NODE", away.join(", ")));
+        let (named, rest) = away.split_at(away.len().min(NAMED_MAX));
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        lines.push(format!("  waiting for {}{more}; gone for good? rswarm node rm --force NODE", named.join(", ")));
     }
     (lines, trusts == nodes.len())
 }

@@ -13,7 +13,7 @@ const CODES: &[&str] = &[
     "kernel-neighbour", "kernel-refused", "kernel-route", "kernel-ruleset", "kernel-setting", "manager-lags",
     "manager-lost", "manager-stopped", "manager-waits", "netd-died", "no-leader", "no-path", "node-down",
     "node-silent", "notify-failed", "path-fragments", "path-mtu", "path-narrow", "path-one-way",
-    "paths-unlisted", "port-taken", "quorum-at-risk", "route-refused", "socket-not-read-only",
+    "paths-unlisted", "port-taken", "quorum-at-risk", "rotation-waits", "route-refused", "socket-not-read-only",
     "standby-missing", "standby-outdated", "subnet-clash",
     "task-given-up", "task-not-replaced", "task-unplaced", "tasks-failing", "tasks-missing", "tunnel-blocked",
     "unseen", "update-incomplete", "update-paused", "update-rolled-back", "update-stalled", "version-skew",

@@ -242,6 +242,7 @@ impl ControlService {
         let mut troubles = troubles::all(state, now);
         troubles.extend(volumes::troubles::all(state, now, wall));
         troubles.extend(alerts::trouble(state));
+        troubles.extend(crate::root_change::trouble(state));
         Observed {
             progress: self.core.standings.all(),
             examined,
