@@ -304,7 +304,9 @@ impl About<'_> {
             }
             TaskState::Running => self.passed_over(task, &node),
             TaskState::New if !task.status.error.is_empty() => {
-                let advice = "remove unused services from the network, or use a larger network".to_owned();
+                let advice = "tasks on down nodes keep their addresses until rswarm node rm removes the node; \
+                    or remove unused services from the network, or use a larger network"
+                    .to_owned();
                 Some((format!("waits for an IP address: {}", task.status.error), Vec::new(), vec![advice]))
             }
             TaskState::New | TaskState::Pending => Some(self.unplaced(task)),
