@@ -96,18 +96,20 @@ fn with_checksums(input: &[u8]) -> Vec<u8> {
 fn check(entries: &[u8]) -> bool {
     // With a first header of our own, the archive never looks compressed. The decompressors are libraries.
     let whole = [&archive(b"5 ./")[..BLOCK], entries].concat();
-    confined(|| {
+    let is_pulled = confined(|| {
         // The digest is compared last, so a wrong one leaves out no work.
         match unpack_layer(&whole[..], Digest::of(b""), Path::new(INTO), LAYER_BYTES) {
             Ok(_) => panic!("a layer with another digest is accepted"),
-            Err(LayerError::DiffId { actual, .. }) => assert_eq!(actual, Digest::of(&whole)),
-            Err(_) => {}
+            Err(LayerError::DiffId { actual, .. }) => {
+                assert_eq!(actual, Digest::of(&whole));
+                true
+            }
+            Err(_) => false,
         }
     });
-    confined(|| {
+    let is_added = confined(|| {
         let mut writer = LayerWriter::open(Path::new(INTO), &["/lower".into()]).expect("the layers exist");
-        // An error is a valid result.
-        let _ = writer.unpack(&whole[..], Path::new("")).and_then(|()| writer.finish());
+        writer.unpack(&whole[..], Path::new("")).and_then(|()| writer.finish()).is_ok()
     });
     let is_accepted = confined(|| {
         let is_accepted = copy(&whole, INTO);
@@ -122,7 +124,7 @@ fn check(entries: &[u8]) -> bool {
         damaged[BLOCK + at] ^= 1;
         assert!(!confined(|| copy(&damaged, INTO)), "a header is accepted after byte {at} has changed");
     }
-    is_accepted
+    is_pulled && is_added && is_accepted
 }
 
 fn copy(archive: &[u8], root: &str) -> bool {

@@ -56,8 +56,10 @@ fn check(bytes: &[u8]) -> bool {
         Ok(stack) => stack,
         Err(errors) => {
             assert!(!errors.is_empty(), "the file is refused without a reason");
+            // No kind of line break is a printable ASCII character.
+            let breaks = bytes.iter().filter(|byte| !(b' '..=b'~').contains(byte)).count();
             for place in errors.iter().filter_map(|error| error.location.as_ref()) {
-                assert!(place.line <= bytes.len() + 2, "{place:?} is not in the file");
+                assert!(place.line <= breaks + 2, "{place:?} is not in the file");
             }
             return false;
         }
@@ -68,6 +70,10 @@ fn check(bytes: &[u8]) -> bool {
         let again = again.unwrap_or_else(|errors| panic!("the printed stack is refused: {errors:?}\n{printed}"));
         assert_eq!((stack.services, stack.networks), (again.services, again.networks), "{printed}");
         assert_eq!((stack.payloads, stack.volumes), (again.payloads, again.volumes), "{printed}");
+        // Errors have places, which differ in the printed file.
+        if stack.builds.iter().all(|build| build.errors.is_empty()) {
+            assert_eq!(stack.builds, again.builds, "{printed}");
+        }
     }
     true
 }

@@ -93,8 +93,8 @@ fn check_forwarded(query: &[u8], transport: Transport) {
     assert!(is_answer_to(query, &answer));
     let short = cut_short(query, answer.clone());
     assert!(is_answer_to(query, &short) && Message::from_vec(&short).expect("valid").metadata.truncation);
-    // Change the id, and the length of the question's first label.
-    for at in [0, 12] {
+    // Change the id, and the length and first letter of the question's first label.
+    for at in [0, 12].into_iter().chain((1..64).contains(&query[12]).then_some(13)) {
         let mut forged = answer.clone();
         forged[at] ^= 1;
         assert!(!is_answer_to(query, &forged), "an answer is accepted after byte {at} has changed");

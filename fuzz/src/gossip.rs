@@ -140,7 +140,8 @@ fn check_plain(input: &[u8]) -> bool {
             assert!(body.len() + SEAL_BYTES <= DATAGRAM_BYTES_MAX, "a datagram has {} bytes", body.len());
             peer.receive(id(OWN), address(OWN), &body, now).expect("the node's datagram is valid");
         }
-        Output::Exchange { body, .. } => {
+        Output::Exchange { to, body, .. } => {
+            assert!((1..=MEMBERS).any(|member| address(member) == to), "{to} is not a member");
             peer.exchange_request(id(OWN), &body, now).expect("the node's state is valid");
         }
         Output::Event(_) => {}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rswarm_raft::seeded;
 use rswarm_types::volume::Invariant;
-use tokio::runtime::{Builder, RngSeed};
+use tokio::runtime::{Builder, RngSeed, UnhandledPanic};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -143,6 +143,8 @@ fn block_on(seed: u64, story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
+        // Otherwise, a task's panic goes unnoticed if the cluster recovers from it.
+        .unhandled_panic(UnhandledPanic::ShutdownRuntime)
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
         .expect("a runtime without threads or sockets");
