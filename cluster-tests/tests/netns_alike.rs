@@ -22,6 +22,8 @@ fn ask(host: &Host) -> Told {
     let address = host.address();
     let words = [&["env"], &settings[..], &["/usr/bin/python3", script, &address]].concat();
     let output = host.exec_within(&words, PATIENCE).unwrap();
+    // The lab keeps this file if the test fails.
+    std::fs::write(host.log("answers"), &output.stdout).unwrap();
     assert!(output.is_success(), "{}: {}", host.name(), output.stderr);
     output.stdout.lines().filter_map(|line| line.split_once('\t')).map(|(a, b)| (a.to_owned(), b.to_owned())).collect()
 }

@@ -20,6 +20,7 @@ PATIENCE = 60
 KINDS = [
     (r"\b" + re.escape(socket.gethostname()) + r"\b", "HOST"),
     (r"/var/lib/rswarm(/docker)?", "DATA"),
+    (r"(?<=HOSTNAME=)[0-9a-z]{12}\b", "ID"),
     (r"SWMTKN-1-\w+-\w+", "TOKEN"),
     (r"\b[0-9a-f]{64}\b|\b[0-9a-z]{25}\b|\b(?=[a-z]*\d)[0-9a-z]{12}\b", "ID"),
     (r"(?!0001)\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?Z| ?[+-]\d\d:?\d\d)?( UTC)?", "TIME"),
@@ -81,7 +82,8 @@ LOOKS = [
     "docker exec box sh -c 'echo out; echo err >&2; exit 3'",
     "docker exec --user 0 --workdir / --env X=y box sh -c 'pwd; echo $X $A'",
     "docker exec box no-such-program",
-    "docker top box -o pid,args | tail -n +2 | wc -l",
+    # A health check may be running at this moment, so count only the container's own processes.
+    "docker top box -o pid,args | grep -c 'sleep 1000'",
     "docker diff box",
     "docker run --rm IMAGE sh -c 'exit 7'",
     "docker run --rm --network none IMAGE ip -o address",
