@@ -157,6 +157,9 @@ impl Ledger {
     }
 
     /// Stores orders without registry credentials, secrets and configs. [`Ledger::flush`] writes them to disk.
+    ///
+    /// Call [`Ledger::finish_flush`] first. In sled, a batch waits for a running flush and blocks all later ones, which
+    /// that flush needs if the disk fails.
     pub fn put_orders(&mut self, orders: &Assignments) {
         if let Self::Memory(memory) = self {
             memory.put_orders(Assignments { tasks: without_credentials(&orders.tasks), ..without_payloads(orders) });
@@ -192,7 +195,7 @@ impl Ledger {
     ///
     /// # Cancel safety
     ///
-    /// The changes are written anyway.
+    /// [`Ledger::flush_in_time`] writes the remaining changes.
     pub async fn flush(&mut self) {
         match self {
             Self::Folder(folder) => {
@@ -204,6 +207,14 @@ impl Ledger {
         }
     }
 
+    /// Waits for the running flush, if there is one.
+    pub async fn finish_flush(&mut self) {
+        if let Self::Folder(folder) = self {
+            let flushed = folder.finish_flush().await;
+            self.check(flushed);
+        }
+    }
+
     /// Waits until changes are due, flushes them, and returns. Without changes, it never returns.
     ///
     /// # Cancel safety
@@ -211,14 +222,12 @@ impl Ledger {
     /// The next call continues.
     pub async fn flush_in_time(&mut self) {
         let Self::Folder(folder) = self else { return std::future::pending().await };
-        let flushed = if folder.flushing.is_some() {
-            folder.finish_flush().await
-        } else {
-            let Some(at) = folder.flush_at else { return std::future::pending().await };
-            sleep_until(at).await;
-            folder.flush().await
-        };
-        self.check(flushed);
+        if folder.flushing.is_some() {
+            return self.finish_flush().await;
+        }
+        let Some(at) = folder.flush_at else { return std::future::pending().await };
+        sleep_until(at).await;
+        self.flush().await;
     }
 
     fn write(&mut self, write: impl FnOnce(&mut Folder) -> sled::Result<()>) {
