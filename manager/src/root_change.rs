@@ -6,7 +6,7 @@ use rswarm_store::State;
 use rswarm_types::Refusal;
 use rswarm_types::cluster::JoinTokens;
 use rswarm_types::command::Body;
-use rswarm_types::node::NodeState;
+use rswarm_types::node::{Node, NodeState};
 
 use crate::diagnose::{Check, Finding, shorten};
 use crate::token;
@@ -46,9 +46,13 @@ pub fn check_settled(state: &State) -> Result<(), Refusal> {
 
 /// Reports a change that cannot finish, because nodes are down. The old root stays valid until then.
 pub(crate) fn trouble(state: &State) -> Option<Finding> {
-    let wanted = roots::wanted(state.cluster().filter(|cluster| cluster.root_change.is_some())?);
+    let cluster = state.cluster()?;
+    let (wanted, is_adopted) = (roots::wanted(cluster), cluster.root_change.as_ref()?.next.is_none());
+    // After the adoption, a node without a report has joined later and has only the new root.
+    let lags =
+        |node: &Node| node.description.roots.as_ref().map_or(!is_adopted, |roots| Some(roots) != wanted.as_ref());
     let is_down = |state| matches!(state, NodeState::Down | NodeState::Disconnected);
-    let away = state.nodes().filter(|node| node.description.roots != wanted && is_down(node.status.state));
+    let away = state.nodes().filter(|node| lags(node) && is_down(node.status.state));
     let nodes: Vec<String> = away.map(|node| node.display_name()).collect();
     (!nodes.is_empty()).then(|| Finding {
         code: "rotation-waits",
@@ -88,13 +92,10 @@ mod tests {
     fn a_change_that_waits_for_a_down_node_is_reported() {
         let mut lab = Lab::new(2);
         let node = lab.state.nodes().last().expect("a node").clone();
-        let set = |lab: &mut Lab, state| {
-            let (node, epoch, grace_until) = (node.id, node.session_epoch, TimestampMs(0));
-            lab.run(Body::SetNodeState { node, epoch, state, message: String::new(), grace_until }).expect("set");
-        };
         lab.run(Body::ChangeRoot { next: Box::new(root()), cross: "cross".into() }).expect("begun");
         assert!(trouble(&lab.state).is_none(), "ready nodes finish by themselves");
-        set(&mut lab, NodeState::Down);
+        let (epoch, state, grace_until) = (node.session_epoch, NodeState::Down, TimestampMs(0));
+        lab.run(Body::SetNodeState { node: node.id, epoch, state, message: String::new(), grace_until }).expect("down");
         assert_eq!(trouble(&lab.state).expect("it waits").nodes, [node.display_name()]);
     }
 
