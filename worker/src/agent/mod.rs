@@ -210,7 +210,9 @@ impl Agent {
         let board = Arc::clone(&self.shared.board);
         let mut open = self.shared.volumes.open.subscribe();
         loop {
-            self.mend_ledger().await;
+            if self.mended_at.elapsed() >= MEND_PERIOD {
+                self.mend_ledger().await;
+            }
             let wake = self.act();
             self.shared.volumes.containers.notify_one();
             // Every branch is cancel-safe: channels, a join set, a stream and a timer.
@@ -249,11 +251,12 @@ impl Agent {
             tracing::warn!(left = self.work.len(), "work on containers did not end in time");
         }
         self.ledger.flush().await;
+        self.mend_ledger().await;
     }
 
-    /// Rewrites the ledger after a disk error, at most once per [`MEND_PERIOD`].
+    /// Rewrites the ledger if the disk has refused a write.
     async fn mend_ledger(&mut self) {
-        if !self.ledger.is_refused() || self.mended_at.elapsed() < MEND_PERIOD {
+        if !self.ledger.is_refused() {
             return;
         }
         let known = Remembered {

@@ -22,7 +22,6 @@ impl Agent {
         // restart.
         let is_same = |known: &Assignments| same_tasks(known, &orders) && known.managers == orders.managers;
         let is_same_work = self.orders.as_ref().is_some_and(|known| is_same(known));
-        self.ledger.finish_flush().await;
         self.ledger.put_orders(&orders);
         if !is_same_work {
             self.ledger.flush().await;

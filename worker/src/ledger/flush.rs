@@ -1,7 +1,10 @@
 //! Flushes and closes the ledger's database, and works around what sled does if the disk fails.
 
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -9,6 +12,34 @@ use tokio::sync::oneshot;
 
 /// Time after which a flush is repeated. It doubles with each repetition.
 const PATIENCE: Duration = Duration::from_millis(100);
+
+/// Folders whose file is still locked by an abandoned database. The lock lasts longer than the worker.
+static ABANDONED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+
+/// Keeps the database open for ever, if sled has not recorded the failure of the last write. This happens with values
+/// above 128 KiB, and closing the database would then wait for that write without end.
+pub fn abandon_if_stuck(db: &sled::Db, path: &Path) {
+    if db.context.global_error().is_ok() {
+        std::mem::forget(db.clone());
+        ABANDONED.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
+    }
+}
+
+/// Replaces the locked file of an abandoned database with a copy.
+pub fn unlock_abandoned(path: &Path) -> io::Result<()> {
+    let mut abandoned = ABANDONED.lock().unwrap_or_else(PoisonError::into_inner);
+    let (locked, copy) = (path.join("db"), path.join("db.generating"));
+    if abandoned.contains(path) && locked.exists() {
+        let old = File::options().write(true).open(&locked)?;
+        let copied = fs::copy(&locked, &copy).and_then(|_| File::open(&copy)?.sync_all());
+        copied.and_then(|()| fs::rename(&copy, &locked)).inspect_err(|_| drop(fs::remove_file(&copy)))?;
+        File::open(path)?.sync_all()?;
+        // The old file stays open, and would keep its space.
+        old.set_len(0)?;
+    }
+    abandoned.remove(path);
+    Ok(())
+}
 
 /// Closes the database if no other handle is left. sled panics if its last `fsync` fails, which would end the caller.
 #[derive(Debug)]

@@ -3,41 +3,31 @@
 //! Registry credentials, secrets and configs are never written. A damaged ledger is moved aside. The managers then send
 //! everything again, and until then nothing is started or stopped.
 
-use std::fs::{self, Permissions};
-use std::io;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use prost::Message as _;
-use rswarm_api::{Wire, pb};
+use rswarm_api::Wire as _;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{Assignments, LogId};
+use rswarm_types::errors::chain;
 use rswarm_types::task::TaskStatus;
-use tokio::time::{Instant, sleep_until};
 
-use crate::limits::LEDGER_CACHE_BYTES;
 use crate::local::durable::make_private;
 
 mod flush;
+mod folder;
 mod memory;
 mod orders;
 
 pub use memory::MemoryLedger;
 
-use flush::{Flush, LastHandle};
-use orders::{Written, without_credentials, without_payloads};
+use folder::Folder;
+use orders::{without_credentials, without_payloads};
 
-const GATEWAY: &[u8] = b"gateway";
-const STATUSES: &str = "statuses";
-/// Maximum number of attempts to open the ledger, because an earlier worker of this process may still be closing it.
-const OPEN_TRIES: u32 = 20;
-const OPEN_PAUSE: Duration = Duration::from_millis(50);
-/// Maximum time until changes are written to disk. sled's own timer is not used, because it would keep an idle disk
-/// awake.
-const FLUSH_AFTER: Duration = Duration::from_millis(500);
 /// The disk counts as full if it has no space for this many bytes. sled writes less than this when it opens the ledger.
 const PROBE_BYTES: usize = 1 << 20;
 
@@ -94,21 +84,6 @@ pub enum Ledger {
     Memory(MemoryLedger),
 }
 
-/// A ledger on disk.
-#[derive(Debug)]
-pub struct Folder {
-    path: PathBuf,
-    db: sled::Db,
-    statuses: sled::Tree,
-    orders: Written,
-    /// Time of the next flush, if there are unflushed changes.
-    flush_at: Option<Instant>,
-    /// The last flush, until its result has been read.
-    flushing: Option<Flush>,
-    /// This handle must stay the last field, so that it is dropped after the other handles.
-    _last: LastHandle,
-}
-
 /// Content of the ledger.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Remembered {
@@ -133,62 +108,52 @@ impl Ledger {
     pub fn open(path: &Path, spare: &Path) -> Result<(Self, Remembered), LedgerError> {
         // Earlier releases let other users read a damaged ledger.
         let _ = fs::set_permissions(aside(path), Permissions::from_mode(0o700));
-        let why = match Folder::open(path) {
-            Ok((folder, remembered)) => return Ok((Self::Folder(Box::new(folder)), remembered)),
-            Err(why) => why,
-        };
-        // sled has no kind of error for this.
-        if why.contains("could not acquire lock") {
-            return Err(LedgerError::Locked { path: path.to_owned() });
-        }
-        if is_full(path) {
-            tracing::error!(ledger = %path.display(), why, "the disk is full; the ledger is read-only until there is space");
-            return Ok((Self::Refused(path.to_owned()), read_copy(path, spare).unwrap_or_default()));
-        }
-        let aside = aside(path);
-        tracing::error!(ledger = %path.display(), aside = %aside.display(), why, "the ledger is damaged; creating a new one");
-        let moved = match fs::remove_dir_all(&aside) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => fs::rename(path, &aside),
-        };
-        moved.map_err(|source| LedgerError::Aside { path: path.to_owned(), source })?;
-        let made = Folder::open(path).map_err(|reason| LedgerError::Make { path: path.to_owned(), reason })?;
-        Ok((Self::Folder(Box::new(made.0)), made.1))
+        Ok(match open_or_replace(path)? {
+            Some((folder, remembered)) => (Self::Folder(Box::new(folder)), remembered),
+            None => {
+                tracing::error!(ledger = %path.display(), "the disk is full; the ledger is read-only until there is space");
+                (Self::Refused(path.to_owned()), read_copy(path, spare).unwrap_or_default())
+            }
+        })
     }
 
     /// Stores orders without registry credentials, secrets and configs. [`Ledger::flush`] writes them to disk.
-    ///
-    /// Call [`Ledger::finish_flush`] first. In sled, a batch waits for a running flush and blocks all later ones, which
-    /// that flush needs if the disk fails.
     pub fn put_orders(&mut self, orders: &Assignments) {
-        if let Self::Memory(memory) = self {
-            memory.put_orders(Assignments { tasks: without_credentials(&orders.tasks), ..without_payloads(orders) });
+        match self {
+            Self::Folder(folder) => folder.changes().orders = Some(orders.clone()),
+            Self::Refused(_) => {}
+            Self::Memory(memory) => {
+                memory
+                    .put_orders(Assignments { tasks: without_credentials(&orders.tasks), ..without_payloads(orders) });
+            }
         }
-        self.write(|folder| folder.orders.put(&folder.db, orders));
     }
 
     /// Stores the latest status of a task.
     pub fn put_status(&mut self, task: TaskId, status: &TaskStatus) {
-        if let Self::Memory(memory) = self {
-            memory.put_status(task, status.clone());
+        match self {
+            Self::Folder(folder) => drop(folder.changes().statuses.insert(task, Some(status.clone()))),
+            Self::Refused(_) => {}
+            Self::Memory(memory) => memory.put_status(task, status.clone()),
         }
-        self.write(|folder| folder.put_status(task, status));
     }
 
     /// Removes a task.
     pub fn forget(&mut self, task: TaskId) {
-        if let Self::Memory(memory) = self {
-            memory.forget(task);
+        match self {
+            Self::Folder(folder) => drop(folder.changes().statuses.insert(task, None)),
+            Self::Refused(_) => {}
+            Self::Memory(memory) => memory.forget(task),
         }
-        self.write(|folder| folder.statuses.remove(task.to_bytes()).map(drop));
     }
 
     /// Stores the subnet of the containers' gateway.
     pub fn put_gateway(&mut self, gateway: Ipv4Net) {
-        if let Self::Memory(memory) = self {
-            memory.put_gateway(gateway);
+        match self {
+            Self::Folder(folder) => folder.changes().gateway = Some(gateway),
+            Self::Refused(_) => {}
+            Self::Memory(memory) => memory.put_gateway(gateway),
         }
-        self.write(|folder| folder.put_gateway(gateway));
     }
 
     /// Waits until all changes are on disk, or the disk has refused them.
@@ -207,14 +172,6 @@ impl Ledger {
         }
     }
 
-    /// Waits for the running flush, if there is one.
-    pub async fn finish_flush(&mut self) {
-        if let Self::Folder(folder) = self {
-            let flushed = folder.finish_flush().await;
-            self.check(flushed);
-        }
-    }
-
     /// Waits until changes are due, flushes them, and returns. Without changes, it never returns.
     ///
     /// # Cancel safety
@@ -222,20 +179,8 @@ impl Ledger {
     /// The next call continues.
     pub async fn flush_in_time(&mut self) {
         let Self::Folder(folder) = self else { return std::future::pending().await };
-        if folder.flushing.is_some() {
-            return self.finish_flush().await;
-        }
-        let Some(at) = folder.flush_at else { return std::future::pending().await };
-        sleep_until(at).await;
-        self.flush().await;
-    }
-
-    fn write(&mut self, write: impl FnOnce(&mut Folder) -> sled::Result<()>) {
-        if let Self::Folder(folder) = self {
-            folder.flush_at.get_or_insert_with(|| Instant::now() + FLUSH_AFTER);
-            let written = write(folder);
-            self.check(written);
-        }
+        let flushed = folder.flush_in_time().await;
+        self.check(flushed);
     }
 
     fn check(&mut self, written: sled::Result<()>) {
@@ -255,7 +200,16 @@ impl Ledger {
     /// Recreates the ledger with this content, if the disk has space again. This call blocks.
     pub async fn mend(&mut self, known: &Remembered) {
         let Self::Refused(path) = self else { return };
-        let Ok((mut folder, _)) = Folder::open(path) else { return };
+        // A failed write of large orders costs memory for good, so first check that they and their changes fit.
+        let orders_bytes = known.orders.as_ref().map_or(0, |orders| without_payloads(orders).to_pb().encoded_len());
+        if is_full(path, 2 * orders_bytes) {
+            return;
+        }
+        let mut folder = match open_or_replace(path) {
+            Ok(Some((folder, _))) => folder,
+            Ok(None) => return,
+            Err(error) => return tracing::warn!(error = chain(&error), "still cannot open the ledger"),
+        };
         match folder.replace(known).await {
             Ok(()) => {
                 tracing::info!(ledger = %path.display(), "the ledger can be written again");
@@ -266,16 +220,43 @@ impl Ledger {
     }
 }
 
+/// Opens the ledger, and replaces a damaged one with an empty one. Returns `None` if the disk is full.
+fn open_or_replace(path: &Path) -> Result<Option<(Folder, Remembered)>, LedgerError> {
+    let why = match Folder::open(path) {
+        Ok(opened) => return Ok(Some(opened)),
+        Err(why) => why,
+    };
+    // sled has no kind of error for this.
+    if why.contains("could not acquire lock") {
+        return Err(LedgerError::Locked { path: path.to_owned() });
+    }
+    // The disk may have space again by the time of the probe.
+    if why.contains(&io::Error::from_raw_os_error(libc::ENOSPC).to_string()) || is_full(path, 0) {
+        return Ok(None);
+    }
+    let aside = aside(path);
+    tracing::error!(ledger = %path.display(), aside = %aside.display(), why, "the ledger is damaged; creating a new one");
+    let moved = match fs::remove_dir_all(&aside) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => fs::rename(path, &aside),
+    };
+    moved.map_err(|source| LedgerError::Aside { path: path.to_owned(), source })?;
+    Folder::open(path).map(Some).map_err(|reason| LedgerError::Make { path: path.to_owned(), reason })
+}
+
 /// Returns the place of a damaged ledger.
 fn aside(path: &Path) -> PathBuf {
     path.with_extension("damaged")
 }
 
-/// Returns whether the disk of a folder is full.
-fn is_full(path: &Path) -> bool {
+/// Returns whether the disk lacks the space to open the ledger and add this many bytes.
+fn is_full(path: &Path, bytes: usize) -> bool {
     let probe = path.with_extension("probe");
-    let written = fs::write(&probe, [1; PROBE_BYTES]);
-    let _ = fs::remove_file(&probe);
+    let written = File::create(&probe).and_then(|mut file| {
+        // Without a name, the file frees its space even if the daemon is killed.
+        fs::remove_file(&probe)?;
+        file.write_all(&vec![1; PROBE_BYTES + bytes])
+    });
     written.is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }
 
@@ -298,102 +279,6 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-impl Folder {
-    fn open(path: &Path) -> Result<(Self, Remembered), String> {
-        // Some damage makes sled panic.
-        let read = catch_unwind(AssertUnwindSafe(|| {
-            // Orders contain environment variables, which often contain secrets.
-            make_private(path).map_err(|e| e.to_string())?;
-            let db = open_db(path).map_err(|e| e.to_string())?;
-            let statuses = db.open_tree(STATUSES).map_err(|e| e.to_string())?;
-            let orders = Written::read(&db)?;
-            let last = LastHandle::of(&db);
-            let folder =
-                Self { path: path.to_owned(), db, statuses, orders, flush_at: None, flushing: None, _last: last };
-            let remembered = folder.remembered()?;
-            Ok((folder, remembered))
-        }));
-        read.unwrap_or_else(|_| Err("sled panicked while it read the ledger".to_owned()))
-    }
-
-    fn put_status(&self, task: TaskId, status: &TaskStatus) -> sled::Result<()> {
-        let report = (task, status.clone()).to_pb();
-        self.statuses.insert(task.to_bytes(), report.encode_to_vec()).map(drop)
-    }
-
-    fn put_gateway(&self, gateway: Ipv4Net) -> sled::Result<()> {
-        self.db.insert(GATEWAY, gateway.to_string().as_bytes()).map(drop)
-    }
-
-    /// Replaces the complete content.
-    async fn replace(&mut self, known: &Remembered) -> sled::Result<()> {
-        if let Some(orders) = &known.orders {
-            self.orders.put(&self.db, orders)?;
-        }
-        self.statuses.clear()?;
-        known.statuses.iter().try_for_each(|(task, status)| self.put_status(*task, status))?;
-        known.gateway.map_or(Ok(()), |gateway| self.put_gateway(gateway))?;
-        self.flush().await
-    }
-
-    async fn flush(&mut self) -> sled::Result<()> {
-        // An earlier flush may lack the latest changes.
-        self.finish_flush().await?;
-        self.flush_at = None;
-        self.flushing = Some(Flush::start(&self.db)?);
-        self.finish_flush().await
-    }
-
-    /// Waits for the running flush, if there is one. If this call is cancelled, the next one gets the result.
-    async fn finish_flush(&mut self) -> sled::Result<()> {
-        let Some(flush) = &mut self.flushing else { return Ok(()) };
-        let result = flush.result().await;
-        self.flushing = None;
-        result
-    }
-
-    fn remembered(&self) -> Result<Remembered, String> {
-        let mut found = Remembered { orders: self.orders.orders.clone(), ..Remembered::default() };
-        for entry in &self.statuses {
-            let (_, bytes) = entry.map_err(|e| e.to_string())?;
-            let message = pb::TaskReport::decode(&bytes[..]).map_err(|e| e.to_string())?;
-            found.statuses.push(Wire::from_pb(message).map_err(|e| e.to_string())?);
-        }
-        let gateway = self.db.get(GATEWAY).map_err(|e| e.to_string())?;
-        found.gateway = gateway.and_then(|text| std::str::from_utf8(&text).ok()?.parse().ok());
-        Ok(found)
-    }
-}
-
-/// Removes files that sled had not finished when the daemon ended. It would take them for damage.
-fn remove_unfinished(path: &Path) -> io::Result<()> {
-    // sled creates its database after its settings.
-    let is_new = !path.join("db").exists();
-    for entry in fs::read_dir(path)? {
-        let file = entry?.path();
-        if file.extension().is_some_and(|extension| extension == "generating") || (is_new && file.ends_with("conf")) {
-            fs::remove_file(file)?;
-        }
-    }
-    Ok(())
-}
-
-fn open_db(path: &Path) -> sled::Result<sled::Db> {
-    remove_unfinished(path)?;
-    let config = sled::Config::new().path(path).cache_capacity(LEDGER_CACHE_BYTES).mode(sled::Mode::LowSpace);
-    let config = config.flush_every_ms(None);
-    let mut tries = 1;
-    loop {
-        match config.open() {
-            Err(sled::Error::Io(error)) if error.kind() != io::ErrorKind::StorageFull && tries < OPEN_TRIES => {
-                tries += 1;
-                std::thread::sleep(OPEN_PAUSE);
-            }
-            done => return done,
-        }
-    }
-}
-
 /// Returns whether new orders may replace the known ones. The cluster's history never goes back.
 pub fn may_follow(known: LogId, next: LogId) -> bool {
     next >= known
@@ -401,12 +286,15 @@ pub fn may_follow(known: LogId, next: LogId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use rswarm_types::PayloadId;
     use rswarm_types::assignment::{AssignedPayload, AssignedTask};
     use rswarm_types::payload::Content;
     use rswarm_types::service::RegistryAuth;
     use rswarm_types::task_state::TaskState;
 
+    use super::flush::Flush;
     use super::*;
 
     fn orders(index: u64) -> Assignments {
@@ -449,6 +337,7 @@ mod tests {
             ledger.put_orders(&orders(4));
             ledger.put_status(TaskId(7), &status);
             ledger.put_status(TaskId(8), &status);
+            ledger.flush().await;
             ledger.forget(TaskId(8));
             ledger.put_gateway("172.18.0.1/16".parse().unwrap());
             ledger.flush().await;
@@ -514,6 +403,65 @@ mod tests {
         done.send(Err(io::Error::from(io::ErrorKind::StorageFull).into())).unwrap();
         tokio::time::timeout(Duration::from_secs(1), ledger.flush_in_time()).await.unwrap();
         assert!(ledger.is_refused());
+    }
+
+    /// Returns a ledger that has failed to write large orders, and these orders.
+    async fn refusing_large_orders(path: &Path) -> (Ledger, Assignments) {
+        let (mut ledger, _) = open(path);
+        ledger.put_orders(&orders(3));
+        ledger.flush().await;
+        let tasks = (0..10_000).map(|id| AssignedTask { id: TaskId(id), ..Default::default() }).collect();
+        let large = Assignments { tasks, ..orders(4) };
+        // sled writes each large value to a file in this folder.
+        fs::remove_dir(path.join("blobs")).unwrap();
+        ledger.put_orders(&large);
+        ledger.flush().await;
+        assert!(ledger.is_refused());
+        (ledger, large)
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_of_large_orders_is_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger");
+        let (mut ledger, large) = refusing_large_orders(&path).await;
+        ledger.mend(&Remembered { orders: Some(large), ..Remembered::default() }).await;
+        assert!(!ledger.is_refused());
+        drop(ledger);
+        assert_eq!(open(&path).1.orders.unwrap().tasks.len(), 10_000);
+    }
+
+    #[tokio::test]
+    async fn the_next_worker_finds_the_orders_from_before_a_failed_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger");
+        drop(refusing_large_orders(&path).await);
+        assert_eq!(open(&path).1.orders.unwrap().log_id, orders(3).log_id);
+    }
+
+    #[tokio::test]
+    async fn a_damaged_ledger_is_replaced_when_its_disk_has_space_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger");
+        fs::write(&path, "no folder").unwrap();
+        let mut ledger = Ledger::Refused(path.clone());
+        ledger.mend(&Remembered { orders: Some(orders(3)), ..Remembered::default() }).await;
+        drop(ledger);
+        assert_eq!(open(&path).1.orders.unwrap().log_id, orders(3).log_id);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changes_wait_for_the_running_flush() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut folder, _) = Folder::open(&dir.path().join("ledger")).unwrap();
+        let (done, flush) = Flush::pending();
+        folder.flushing = Some(flush);
+        folder.changes().orders = Some(orders(3));
+        tokio::time::timeout(Duration::from_secs(1), folder.flush()).await.unwrap_err();
+        assert!(folder.db.is_empty());
+        done.send(Ok(())).unwrap();
+        folder.flush().await.unwrap();
+        assert!(!folder.db.is_empty());
     }
 
     #[test]

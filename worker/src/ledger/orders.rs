@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn open(path: &Path) -> Db {
-        crate::ledger::open_db(path).unwrap()
+        crate::ledger::folder::open_db(path).unwrap()
     }
 
     fn orders(index: u64, stops: &[u64]) -> Assignments {
