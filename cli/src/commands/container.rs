@@ -135,7 +135,7 @@ fn request_of(run: &RunSpec, args: &Run) -> pb::RunContainerRequest {
 pub(super) async fn warn_of_reservation(client: &Client, bytes: u64) -> Result<()> {
     if bytes > 0 && client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.ignores_memory_reservation {
         note(
-            "warning: --memory-reservation has no effect, because this node's kernel supports it only with cgroup version 2\n",
+            "warning: --memory-reservation has no effect, because this node lacks the memory controller of cgroup version 2\n",
         );
     }
     Ok(())

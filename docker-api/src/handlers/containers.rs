@@ -245,7 +245,7 @@ pub async fn create(engine: &Engine, mut asked: Request) -> Result<Response, Api
 /// Returns a warning if the client reserves memory on a node whose kernel ignores that.
 async fn reservation_warnings(engine: &Engine, bytes: u64) -> Vec<Json> {
     let is_ignored = bytes > 0 && engine.daemon.info().await.is_ok_and(|info| info.ignores_memory_reservation);
-    let text = "--memory-reservation has no effect, because this node's kernel supports it only with cgroup version 2";
+    let text = "--memory-reservation has no effect, because this node lacks the memory controller of cgroup version 2";
     is_ignored.then(|| Json::from(text)).into_iter().collect()
 }
 

@@ -13,6 +13,7 @@ impl Hierarchies {
     /// controller is needed only if the plan has a limit for it.
     pub fn limit_new(&self, cgroup: &str, plan: &ContainerPlan) -> io::Result<()> {
         let (wanted, host) = (&plan.resources, &plan.host);
+        self.check_memory_limit(wanted)?;
         if let Some(point) = self.v1_with("cpuset") {
             for name in ["cpuset.cpus", "cpuset.mems"] {
                 inherit(&below(point, cgroup), name)?;
@@ -33,6 +34,8 @@ impl Hierarchies {
         ] {
             match (self.v1_with(controller), &self.v2) {
                 _ if value == 0 => {}
+                // A reservation still guides the scheduler.
+                _ if controller == "memory" && self.lacks_memory() => {}
                 (Some(point), _) => write(&below(point, cgroup).join(version_1), value)?,
                 (None, Some(point)) => write(&below(point, cgroup).join(version_2), value)?,
                 (None, None) => {
@@ -152,5 +155,24 @@ mod tests {
         inherit(&root.path().join("a/b/c"), "cpus").unwrap();
         let lists = files.map(|(folder, _)| fs::read_to_string(root.path().join(folder).join("cpus")).unwrap());
         assert_eq!(lists, ["0-7\n", "2-3\n", "2-3\n", "2-3\n"]);
+    }
+
+    #[test]
+    fn a_host_without_the_memory_controller_refuses_only_memory_limits() {
+        let root = tempfile::tempdir().unwrap();
+        let unified = Hierarchies { v1: Vec::new(), v2: Some(root.path().to_owned()) };
+        fs::write(root.path().join("cgroup.controllers"), "cpuset cpu io pids\n").unwrap();
+        let reserved = PlannedResources { memory_reservation_bytes: 100, ..PlannedResources::default() };
+        unified.limit("/", &reserved).unwrap();
+        unified.limit_new("/", &ContainerPlan { resources: reserved, ..plan() }).unwrap();
+        assert!(!root.path().join("memory.low").exists() && !root.path().join("memory.max").exists());
+        assert!(unified.ignores_memory_reservation("/probe"));
+
+        let limited = PlannedResources { memory_bytes: 200, cpu_quota_us: 50_000, ..PlannedResources::default() };
+        let updated = unified.limit("/", &limited);
+        for result in [updated, unified.limit_new("/", &ContainerPlan { resources: limited, ..plan() })] {
+            assert!(result.unwrap_err().to_string().contains("cgroup_enable=memory"));
+        }
+        assert!(text(&root.path().join("cpu.max")).starts_with("max"), "a refused update changes nothing");
     }
 }

@@ -85,6 +85,25 @@ impl Hierarchies {
         self.v1.iter().find(|(all, _)| all.split(',').any(|c| c == controller)).map(|(_, point)| point)
     }
 
+    /// Returns whether the memory controller is off, as it is by default in Raspberry Pi OS.
+    fn lacks_memory(&self) -> bool {
+        let is_missing = |point: &PathBuf| {
+            let listed = fs::read_to_string(point.join("cgroup.controllers"));
+            listed.is_ok_and(|names| !names.split_whitespace().any(|name| name == "memory"))
+        };
+        self.v1_with("memory").is_none() && self.v2.as_ref().is_none_or(is_missing)
+    }
+
+    /// Refuses a memory limit that this host cannot enforce.
+    fn check_memory_limit(&self, wanted: &PlannedResources) -> io::Result<()> {
+        if wanted.memory_bytes > 0 && self.lacks_memory() {
+            return Err(io::Error::other(
+                "a memory limit needs the cgroup controller memory: add cgroup_enable=memory to the kernel's command line",
+            ));
+        }
+        Ok(())
+    }
+
     /// Creates the cgroup in all hierarchies, so that its parent is not removed while a container starts.
     pub fn make(&self, cgroup: &str) -> io::Result<()> {
         for point in self.points() {
@@ -107,7 +126,7 @@ impl Hierarchies {
     /// not store it. `probe` is an unused cgroup, which this function creates and removes.
     pub fn ignores_memory_reservation(&self, probe: &str) -> bool {
         const BYTES: &str = "33554432";
-        let Some(folder) = self.v1_with("memory").map(|point| below(point, probe)) else { return false };
+        let Some(folder) = self.v1_with("memory").map(|point| below(point, probe)) else { return self.lacks_memory() };
         let file = folder.join("memory.soft_limit_in_bytes");
         let stored = fs::create_dir(&folder).map(|()| fs::write(&file, BYTES).and_then(|()| fs::read_to_string(&file)));
         let _ = fs::remove_dir(&folder);

@@ -211,6 +211,7 @@ impl Hierarchies {
         let v1 = |controller: &str| self.v1_with(controller).map(|point| below(point, cgroup));
         let v2 = self.v2.as_ref().map(|point| below(point, cgroup)).unwrap_or_default();
         let or_none = |limit: u64, none: &str| if limit == 0 { none.to_owned() } else { limit.to_string() };
+        self.check_memory_limit(wanted)?;
         self.set_cpu_quota(cgroup, wanted.cpu_quota_us)?;
         self.set_cpu_shares(cgroup, wanted.cpu_shares)?;
         match v1("memory") {
@@ -228,6 +229,7 @@ impl Hierarchies {
                 }
                 write(&folder.join("memory.soft_limit_in_bytes"), or_none(wanted.memory_reservation_bytes, "-1"))?;
             }
+            None if self.lacks_memory() => {}
             None => {
                 write(&v2.join("memory.max"), or_none(wanted.memory_bytes, "max"))?;
                 write(&v2.join("memory.low"), wanted.memory_reservation_bytes)?;
