@@ -6,7 +6,8 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, unshare};
-use rustix::fs::{CWD, StatVfsMountFlags, statvfs};
+use rustix::fs::{CWD, Mode, OFlags, StatVfsMountFlags, fstatvfs, open};
+use rustix::io::Errno;
 use rustix::mount::{
     MountAttrFlags, MountFlags, MountPropagationFlags, OpenTreeFlags, mount_bind_recursive, mount_change,
     mount_remount, open_tree,
@@ -55,25 +56,39 @@ fn apart_by_path(path: &Path, is_read_only: bool) -> io::Result<OwnedFd> {
 
 /// Adds attributes to the mount at `target`, and to the mounts below it if `is_whole`.
 pub(super) fn add(target: &Path, wanted: MountAttrFlags, is_whole: bool) -> io::Result<()> {
-    let mut all = vec![target.to_owned()];
-    if is_whole {
-        let (top, table) = (fs::canonicalize(target)?, fs::read_to_string("/proc/self/mountinfo")?);
-        let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(plain);
-        all.extend(points.filter(|point| *point != top && point.starts_with(&top)));
+    remount(target, wanted)?;
+    if !is_whole {
+        return Ok(());
     }
-    for point in all {
-        // A remount removes all attributes that are not specified again.
-        let has = statvfs(&point)?.f_flag;
-        let known = [
-            (MountAttrFlags::MOUNT_ATTR_RDONLY, StatVfsMountFlags::RDONLY, MountFlags::RDONLY),
-            (MountAttrFlags::MOUNT_ATTR_NOSUID, StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
-            (MountAttrFlags::MOUNT_ATTR_NODEV, StatVfsMountFlags::NODEV, MountFlags::NODEV),
-            (MountAttrFlags::MOUNT_ATTR_NOEXEC, StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
-        ];
-        let needed = known.into_iter().filter(|(new, old, _)| wanted.contains(*new) || has.contains(*old));
-        mount_remount(&point, needed.fold(MountFlags::BIND, |all, (.., flag)| all | flag), "")?;
+    let (top, table) = (fs::canonicalize(target)?, fs::read_to_string("/proc/thread-self/mountinfo")?);
+    let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(plain);
+    for point in points.filter(|point| *point != top && point.starts_with(&top)) {
+        match remount(&point, wanted) {
+            // Another mount covers this one, so no path leads to it.
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::INVAL) => {}
+            other => other?,
+        }
     }
     Ok(())
+}
+
+/// Adds attributes to one mount. A remount removes all attributes that are not specified again.
+fn remount(point: &Path, wanted: MountAttrFlags) -> rustix::io::Result<()> {
+    /// `ST_NOSYMFOLLOW`, which rustix lacks.
+    const NOSYMFOLLOW: StatVfsMountFlags = StatVfsMountFlags::from_bits_retain(0x2000);
+    // `statvfs` would trigger an automount.
+    let has = fstatvfs(open(point, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?.f_flag;
+    let known = [
+        (MountAttrFlags::MOUNT_ATTR_RDONLY, StatVfsMountFlags::RDONLY, MountFlags::RDONLY),
+        (MountAttrFlags::MOUNT_ATTR_NOSUID, StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
+        (MountAttrFlags::MOUNT_ATTR_NODEV, StatVfsMountFlags::NODEV, MountFlags::NODEV),
+        (MountAttrFlags::MOUNT_ATTR_NOEXEC, StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
+        (MountAttrFlags::MOUNT_ATTR_NOATIME, StatVfsMountFlags::NOATIME, MountFlags::NOATIME),
+        (MountAttrFlags::MOUNT_ATTR_NODIRATIME, StatVfsMountFlags::NODIRATIME, MountFlags::NODIRATIME),
+        (MountAttrFlags::MOUNT_ATTR_NOSYMFOLLOW, NOSYMFOLLOW, MountFlags::NOSYMFOLLOW),
+    ];
+    let needed = known.into_iter().filter(|(new, old, _)| wanted.contains(*new) || has.contains(*old));
+    mount_remount(point, needed.fold(MountFlags::BIND, |all, (.., flag)| all | flag), "")
 }
 
 /// Decodes a path in the kernel's mount table, where white space and backslashes are octal numbers.
@@ -104,5 +119,25 @@ mod tests {
         }
         // No other process sees the temporary mount.
         assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(" /bin/true "));
+    }
+
+    #[test]
+    fn a_covered_mount_does_not_keep_a_folder_from_becoming_read_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let check = || {
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE).unwrap();
+            for point in ["", "a/gone", "a/plain", "a", "b"].map(|name| dir.path().join(name)) {
+                fs::create_dir_all(&point).unwrap();
+                rustix::mount::mount("tmpfs", &point, "tmpfs", MountFlags::empty(), None).unwrap();
+            }
+            fs::create_dir(dir.path().join("a/plain")).unwrap();
+            keep_apart(dir.path(), true).unwrap();
+            for file in ["file", "a/plain/file", "b/file"] {
+                let error = fs::write(dir.path().join(file), "").unwrap_err();
+                assert_eq!(error.kind(), io::ErrorKind::ReadOnlyFilesystem, "{file}");
+            }
+        };
+        std::thread::scope(|scope| scope.spawn(check).join().unwrap());
     }
 }

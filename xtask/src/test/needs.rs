@@ -62,6 +62,7 @@ const GROUPS: &[Group] = &[
             "payload_files::tests::files_are_in_memory_and_removed_with_their_container",
             "published::tests::a_port_",
             "published::tests::ports_beyond_the_limit_of_open_files_are_refused_until_others_are_released",
+            "shim::attributes::tests::a_covered_mount_does_not_keep_a_folder_from_becoming_read_only",
             "shim::attributes::tests::a_detached_mount_is_executable_and_read_only_on_every_kernel",
             "shim::exec::tests::unused_streams_are_on_a_read_only_mount",
         ],
