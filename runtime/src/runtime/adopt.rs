@@ -22,6 +22,10 @@ pub(super) fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
         let name = entry.map_err(io)?.file_name();
         let Some(id) = name.to_str().filter(|id| is_good_id(id)) else { continue };
         if let Err(error) = adopt(inner, id) {
+            // These errors say nothing about the container, which may be healthy.
+            if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)) {
+                return Err(io(error));
+            }
             tracing::warn!(container.id = id, %error, "cannot read a container's state");
             if let Err(error) = kill(inner, id) {
                 tracing::error!(container.id = id, %error, "cannot kill the processes of a lost container");
@@ -35,8 +39,10 @@ pub(super) fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
 /// Kills a container that cannot be adopted. Otherwise, it would use its volumes together with its replacement.
 fn kill(inner: &Inner, id: &str) -> io::Result<()> {
     inner.hierarchies.kill(&inner.cgroup(id))?;
-    // Without the plan, a cgroup below another parent is unknown.
-    match inner.dir(id).process("init").map(ProcessId::open).transpose()?.flatten() {
+    // Without the plan, a cgroup below another parent is unknown. After a boot, the stored id may be another
+    // process's.
+    let init = inner.dir(id).process("init").filter(|_| !inner.is_after_boot);
+    match init.map(ProcessId::open).transpose()?.flatten() {
         Some(init) => crate::sys::send_signal(&init, libc::SIGKILL),
         None => Ok(()),
     }
