@@ -18,15 +18,16 @@ use crate::Refusal;
 use crate::command::{Body, Change, StackChange};
 use crate::constraint::Spread;
 use crate::edge::certificate::EdgeChange;
+use crate::edge::domain;
 use crate::edge::rule::Rule;
 use crate::edge::settings::EdgeSpec;
-use crate::edge::{EXTENDED_LEVEL, domain};
 use crate::limits::FEATURE_LEVEL;
 use crate::network::DEFAULT_BRIDGE;
 use crate::node::Node;
 use crate::spec::{
-    ClusterSpec, ContainerSpec, EndpointSpec, FailureAction, HostAddress, HostEntry, Mount, Placement, Privileges,
-    Resources, ServiceSpec, SpreadPreference, TaskSpec, UpdateConfig,
+    BindOptions, ClusterSpec, ContainerSpec, EndpointSpec, FailureAction, HostAddress, HostEntry, Mount, Placement,
+    PortConfig, Privileges, Resources, ServiceSpec, SpreadPreference, TaskSpec, TmpfsOptions, UpdateConfig,
+    VolumeOptions,
 };
 use crate::template;
 
@@ -73,6 +74,9 @@ pub const AS_GIVEN_LEVEL: u32 = 3;
 
 /// Level from which the cluster has an edge, and labels with domains have a meaning.
 pub const EDGE_LEVEL: u32 = 3;
+
+/// Feature level from which edges compress, limit bodies, rewrite with regular expressions and keep an access log.
+pub const EXTENDED_LEVEL: u32 = 4;
 
 /// Feature level from which nodes end the connections to a node that stays down by themselves.
 pub const SILENCE_LEVEL: u32 = 4;
@@ -248,16 +252,17 @@ impl StackChange {
     /// Returns the lowest feature level that supports this change; see [`Body::needs_level`].
     #[must_use]
     pub fn needs_level(&self) -> u32 {
-        let of_others = match self.payloads.is_empty() {
-            _ if !self.basis.is_empty() => BASIS_LEVEL,
-            _ if self.rolls_back_on_failure => HISTORY_LEVEL,
-            _ if !self.volumes.is_empty() => VOLUMES_LEVEL,
-            _ if self.networks.iter().any(|network| !network.spec.ipam.options.is_empty()) => 4,
-            _ if self.networks.iter().any(|network| network.spec.is_clusterwide) => 3,
+        let Self { name: _, networks, payloads, services, prune: _, volumes, basis, rolls_back_on_failure } = self;
+        let of_others = match payloads.is_empty() {
+            _ if !basis.is_empty() => BASIS_LEVEL,
+            _ if *rolls_back_on_failure => HISTORY_LEVEL,
+            _ if !volumes.is_empty() => VOLUMES_LEVEL,
+            _ if networks.iter().any(|network| !network.spec.ipam.options.is_empty()) => 4,
+            _ if networks.iter().any(|network| network.spec.is_clusterwide) => 3,
             true => 1,
             false => 2,
         };
-        self.services.iter().map(|service| service.spec.needs_level()).fold(of_others, u32::max)
+        services.iter().map(|service| service.spec.needs_level()).fold(of_others, u32::max)
     }
 }
 
@@ -301,13 +306,21 @@ impl ServiceSpec {
         let is_label =
             |preference: &SpreadPreference| Spread::parse(&preference.descriptor).is_ok_and(|s| s.is_label());
         let is_new_mount = |mount: &Mount| {
-            !mount.volume.driver.is_empty()
-                || !mount.volume.options.is_empty()
-                || mount.bind.writable_below
-                || !mount.tmpfs.options.is_empty()
+            let Mount { kind: _, source: _, target: _, read_only: _, bind, volume, tmpfs } = mount;
+            let BindOptions { propagation: _, non_recursive: _, create_source: _, writable_below } = bind;
+            let VolumeOptions { no_copy: _, labels: _, subpath: _, driver, options } = volume;
+            let TmpfsOptions { size: _, mode: _, options: tmpfs_options } = tmpfs;
+            !driver.is_empty() || !options.is_empty() || *writable_below || !tmpfs_options.is_empty()
+        };
+        let has_range = |port: &PortConfig| {
+            let PortConfig { protocol: _, target: _, published: _, mode: _, address: _, range } = port;
+            range.is_some()
         };
         let is_new_rollout = |config: &UpdateConfig| {
-            let UpdateConfig { failure_action, max_failure_ratio, progress_deadline, .. } = config;
+            #[rustfmt::skip]
+            let UpdateConfig {
+                parallelism: _, delay: _, failure_action, monitor: _, max_failure_ratio, order: _, progress_deadline,
+            } = config;
             *failure_action != FailureAction::Pause || max_failure_ratio.0 > 0 || !progress_deadline.is_zero()
         };
         let is_new = mode.is_job()
@@ -341,7 +354,7 @@ impl ServiceSpec {
             _ if canary.is_some() => CANARY_LEVEL,
             _ if domain::labels(labels).next().is_some() => 3,
             _ if mounts.iter().any(is_unnamed) || *shares_users => 3,
-            _ if !as_given.is_empty() || ports.iter().any(|port| port.range.is_some()) => 3,
+            _ if !as_given.is_empty() || ports.iter().any(has_range) => 3,
             _ if networks.iter().any(|network| network.target == DEFAULT_BRIDGE) => 3,
             true => 2,
             false => 1,
@@ -353,20 +366,26 @@ impl ClusterSpec {
     /// Returns the lowest feature level that supports all settings in this spec; see [`Body::needs_level`].
     #[must_use]
     pub fn needs_level(&self) -> u32 {
-        if self.notify != Default::default() {
+        #[rustfmt::skip]
+        let Self {
+            name: _, labels: _, address_pools: _, subnet_bits: _, data_path_port: _, encrypted_port: _, cert_expiry: _,
+            task_history_limit: _, snapshot_interval: _, heartbeat, moves_per_hour, autolock, notify, entries_kept,
+            roots_counted, edge, ui,
+        } = self;
+        if *notify != Default::default() {
             return ALERTS_LEVEL;
         }
-        if self.ui != Default::default() {
+        if *ui != Default::default() {
             return ACCESS_LEVEL;
         }
-        if self.edge.rules.values().any(|text| Rule::parse(text).is_ok_and(|rule| rule.is_extended())) {
+        if edge.rules.values().any(|text| Rule::parse(text).is_ok_and(|rule| rule.is_extended())) {
             return EXTENDED_LEVEL;
         }
-        if self.edge != EdgeSpec::default() {
+        if *edge != EdgeSpec::default() {
             return 3;
         }
-        let numbers = [self.moves_per_hour, self.entries_kept, self.roots_counted];
-        let is_new = self.heartbeat.is_some() || self.autolock || numbers.iter().any(|number| *number > 0);
+        let numbers = [*moves_per_hour, *entries_kept, *roots_counted];
+        let is_new = heartbeat.is_some() || *autolock || numbers.iter().any(|number| *number > 0);
         if is_new { 2 } else { 1 }
     }
 }

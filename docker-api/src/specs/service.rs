@@ -115,11 +115,17 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     spec.endpoint.balance = *balance;
     for port in &mut spec.endpoint.ports {
         let same = ports.iter().find(|old| PortConfig { address: None, ..**old } == *port);
-        port.address = same.and_then(|old| old.address);
+        let PortConfig { protocol: _, target: _, published: _, mode: _, address, range: _ } = port;
+        *address = same.and_then(|old| old.address);
     }
     for (config, old) in [(&mut spec.update, update), (&mut spec.rollback, rollback)] {
         if let (Some(config), Some(old)) = (config, old) {
-            config.progress_deadline = old.progress_deadline;
+            #[rustfmt::skip]
+            let UpdateConfig {
+                parallelism: _, delay: _, failure_action: _, monitor: _, max_failure_ratio: _, order: _,
+                progress_deadline,
+            } = old;
+            config.progress_deadline = *progress_deadline;
         }
     }
     spec.task.placement.volume_wait = *volume_wait;
@@ -129,7 +135,8 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     for file in &mut spec.task.container.files {
         let is_same = |old: &&FileRef| (old.kind, old.id, &old.target) == (file.kind, file.id, &file.target);
         if let Some(old) = files.iter().find(is_same) {
-            (file.version, file.on_update) = (old.version, old.on_update.clone());
+            let FileRef { kind: _, source: _, id: _, version, target: _, uid: _, gid: _, mode: _, on_update } = old;
+            (file.version, file.on_update) = (*version, on_update.clone());
         }
     }
 }

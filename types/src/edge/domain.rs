@@ -84,7 +84,7 @@ impl Domain {
         [own, &self.own.auth].into_iter().filter(|name| !name.is_empty())
     }
 
-    /// Returns whether the domain has a key that needs [`super::EXTENDED_LEVEL`].
+    /// Returns whether the domain has a key that needs [`crate::level::EXTENDED_LEVEL`].
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.is_tls_default.is_some() || self.own.is_extended()

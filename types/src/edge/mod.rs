@@ -18,9 +18,6 @@ use settings::EdgeSpec;
 /// Label that lets the edge reach a service without a domain, for example to ask it about logins. Its value is `true`.
 pub const REACH_LABEL: &str = "rswarm.edge";
 
-/// Feature level from which edges compress, limit bodies, rewrite with regular expressions and keep an access log.
-pub const EXTENDED_LEVEL: u32 = 4;
-
 /// Returns whether a service asks for routes, so that the edge must be able to reach its tasks.
 #[must_use]
 pub fn has_routes(spec: &ServiceSpec, edge: &EdgeSpec) -> bool {

@@ -154,7 +154,7 @@ impl Middleware {
         )
     }
 
-    /// Returns whether the step needs [`super::EXTENDED_LEVEL`].
+    /// Returns whether the step needs [`crate::level::EXTENDED_LEVEL`].
     #[must_use]
     pub fn is_extended(&self) -> bool {
         matches!(

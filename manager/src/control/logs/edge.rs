@@ -3,8 +3,8 @@
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb;
 use rswarm_store::State;
+use rswarm_types::edge::domain;
 use rswarm_types::edge::network::edge_of;
-use rswarm_types::edge::{EXTENDED_LEVEL, domain};
 use rswarm_types::session::LogSource;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{Refusal, level};
@@ -30,7 +30,7 @@ impl ControlService {
             wanted.name = domain::check_name(&wanted.name).map_err(|why| refuse(Refusal::invalid("domain", why)))?;
         }
         let state = self.read().await?.state;
-        if let Some(refusal) = level::lacking(EXTENDED_LEVEL, state.nodes().map(AsRef::as_ref)) {
+        if let Some(refusal) = level::lacking(level::EXTENDED_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }
         let mut batches = self.start_reading(wanted, Target::Edges);
@@ -70,7 +70,7 @@ impl Reading {
     pub(super) fn ask_edges(&mut self, state: &State, is_first: bool, merge: &mut Merge, taps: &mut JoinSet<()>) {
         let Some(cluster) = state.cluster() else { return };
         // A node that has never connected has no log, and may turn out to be too old for the request.
-        let nodes = state.nodes().filter(|node| node.description.feature_range.1 >= EXTENDED_LEVEL);
+        let nodes = state.nodes().filter(|node| node.description.feature_range.1 >= level::EXTENDED_LEVEL);
         for node in nodes.filter(|node| cluster.spec.edge.selects(node)).map(|node| node.id) {
             let task = edge_of(node);
             if self.asked.insert(task, Asked { at: TaskState::Running, is_early: false }).is_some() {
