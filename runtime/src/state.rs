@@ -196,9 +196,16 @@ impl ProcessId {
         // Compare after opening: the pidfd keeps referring to the same process.
         match Self::of(self.pid) {
             Ok(now) if now == self && !has_ended(&fd)? => Ok(Some(fd)),
+            // For example, the pidfd has taken the last free descriptor.
+            Err(error) if is_shortage(&error) => Err(error),
             _ => Ok(None),
         }
     }
+}
+
+/// Returns whether the caller lacks descriptors or memory. Such an error says nothing about a container.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }
 
 /// Returns whether the process of a pidfd has exited.
@@ -278,5 +285,22 @@ mod tests {
         assert_eq!(state.lock().unwrap_err().kind(), ErrorKind::WouldBlock);
         drop(held);
         state.lock().unwrap();
+    }
+
+    #[test]
+    fn a_process_does_not_count_as_ended_if_descriptors_run_out() {
+        const IN_CHILD: &str = "RSWARM_TEST_FEW_FILES";
+        // The test runs again in a child, so that other tests keep their descriptors.
+        if std::env::var_os(IN_CHILD).is_none() {
+            let mut child = std::process::Command::new("sh");
+            child.args(["-c", r#"ulimit -n 32 && exec "$0" if_descriptors_run_out"#]);
+            let output = child.arg(std::env::current_exe().unwrap()).env(IN_CHILD, "1").output().unwrap();
+            assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+            return;
+        }
+        let me = ProcessId::of(std::process::id()).unwrap();
+        let mut files: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
+        files.pop();
+        assert!(is_shortage(&me.open().unwrap_err()));
     }
 }

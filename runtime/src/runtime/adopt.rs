@@ -22,8 +22,7 @@ pub(super) fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
         let name = entry.map_err(io)?.file_name();
         let Some(id) = name.to_str().filter(|id| is_good_id(id)) else { continue };
         if let Err(error) = adopt(inner, id) {
-            // These errors say nothing about the container, which may be healthy.
-            if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)) {
+            if crate::state::is_shortage(&error) {
                 return Err(io(error));
             }
             tracing::warn!(container.id = id, %error, "cannot read a container's state");
