@@ -16,7 +16,7 @@ use rswarm_types::task::TaskStatus;
 use tokio::time::{Instant, sleep_until};
 
 use super::Remembered;
-use super::flush::{Flush, LastHandle, abandon_if_stuck, unlock_abandoned};
+use super::flush::{Flush, LastHandle, abandon_if_stuck};
 use super::orders::Written;
 use crate::limits::LEDGER_CACHE_BYTES;
 use crate::local::durable::make_private;
@@ -166,7 +166,6 @@ fn remove_unfinished(path: &Path) -> io::Result<()> {
 
 pub(super) fn open_db(path: &Path) -> sled::Result<sled::Db> {
     remove_unfinished(path)?;
-    unlock_abandoned(path)?;
     let config = sled::Config::new().path(path).cache_capacity(LEDGER_CACHE_BYTES).mode(sled::Mode::LowSpace);
     let config = config.flush_every_ms(None);
     let mut tries = 1;

@@ -25,6 +25,7 @@ mod orders;
 
 pub use memory::MemoryLedger;
 
+use flush::unlock_abandoned;
 use folder::Folder;
 use orders::{without_credentials, without_payloads};
 
@@ -38,6 +39,8 @@ pub enum LedgerError {
     Aside { path: PathBuf, source: io::Error },
     #[error("cannot create the ledger {path}: {reason}", path = path.display())]
     Make { path: PathBuf, reason: String },
+    #[error("cannot open the ledger {path}: {reason}", path = path.display())]
+    Open { path: PathBuf, reason: String },
     #[error("the ledger {path} is still open in another worker", path = path.display())]
     Locked { path: PathBuf },
 }
@@ -202,8 +205,8 @@ impl Ledger {
         let Self::Refused(path) = self else { return };
         // A failed write of large orders costs memory for good, so first check that they and their changes fit.
         let orders_bytes = known.orders.as_ref().map_or(0, |orders| without_payloads(orders).to_pb().encoded_len());
-        if is_full(path, 2 * orders_bytes) {
-            return;
+        if let Err(error) = probe(path, 2 * orders_bytes) {
+            return tracing::debug!(%error, "still cannot write the ledger");
         }
         let mut folder = match open_or_replace(path) {
             Ok(Some((folder, _))) => folder,
@@ -222,6 +225,13 @@ impl Ledger {
 
 /// Opens the ledger, and replaces a damaged one with an empty one. Returns `None` if the disk is full.
 fn open_or_replace(path: &Path) -> Result<Option<(Folder, Remembered)>, LedgerError> {
+    let of_host = |error: io::Error| match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Ok(None),
+        _ => Err(LedgerError::Open { path: path.to_owned(), reason: error.to_string() }),
+    };
+    if let Err(error) = unlock_abandoned(path) {
+        return of_host(error);
+    }
     let why = match Folder::open(path) {
         Ok(opened) => return Ok(Some(opened)),
         Err(why) => why,
@@ -230,9 +240,11 @@ fn open_or_replace(path: &Path) -> Result<Option<(Folder, Remembered)>, LedgerEr
     if why.contains("could not acquire lock") {
         return Err(LedgerError::Locked { path: path.to_owned() });
     }
-    // The disk may have space again by the time of the probe.
-    if why.contains(&io::Error::from_raw_os_error(libc::ENOSPC).to_string()) || is_full(path, 0) {
-        return Ok(None);
+    // The ledger counts as damaged only if the host lacked nothing, and can write another file.
+    let shortages = [libc::ENOSPC, libc::EDQUOT, libc::EMFILE, libc::ENFILE, libc::ENOMEM];
+    let shortage = shortages.map(io::Error::from_raw_os_error).into_iter().find(|one| why.contains(&one.to_string()));
+    if let Some(error) = shortage.or_else(|| probe(path, 0).err()) {
+        return of_host(error);
     }
     let aside = aside(path);
     tracing::error!(ledger = %path.display(), aside = %aside.display(), why, "the ledger is damaged; creating a new one");
@@ -249,15 +261,13 @@ fn aside(path: &Path) -> PathBuf {
     path.with_extension("damaged")
 }
 
-/// Returns whether the disk lacks the space to open the ledger and add this many bytes.
-fn is_full(path: &Path, bytes: usize) -> bool {
+/// Checks that the disk accepts enough data to open the ledger and add this many bytes.
+fn probe(path: &Path, bytes: usize) -> io::Result<()> {
     let probe = path.with_extension("probe");
-    let written = File::create(&probe).and_then(|mut file| {
-        // Without a name, the file frees its space even if the daemon is killed.
-        fs::remove_file(&probe)?;
-        file.write_all(&vec![1; PROBE_BYTES + bytes])
-    });
-    written.is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    let mut file = File::create(&probe)?;
+    // Without a name, the file frees its space even if the daemon is killed.
+    fs::remove_file(&probe)?;
+    file.write_all(&vec![1; PROBE_BYTES + bytes])
 }
 
 /// Reads the ledger from a copy, because opening the original would write to its full disk.
@@ -462,6 +472,18 @@ mod tests {
         done.send(Ok(())).unwrap();
         folder.flush().await.unwrap();
         assert!(!folder.db.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_ledger_stays_in_place_while_other_files_fail_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger");
+        fs::write(&path, "cannot be opened").unwrap();
+        fs::create_dir(path.with_extension("probe")).unwrap();
+        let opened = Ledger::open(&path, &dir.path().join("spare"));
+        assert!(matches!(opened, Err(LedgerError::Open { .. })), "{opened:?}");
+        Ledger::Refused(path.clone()).mend(&Remembered::default()).await;
+        assert!(path.is_file());
     }
 
     #[test]
