@@ -434,6 +434,11 @@ impl Consensus {
                 *sent = true;
                 Err(reason)
             }
+            // The command has no log entry, and another attempt would fail too.
+            Ok(Err(RaftProposeError::TooLarge { bytes, limit })) => {
+                let text = format!("has {bytes} bytes, and the maximum is {limit}; move large values to configs");
+                Ok((0, Err(Refusal::invalid("change", text))))
+            }
             Ok(Err(error)) => {
                 *sent = true;
                 Err(error.to_string())

@@ -17,6 +17,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_manager::admission::{Applicant, issue};
 use rswarm_manager::autolock::DiskLock;
 use rswarm_manager::ca::{self, Grant};
+use rswarm_manager::consensus::ProposeError;
 use rswarm_manager::dispatcher::Arrival;
 use rswarm_manager::{Environment, InitRequest, Manager, ManagerConfig};
 use rswarm_types::assignment::LogId;
@@ -269,6 +270,17 @@ async fn a_node_whose_data_path_uses_another_ip_version_is_refused() {
     assert!(refused.ends_with("specify an IPv4 address: --data-path-addr"), "{refused}");
     assert_eq!(consensus.local().state.nodes().count(), 1, "nothing was admitted");
     issue(consensus, &asked.csr, joiner(&tokens.worker, Some([10, 0, 0, 5].into()))).await.unwrap();
+    manager.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_that_is_too_large_for_the_log_is_refused_and_not_uncertain() {
+    let folder = tempfile::tempdir().unwrap();
+    let (manager, _) = start(folder.path()).await;
+    let spec = NodeSpec { labels: [("large".to_owned(), "x".repeat(3 << 20))].into(), ..NodeSpec::default() };
+    let error =
+        manager.core().consensus.propose_own(Body::UpdateNode { node: NODE, version: 1, spec }).await.unwrap_err();
+    assert!(matches!(error, ProposeError::Refused(_)) && error.to_string().contains("2097152"), "{error}");
     manager.stop().await;
 }
 
