@@ -43,3 +43,10 @@ fn a_failed_write_of_the_first_orders_does_not_block_the_worker() {
     repeat_crash(&format!(r#"scene containers, `{create}`, FailedSync at sync_file_range number 2 of "ledger/db""#))
         .unwrap();
 }
+
+#[test]
+fn the_next_daemon_removes_the_network_namespace_of_a_build_without_a_cluster() {
+    let build = "rswarm build -q -t built context";
+    repeat_crash(&format!(r#"scene builds, `{build}`, Kill at rename number 1 of "containers/build-*/started""#))
+        .unwrap();
+}

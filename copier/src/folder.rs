@@ -271,3 +271,16 @@ impl Drop for Lock {
         let _ = self.0.unlock();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_replacement_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("folder")).unwrap();
+        write_atomically(&dir.path().join("folder"), b"text").unwrap_err();
+        assert_eq!(names(dir.path()).unwrap(), ["folder"]);
+    }
+}

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::{CLUSTER, Member, Net, Setup, eventually, form, join, leader, write};
+use futures::FutureExt as _;
 use rswarm_raft::{
     ChangeError, ClusterTag, Config, Disk, Fault, Folder, MemberId, MemoryDisk, Operation, ProposeError, Raft,
     ReadError, RebuildError, Role, StartError, StateMachine, Transport, TransportError, plant, replay,
@@ -222,6 +223,25 @@ async fn a_member_whose_disk_fails_stops_with_the_reason_and_the_others_carry_on
     write(&rest, "without the first").await;
     same_journals(&rest).await;
     stop(members).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_cannot_write_a_snapshot_reports_only_one_change_of_its_role() {
+    let (net, disk) = (Net::new(), MemoryDisk::new());
+    let setup = Setup { snapshot_every: 10, ..Setup::default() };
+    let member = setup.start(&net, 1, Arc::new(disk.clone())).await.unwrap();
+    form(&[&member]).await;
+    write(&[&member], "first").await;
+    let (raft, term) = (&member.raft, member.raft.leads_in().unwrap());
+    disk.set_fault(Some(Fault { operation: Operation::Create, skip: 0, kind: std::io::ErrorKind::StorageFull }));
+    for _ in 0..setup.snapshot_every {
+        // The last proposals may come after the failure.
+        let _ = raft.propose(Bytes::from_static(b"more")).await;
+    }
+    eventually("it stops leading", || raft.leads_in().is_none().then_some(())).await;
+    assert_eq!(raft.turned(None).now_or_never(), None);
+    assert_eq!(raft.turned(Some(term)).now_or_never(), Some(()));
+    stop(vec![member]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

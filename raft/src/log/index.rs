@@ -90,6 +90,9 @@ impl Index {
     pub fn append(&mut self, entry: Entry) -> io::Result<()> {
         let index = entry.log_id.index;
         match self.last() {
+            _ if index == u64::MAX => {
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, "the log index is too high"));
+            }
             Some(last) if last.index.checked_add(1) != Some(index) => {
                 let text = format!("entry {} does not follow {last}", entry.log_id);
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, text));

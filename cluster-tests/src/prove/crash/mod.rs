@@ -11,7 +11,7 @@ mod sys;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 
 use self::injector::{Fault, Point};
 use self::script::{SCENES, SLOW_SCENES, Scene};
@@ -42,6 +42,8 @@ pub const BACKUPS_PART: Part = Part {
 const TRIALS_PER_CASE: usize = 4;
 /// Number of equal changes in a step that are points. Further ones are the middle of a large file.
 const EQUAL_MAX: usize = 20;
+/// Maximum number of attempts to reach the point of a repeated trial.
+const REPEAT_TRIES: u32 = 5;
 
 /// One fault at one point.
 #[derive(Debug, PartialEq, Eq)]
@@ -68,13 +70,20 @@ impl Trial<'_> {
 /// when the program changes.
 ///
 /// # Errors
-/// Returns an error if the trial fails, or if the program no longer has its point.
-pub fn repeat_crash(title: &str) -> Result<Counts> {
+/// Returns an error if the trial fails, or if the program does not reach its point.
+pub fn repeat_crash(title: &str) -> Result<()> {
     let is_named = |scene: &&Scene| title.starts_with(&format!("scene {},", scene.name));
     let scene = SCENES.iter().chain(SLOW_SCENES).find(is_named).context("no such scene")?;
-    let recordings = [on_stage(scene, |stage| stage.record())?];
-    let trial = trials(&recordings, 1).into_iter().find(|trial| trial.title(scene) == title);
-    trial.context("the scene has no such point")?.play(scene, &recordings[0])
+    // The order and number of calls vary a little from run to run.
+    for _ in 0..REPEAT_TRIES {
+        let recordings = [on_stage(scene, |stage| stage.record())?];
+        if let Some(trial) = trials(&recordings, 1).into_iter().find(|trial| trial.title(scene) == title)
+            && trial.play(scene, &recordings[0])?.0.contains_key(trial.fault.plural())
+        {
+            return Ok(());
+        }
+    }
+    bail!("the scene has not reached this point in {REPEAT_TRIES} attempts")
 }
 
 fn prepare(scenes: &'static [Scene], setting: &Setting) -> Result<Option<u64>> {

@@ -473,3 +473,11 @@ async fn what_a_newer_build_wrote_is_refused_and_left_as_it_is() {
         assert!(disk.content(&name).unwrap() == newer, "byte {at}: nothing was changed");
     }
 }
+
+#[test]
+fn the_highest_log_index_does_not_overflow() {
+    let mut index = crate::log::index::Index::new(0);
+    index.append(entry(1, u64::MAX)).unwrap_err();
+    index.purged = Some(log_id(1, u64::MAX));
+    assert!(index.append(entry(1, 0)).unwrap_err().to_string().contains("does not follow"));
+}
