@@ -15,13 +15,15 @@ use crate::{Result, images, sh};
 
 const DOCKERFILE: &str = include_str!("../../assets/vm/Dockerfile");
 const DOMAIN: &str = "shop.test";
+/// Options of `init`. With the default heartbeat, a busy emulated machine would count as down.
+const PATIENT: &[&str] = &["--dispatcher-heartbeat", "30s"];
 
 /// Runs the steps for two arm64 machines.
 pub fn cluster(lan: &mut Lan, arm: &Emulator) -> Result<()> {
     let context = write_context(lan, &[arm])?;
     let mut cluster = Cluster::new(lan, arm, arm)?;
     step("two arm64 machines start, each with a daemon", || cluster.turn_on())?;
-    step("init on the manager, and join on the worker", || cluster.form())?;
+    step("init on the manager, and join on the worker", || cluster.form(PATIENT))?;
     step("the manager builds an image with a RUN step", || {
         cluster.manager.ask(&["rswarm", "build", "--tag", IMAGE, &context])?;
         prints(&cluster.manager, &["rswarm", "run", "--rm", IMAGE, "cat", "/www/built-on"], "aarch64\n")
@@ -46,7 +48,7 @@ pub fn mixed(lan: &mut Lan, amd: &Emulator, arm: &Emulator) -> Result<()> {
         let settings = format!("insecure-registries = [\"{}\"]", images::REGISTRY);
         [manager, worker].into_iter().try_for_each(|machine| Cluster::restart(machine, &settings))
     })?;
-    step("the arm64 worker joins the x86-64 manager", || cluster.form())?;
+    step("the arm64 worker joins the x86-64 manager", || cluster.form(PATIENT))?;
     let image = format!("{}/both:1", images::REGISTRY);
     step("the manager builds and pushes an image for both platforms", || {
         let platforms = "linux/amd64,linux/arm64";

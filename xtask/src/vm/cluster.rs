@@ -50,7 +50,7 @@ pub fn run(lan: &mut Lan, emulator: &Emulator) -> Result<()> {
     step("two machines start, each with a daemon", || cluster.start())?;
     step("the machines use only cgroup v2", || cluster.has_only_cgroup_v2())?;
     step("the worker is configured to encrypt in user space", || cluster.configure())?;
-    step("init on the manager, and join on the worker", || cluster.form())?;
+    step("init on the manager, and join on the worker", || cluster.form(&[]))?;
     step("a service runs a container with a memory limit on each machine", || cluster.deploy())?;
     step("containers on both machines reach the service by its name", || cluster.names())?;
     step("the published port works on both machines with IPv4 and IPv6, and shows the client's address", || {
@@ -122,8 +122,9 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    pub fn form(&self) -> Result<()> {
-        self.manager.ask(&["rswarm", "init"])?;
+    /// Creates the cluster with these options of `init`, and joins the worker.
+    pub fn form(&self, options: &[&str]) -> Result<()> {
+        self.manager.ask(&[&["rswarm", "init"], options].concat())?;
         let token = self.manager.ask(&["rswarm", "join-token", "--quiet", "worker"])?;
         let join = ["rswarm", "join", "--token", token.trim(), &format!("{SUBNET_V4}1:2377")];
         // An emulated manager can be busy with its first networks for longer than `join` waits.
@@ -150,6 +151,8 @@ impl<'a> Cluster<'a> {
 
     pub fn deploy(&self) -> Result<()> {
         self.create_network("back", &["--ipv6"])?;
+        // A node whose daemon has just restarted gets no task yet.
+        self.until_ready()?;
         let publish = format!("{PORT}:80");
         let service = ["--name", "web", "--replicas", "2", "--network", "back", "--publish", &publish];
         self.create_service(&[&service[..], &["--limit-memory", "64M", IMAGE]].concat())?;
