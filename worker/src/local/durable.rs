@@ -27,9 +27,9 @@ pub fn make_private(folder: &Path) -> io::Result<()> {
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let aside = path.with_extension(UNFINISHED);
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&aside, path)?;
+    let replaced = file.write_all(content).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&aside, path));
+    // A failed removal of the temporary file is ignored, so that it does not hide why the write failed.
+    replaced.inspect_err(|_| drop(fs::remove_file(&aside)))?;
     sync_folder(path)
 }
 

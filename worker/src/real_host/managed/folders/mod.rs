@@ -15,8 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use prost::Message;
@@ -30,6 +29,7 @@ use rswarm_types::validate::volume_name;
 use rswarm_types::volume::{CopyLabel, EntryId, KeptCopy, Mark, MarkRole};
 use rswarm_types::{Bytes, GroupId, KeptId, NodeId};
 
+use crate::local::durable;
 use crate::volumes::Holding;
 
 const GROUPS: &str = "_groups";
@@ -320,9 +320,7 @@ impl Folders {
     }
 
     pub fn remove_restore(&self, group: GroupId) -> io::Result<()> {
-        if found(fs::remove_file(self.of(group).join(RESTORED)))?.is_some() {
-            sync(&self.of(group))?;
-        }
+        self.remove_file(group, RESTORED)?;
         remove_folder(&self.restore(group)).map_err(io::Error::other)
     }
 
@@ -366,10 +364,19 @@ impl Folders {
         for folder in [former, self.of(group).join("sent"), self.of(group).join("new")] {
             remove_folder(&folder).map_err(io::Error::other)?;
         }
-        if found(fs::remove_file(self.of(group).join(MARK)))?.is_some() {
+        self.remove_file(group, CHANGE)?;
+        self.remove_file(group, MARK)?;
+        self.remove_if_empty(group)
+    }
+
+    /// Removes a file of a group, and the unfinished version that a killed daemon may have left.
+    fn remove_file(&self, group: GroupId, name: &str) -> io::Result<()> {
+        let file = self.of(group).join(name);
+        found(fs::remove_file(file.with_extension(durable::UNFINISHED)))?;
+        if found(fs::remove_file(file))?.is_some() {
             sync(&self.of(group))?;
         }
-        self.remove_if_empty(group)
+        Ok(())
     }
 
     fn remove_if_empty(&self, group: GroupId) -> io::Result<()> {
@@ -422,11 +429,7 @@ pub fn read<T: Message + Default>(path: &Path) -> io::Result<Option<T>> {
 /// Replaces a file atomically, and syncs it. Creates its folder if necessary.
 pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     make_folder(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
-    let aside = path.with_extension("tmp");
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    rename(&aside, path)
+    durable::replace(path, content)
 }
 
 /// Creates a folder with its parents, so that they survive a power failure.

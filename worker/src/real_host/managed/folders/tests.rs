@@ -135,3 +135,25 @@ fn a_copy_that_was_taken_just_before_a_crash_is_usable_again() {
     assert_eq!(holding(&folders).copy, Some(CopyLabel::default()));
     assert!(folders.copy(GROUP).read().is_ok());
 }
+
+#[test]
+fn a_restore_that_cannot_be_recorded_leaves_no_unfinished_file() {
+    let (_dir, folders) = disk();
+    fill(&folders.restore(GROUP), "saved");
+    // Every write to this device fails as on a full disk.
+    std::os::unix::fs::symlink("/dev/full", folders.of(GROUP).join("restored.tmp")).unwrap();
+    let error = folders.finish_restore(GROUP, EntryId { era: 0, index: 1 }).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::StorageFull);
+    assert_eq!(names(&folders.of(GROUP)).unwrap(), ["restore"]);
+}
+
+#[test]
+fn the_unfinished_files_of_a_killed_daemon_are_removed_with_their_group() {
+    let (_dir, folders) = disk();
+    folders.write_mark(&mark(MarkRole::Standby, 1)).unwrap();
+    for name in ["mark.tmp", "change.tmp", "restored.tmp"] {
+        fs::write(folders.of(GROUP).join(name), "half").unwrap();
+    }
+    folders.release(GROUP, false).unwrap();
+    assert_eq!(folders.groups().unwrap(), []);
+}
