@@ -212,7 +212,9 @@ const BACKUPS: Scene = Scene {
         backups=$(rswarm volume backups -q data)
         if [ -n "$backups" ]; then echo backup; fi
         rswarm exec db.1 cat /data/file
-        if rswarm volume ls -q | grep -q trial; then cat /var/lib/rswarm/volumes/trial/_data/file; fi"#,
+        # A restore continues without its client. The view fails until the volume is in place.
+        volumes=$(rswarm volume ls --cluster; rswarm volume ls -q)
+        if echo "$volumes" | grep -Eq '^trial($| +m1| .*restoring)'; then cat /var/lib/rswarm/volumes/trial/_data/file; fi"#,
     first: "saved",
     steps: &[
         // A backup of the cluster follows in the background.
