@@ -235,7 +235,7 @@ async fn a_leader_that_cannot_write_a_snapshot_reports_only_one_change_of_its_ro
     let (raft, term) = (&member.raft, member.raft.leads_in().unwrap());
     disk.set_fault(Some(Fault { operation: Operation::Create, skip: 0, kind: std::io::ErrorKind::StorageFull }));
     for _ in 0..setup.snapshot_every {
-        // The last proposals may come after the failure.
+        // Ignore errors: the member refuses proposals once its snapshot has failed.
         let _ = raft.propose(Bytes::from_static(b"more")).await;
     }
     eventually("it stops leading", || raft.leads_in().is_none().then_some(())).await;

@@ -40,9 +40,9 @@ pub struct Folder {
     changes: Changes,
     /// Time of the next flush, if there are changes.
     flush_at: Option<Instant>,
-    /// The last flush, until its result has been read.
+    /// The flush that is running, or whose result the worker has not read yet.
     pub(super) flushing: Option<Flush>,
-    /// This handle must stay the last field, so that it is dropped after the other handles.
+    /// Closes the database. Rust drops fields in order, so this one must come after all other handles of sled.
     _last: LastHandle,
 }
 
@@ -53,7 +53,7 @@ pub struct Changes {
     /// `None` removes the task.
     pub statuses: BTreeMap<TaskId, Option<TaskStatus>>,
     pub gateway: Option<Ipv4Net>,
-    /// Whether to remove all stored statuses first.
+    /// If true, the flush deletes all stored statuses before it writes `statuses`.
     clears_statuses: bool,
 }
 

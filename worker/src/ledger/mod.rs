@@ -16,7 +16,7 @@ use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::errors::chain;
 use rswarm_types::task::TaskStatus;
 
-use crate::local::durable::make_private;
+use crate::local::durable::{make_private, shortage_in};
 
 mod flush;
 mod folder;
@@ -241,9 +241,7 @@ fn open_or_replace(path: &Path) -> Result<Option<(Folder, Remembered)>, LedgerEr
         return Err(LedgerError::Locked { path: path.to_owned() });
     }
     // The ledger counts as damaged only if the host lacked nothing, and can write another file.
-    let shortages = [libc::ENOSPC, libc::EDQUOT, libc::EMFILE, libc::ENFILE, libc::ENOMEM];
-    let shortage = shortages.map(io::Error::from_raw_os_error).into_iter().find(|one| why.contains(&one.to_string()));
-    if let Some(error) = shortage.or_else(|| probe(path, 0).err()) {
+    if let Some(error) = shortage_in(&why).or_else(|| probe(path, 0).err()) {
         return of_host(error);
     }
     let aside = aside(path);
@@ -267,7 +265,9 @@ fn probe(path: &Path, bytes: usize) -> io::Result<()> {
     let mut file = File::create(&probe)?;
     // Without a name, the file frees its space even if the daemon is killed.
     fs::remove_file(&probe)?;
-    file.write_all(&vec![1; PROBE_BYTES + bytes])
+    file.write_all(&vec![1; PROBE_BYTES + bytes])?;
+    // The page cache accepts data even if the disk fails.
+    file.sync_all()
 }
 
 /// Reads the ledger from a copy, because opening the original would write to its full disk.

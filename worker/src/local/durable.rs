@@ -45,6 +45,13 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Returns the lack of space, file descriptors or memory that an error's text names. Such an error says nothing about the
+/// files. sled and the copier pass on only the text.
+pub fn shortage_in(text: &str) -> Option<io::Error> {
+    let shortages = [libc::ENOSPC, libc::EDQUOT, libc::EMFILE, libc::ENFILE, libc::ENOMEM];
+    shortages.map(io::Error::from_raw_os_error).into_iter().find(|one| text.contains(&one.to_string()))
+}
+
 fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }

@@ -18,12 +18,23 @@ use tokio::sync::watch;
 pub struct Holding {
     /// `None` also if it is an owner's mark, and a volume that existed under it is gone.
     pub mark: Option<Mark>,
+    /// The entry of an owner's mark whose volume is gone. An interrupted release also leaves such a mark.
+    pub invalid_mark: Option<EntryId>,
     /// The last complete copy that this node has received.
     pub copy: Option<CopyLabel>,
     /// The restore whose new folder is complete.
     pub restored: Option<EntryId>,
     /// Kept copies. Their field `node` is zero.
     pub kept: Vec<KeptCopy>,
+    /// While a change is stuck, only the kept copies are known.
+    pub stuck: Option<StuckChange>,
+}
+
+/// A stored change of the folders that waits for space, file descriptors or memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StuckChange {
+    pub volumes: Vec<String>,
+    pub problem: String,
 }
 
 /// The folders that a new owner puts in place.

@@ -166,6 +166,10 @@ impl Keeper {
         let ordered = orders.volumes.iter().map(|volume| (volume.group.id, volume.group.volumes.clone()));
         let mut claimed: BTreeMap<GroupId, Vec<String>> = ordered.collect_tree();
         for (id, holding) in &self.holdings {
+            // The change will move these folders, so no container may start with them.
+            if let Some(stuck) = &holding.stuck {
+                claimed.entry(*id).or_insert_with(|| stuck.volumes.clone());
+            }
             let Some(mark) = &holding.mark else { continue };
             let is_changing = self.groups.get(id).is_some_and(|state| !self.is_known(state));
             if is_changing || plan::is_unsettled(holding, orders.era, is_replaced(orders, holding)) {
@@ -200,8 +204,9 @@ impl Keeper {
         }
         let (record, now) = (orders.volumes.get(id).map(|volume| &volume.group), Instant::now());
         let holding = self.holdings.get(&id).cloned().unwrap_or_default();
+        let unreadable = self.unreadable.clone().or_else(|| Some(holding.stuck.as_ref()?.problem.clone()));
         let plan = match record {
-            _ if self.unreadable.is_some() => Plan { lease: state.lease.wish, ..Plan::default() },
+            _ if unreadable.is_some() => Plan { lease: state.lease.wish, ..Plan::default() },
             Some(record) => plan::plan(self.node, record, &holding),
             None => plan::plan_unknown(&holding, orders.era, is_replaced(orders, &holding)),
         };
@@ -227,9 +232,7 @@ impl Keeper {
             Progression::Complete => {
                 let outdated =
                     "it has seen newer orders, from a cluster that was recreated later; let it join that one";
-                self.unreadable
-                    .clone()
-                    .unwrap_or_else(|| if plan.is_outdated { outdated.into() } else { String::new() })
+                unreadable.unwrap_or_else(|| if plan.is_outdated { outdated.into() } else { String::new() })
             }
         };
         // Jobs that are ending may still use the same folders.
@@ -438,7 +441,8 @@ impl Keeper {
         let (id, not_yet) = (offer.group(), "the receiver does not expect a copy yet");
         let group = &self.orders.as_ref().and_then(|orders| orders.volumes.get(id)).ok_or(not_yet)?.group;
         let state = self.groups.get(&id).filter(|state| self.is_known(state)).ok_or("the receiver is busy")?;
-        let holding = self.holdings.get(&id).filter(|_| self.unreadable.is_none()).ok_or(not_yet)?;
+        let holding = self.holdings.get(&id);
+        let holding = holding.filter(|holding| self.unreadable.is_none() && holding.stuck.is_none()).ok_or(not_yet)?;
         let job = Job::Receive { owned_since: group.owned_since };
         if !plan::plan(self.node, group, holding).jobs.contains(&job) {
             return Err(not_yet);

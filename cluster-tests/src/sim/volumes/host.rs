@@ -108,11 +108,14 @@ impl VolumeHost for Access {
     async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String> {
         self.disk.take_time(1, 5).await;
         let holding = self.disk.read(|folders| {
+            let is_gone = folders.volume.is_none() && folders.has_existed;
             let holding = Holding {
-                mark: folders.mark.clone().filter(|_| folders.volume.is_some() || !folders.has_existed),
+                mark: folders.mark.clone().filter(|_| !is_gone),
                 copy: folders.copy.as_ref().map(|copy| copy.0),
                 restored: folders.restored.as_ref().map(|restored| restored.0),
                 kept: folders.kept.iter().map(|kept| kept.0.clone()).collect(),
+                invalid_mark: folders.mark.as_ref().filter(|_| is_gone).map(|mark| mark.entry),
+                stuck: None,
             };
             folders.group.zip(Some(holding).filter(|holding| *holding != Holding::default()))
         });

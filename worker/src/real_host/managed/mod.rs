@@ -119,6 +119,9 @@ impl Managed {
         let own = Arc::clone(&marks);
         let opening = blocking(move || {
             own.update(|_, _| {});
+            if let Err(error) = own.folders.remove_leftovers() {
+                tracing::warn!(%error, "cannot remove the empty folders of managed volumes");
+            }
             // This completes changes that a crash has interrupted, and reports damaged marks.
             own.folders.holdings()?;
             for (group, marked) in own.folders.all_marked()? {

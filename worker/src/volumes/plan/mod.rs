@@ -343,6 +343,10 @@ fn unconfirmed(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan {
 fn releasing(node: NodeId, group: &VolumeGroup, holding: &Holding, removes_data: bool) -> Plan {
     let has_any = holding.mark.is_some() || holding.copy.is_some();
     if group.owner == Some(node) {
+        if holding.invalid_mark.is_some_and(|entry| entry > group.entry) {
+            return Plan { is_outdated: true, ..Plan::default() };
+        }
+        let has_any = has_any || holding.invalid_mark.is_some();
         let change = has_any.then_some(Change::Release { removes_data });
         return Plan { change, may_start: !has_any && !removes_data, ..Plan::default() };
     }

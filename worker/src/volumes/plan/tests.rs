@@ -150,3 +150,15 @@ fn a_sealed_mark_without_a_record_never_becomes_an_owners_mark_and_its_data_is_k
     let moved = handed(Origin::Moved { copy: sealed(20) });
     assert!(matches!(plan(A, &moved, &voided).change, Some(Change::StepDown(_, Leftover::Kept(_)))));
 }
+
+#[test]
+fn an_owner_repeats_an_interrupted_release_unless_the_orders_are_outdated() {
+    let interrupted = Holding { invalid_mark: Some(entry(10)), ..Holding::default() };
+    let newer = Holding { invalid_mark: Some(EntryId { era: 1, index: 1 }), ..Holding::default() };
+    for removes_data in [true, false] {
+        let releasing = VolumeGroup { phase: Phase::Releasing { removes_data }, ..group() };
+        assert_eq!(plan(A, &releasing, &interrupted), changing(Change::Release { removes_data }));
+        assert_eq!(plan(A, &releasing, &Holding::default()).change, None);
+        assert_eq!(plan(A, &releasing, &newer), Plan { is_outdated: true, ..Plan::default() });
+    }
+}

@@ -30,7 +30,7 @@ use rswarm_types::volume::{CopyLabel, EntryId, KeptCopy, Mark, MarkRole};
 use rswarm_types::{Bytes, GroupId, KeptId, NodeId};
 
 use crate::local::durable;
-use crate::volumes::Holding;
+use crate::volumes::{Holding, StuckChange};
 
 const GROUPS: &str = "_groups";
 const MARK: &str = "mark";
@@ -116,37 +116,51 @@ impl Folders {
     pub fn holdings(&self) -> io::Result<BTreeMap<GroupId, Holding>> {
         let mut all = BTreeMap::new();
         for group in self.groups()? {
+            let holding = match self.complete_change(group) {
+                Err(error) if is_shortage(&error) => self.stuck_holding(group, &error),
+                completed => completed.and_then(|()| self.holding(group)),
+            };
             // One damaged group must not keep the others from their work. It counts as lost, and its folders stay.
-            let holding = self.complete_change(group).and_then(|()| self.holding(group)).unwrap_or_else(|error| {
-                tracing::error!(%group, %error, "cannot read the mark of managed volumes");
-                Holding::default()
-            });
+            let holding = unless_damaged(group, holding)?;
             all.extend((holding != Holding::default()).then_some((group, holding)));
         }
         Ok(all)
     }
 
+    /// Returns what a group has after a shortage has stopped its change.
+    fn stuck_holding(&self, group: GroupId, error: &io::Error) -> io::Result<Holding> {
+        let Some(change) = read::<pb::StoredChange>(&self.of(group).join(CHANGE))? else { return self.holding(group) };
+        let problem = format!("cannot move the folders of the volume: {}", chain(error));
+        let stuck = Some(StuckChange { volumes: decoded::<Mark>(change.mark)?.volumes, problem });
+        Ok(Holding { kept: self.kept_copies(group)?, stuck, ..Holding::default() })
+    }
+
     fn holding(&self, group: GroupId) -> io::Result<Holding> {
         let is_there = |name: &String| self.volume(name).data().is_dir() && self.volume(name).group_file().exists();
-        let marked = self.marked(group)?.filter(|marked| marked.existing.iter().all(is_there));
+        let marked = self.marked(group)?;
+        let invalid_mark =
+            marked.as_ref().filter(|marked| !marked.existing.iter().all(is_there)).map(|marked| marked.mark.entry);
         // A damaged copy must not hide the mark: an owner without a mark kills its containers.
         let label = self.copy(group).label().map_err(io::Error::other);
-        let copy = label.and_then(|label| label.as_deref().map(label_of).transpose()).unwrap_or_else(|error| {
-            tracing::error!(%group, %error, "cannot read the copy of managed volumes");
-            None
-        });
+        let copy = unless_damaged(group, label.and_then(|label| label.as_deref().map(label_of).transpose()))?;
         let restored = read::<pb::EntryId>(&self.of(group).join(RESTORED))?;
+        Ok(Holding {
+            mark: marked.filter(|_| invalid_mark.is_none()).map(|marked| marked.mark),
+            invalid_mark,
+            copy,
+            restored: restored.map(|entry| decoded(Some(entry))).transpose()?,
+            kept: self.kept_copies(group)?,
+            stuck: None,
+        })
+    }
+
+    fn kept_copies(&self, group: GroupId) -> io::Result<Vec<KeptCopy>> {
         let mut kept = Vec::new();
         for id in names(&self.of(group).join("kept"))?.iter().filter_map(|name| name.parse().ok()) {
             let about = read::<pb::KeptCopy>(&self.kept(group, id).join(ABOUT))?;
             kept.extend(about.map(|about| decoded::<KeptCopy>(Some(about))).transpose()?);
         }
-        Ok(Holding {
-            mark: marked.map(|marked| marked.mark),
-            copy,
-            restored: restored.map(|entry| decoded(Some(entry))).transpose()?,
-            kept,
-        })
+        Ok(kept)
     }
 
     /// Writes a mark. With an owner's mark, the volumes that exist become managed.
@@ -364,6 +378,8 @@ impl Folders {
         for folder in [former, self.of(group).join("sent"), self.of(group).join("new")] {
             remove_folder(&folder).map_err(io::Error::other)?;
         }
+        // A complete hook stays, because it must still run.
+        found(fs::remove_file(self.hook(group).with_extension(durable::UNFINISHED)))?;
         self.remove_file(group, CHANGE)?;
         self.remove_file(group, MARK)?;
         self.remove_if_empty(group)
@@ -379,16 +395,41 @@ impl Folders {
         Ok(())
     }
 
-    fn remove_if_empty(&self, group: GroupId) -> io::Result<()> {
-        for folder in [self.of(group).join("kept"), self.of(group)] {
-            match fs::remove_dir(folder) {
-                Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => {
-                    return Err(error);
-                }
-                _ => {}
-            }
+    /// Removes the empty folders that interrupted removals have left. Call this before any other work.
+    pub fn remove_leftovers(&self) -> io::Result<()> {
+        for group in self.groups()? {
+            let kept = self.of(group).join("kept");
+            names(&kept)?.iter().try_for_each(|name| remove_empty_folder(&kept.join(name)))?;
+            self.remove_if_empty(group)?;
         }
         Ok(())
+    }
+
+    fn remove_if_empty(&self, group: GroupId) -> io::Result<()> {
+        remove_empty_folder(&self.of(group).join("kept"))?;
+        remove_empty_folder(&self.of(group))
+    }
+}
+
+fn remove_empty_folder(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir(folder) {
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn is_shortage(error: &io::Error) -> bool {
+    durable::shortage_in(&chain(error)).is_some()
+}
+
+/// Treats damaged files as missing. A shortage stays an error, because it says nothing about the data.
+fn unless_damaged<T: Default>(group: GroupId, read: io::Result<T>) -> io::Result<T> {
+    match read {
+        Err(error) if !is_shortage(&error) => {
+            tracing::error!(%group, %error, "cannot read the mark or the copy of managed volumes");
+            Ok(T::default())
+        }
+        other => other,
     }
 }
 

@@ -151,9 +151,61 @@ fn a_restore_that_cannot_be_recorded_leaves_no_unfinished_file() {
 fn the_unfinished_files_of_a_killed_daemon_are_removed_with_their_group() {
     let (_dir, folders) = disk();
     folders.write_mark(&mark(MarkRole::Standby, 1)).unwrap();
-    for name in ["mark.tmp", "change.tmp", "restored.tmp"] {
+    for name in ["mark.tmp", "change.tmp", "restored.tmp", "hook.tmp"] {
         fs::write(folders.of(GROUP).join(name), "half").unwrap();
     }
     folders.release(GROUP, false).unwrap();
     assert_eq!(folders.groups().unwrap(), []);
+}
+
+#[test]
+fn an_interrupted_release_is_noticed_and_can_be_completed() {
+    let (_dir, folders) = disk();
+    for name in ["va", "vb"] {
+        fill(&folders.volume(name).data(), "one");
+    }
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    // A file in the place of the second volume interrupts the release.
+    write(&folders.of(GROUP).join("former/vb"), b"").unwrap();
+    folders.release(GROUP, true).unwrap_err();
+    assert_eq!(holding(&folders), Holding { invalid_mark: Some(EntryId { era: 0, index: 1 }), ..Holding::default() });
+    fs::remove_file(folders.of(GROUP).join("former/vb")).unwrap();
+    folders.release(GROUP, true).unwrap();
+    assert_eq!((names(&folders.0).unwrap(), folders.groups().unwrap()), (vec![GROUPS.to_owned()], vec![]));
+}
+
+#[test]
+fn only_empty_folders_are_leftovers() {
+    let (_dir, folders) = disk();
+    fill(&folders.kept(GROUP, KeptId(1)), "old");
+    fs::create_dir_all(folders.kept(GroupId(8), KeptId(2))).unwrap();
+    folders.remove_leftovers().unwrap();
+    assert_eq!(folders.groups().unwrap(), [GROUP]);
+    assert_eq!(text(&folders.kept(GROUP, KeptId(1))), "old");
+}
+
+#[test]
+fn a_full_disk_during_a_change_is_reported_as_such_with_the_kept_copies() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("va").data(), "old");
+    fill(&folders.restore(GROUP).join("volumes/va"), "restored");
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    let fail_next_mark = || std::os::unix::fs::symlink("/dev/full", folders.of(GROUP).join("mark.tmp")).unwrap();
+    fail_next_mark();
+    folders.change(&mark(MarkRole::Owner, 2), Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap_err();
+    fail_next_mark();
+    let Holding { stuck: Some(stuck), kept, .. } = holding(&folders) else { panic!("the change is not stuck") };
+    assert!(stuck.problem.contains("No space left"), "{stuck:?}");
+    assert_eq!((stuck.volumes.len(), kept.len()), (2, 1));
+    let done = holding(&folders);
+    assert_eq!((done.mark, done.stuck), (Some(mark(MarkRole::Owner, 2)), None));
+    // Without a stored change, a shortage that has passed hides nothing.
+    assert_eq!(folders.stuck_holding(GROUP, &ErrorKind::OutOfMemory.into()).unwrap(), holding(&folders));
+}
+
+#[test]
+fn a_lack_of_file_descriptors_or_memory_does_not_count_as_lost_data() {
+    let read = |code| unless_damaged::<Holding>(GROUP, Err(io::Error::other(io::Error::from_raw_os_error(code))));
+    assert!([libc::EMFILE, libc::ENFILE, libc::ENOMEM].into_iter().all(|code| read(code).is_err()));
+    assert_eq!(read(libc::EIO).unwrap(), Holding::default());
 }
