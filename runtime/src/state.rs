@@ -117,20 +117,29 @@ impl StateDir {
     }
 
     /// Returns the process that the file `name` describes, if the file exists.
-    pub fn process(&self, name: &str) -> Option<ProcessId> {
-        ProcessId::parse(&fs::read_to_string(self.join(name)).ok()?)
+    pub fn process(&self, name: &str) -> io::Result<Option<ProcessId>> {
+        Ok(self.text(name)?.and_then(|text| ProcessId::parse(&text)))
     }
 
     /// Returns the time of the container's last start.
-    pub fn started_at_ns(&self) -> Option<u64> {
-        fs::read_to_string(self.join("started")).ok()?.trim().parse().ok()
+    pub fn started_at_ns(&self) -> io::Result<Option<u64>> {
+        Ok(self.text("started")?.and_then(|text| text.trim().parse().ok()))
     }
 
     /// Returns the container's exit status, if it has exited.
-    pub fn exit(&self) -> Option<RawExit> {
-        let text = fs::read_to_string(self.join("exit")).ok()?;
-        let (status, at) = text.trim().split_once(' ')?;
-        Some(RawExit { wait_status: status.parse().ok()?, at_ns: at.parse().ok()? })
+    pub fn exit(&self) -> io::Result<Option<RawExit>> {
+        Ok(self.text("exit")?.and_then(|text| {
+            let (status, at) = text.trim().split_once(' ')?;
+            Some(RawExit { wait_status: status.parse().ok()?, at_ns: at.parse().ok()? })
+        }))
+    }
+
+    /// Reads a file. A damaged file counts as missing, but a lack of file descriptors or memory is an error.
+    fn text(&self, name: &str) -> io::Result<Option<String>> {
+        match fs::read_to_string(self.join(name)) {
+            Err(error) if is_shortage(&error) => Err(error),
+            read => Ok(read.ok()),
+        }
     }
 }
 
@@ -274,7 +283,7 @@ mod tests {
         assert!(ProcessId { start_time: me.start_time + 1, ..me }.open().unwrap().is_none());
         let dir = tempfile::tempdir().unwrap();
         me.save(&dir.path().join("shim")).unwrap();
-        assert_eq!(StateDir(dir.path().to_owned()).process("shim"), Some(me));
+        assert_eq!(StateDir(dir.path().to_owned()).process("shim").unwrap(), Some(me));
     }
 
     #[test]

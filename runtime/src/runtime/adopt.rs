@@ -40,7 +40,7 @@ fn kill(inner: &Inner, id: &str) -> io::Result<()> {
     inner.hierarchies.kill(&inner.cgroup(id))?;
     // Without the plan, a cgroup below another parent is unknown. After a boot, the stored id may be another
     // process's.
-    let init = inner.dir(id).process("init").filter(|_| !inner.is_after_boot);
+    let init = inner.dir(id).process("init")?.filter(|_| !inner.is_after_boot);
     match init.map(ProcessId::open).transpose()?.flatten() {
         Some(init) => crate::sys::send_signal(&init, libc::SIGKILL),
         None => Ok(()),
@@ -63,7 +63,7 @@ fn adopt(inner: &Arc<Inner>, id: &str) -> io::Result<()> {
     if dir.join(LAID_OUT).exists() {
         return Ok(());
     }
-    if dir.process("shim").is_none() && dir.exit().is_none() {
+    if dir.process("shim")?.is_none() && dir.exit()?.is_none() {
         // The container was never created. While this function holds the lock, no delayed shim can start either.
         match dir.lock() {
             Ok(_held) if dir.join(AGAIN).exists() => {
@@ -80,7 +80,7 @@ fn adopt(inner: &Arc<Inner>, id: &str) -> io::Result<()> {
     let (shim, started_at_ns) = match live_shim(&dir)? {
         Some((shim, started_at_ns)) => (shim, started_at_ns),
         None => {
-            match watch::outcome(inner, id) {
+            match watch::outcome(inner, id, dir.exit()?) {
                 Outcome::Exited(exit) => {
                     end(inner, id, Some(&order), ContainerState::Exited(exit));
                     inner.forward(&order);
@@ -93,7 +93,7 @@ fn adopt(inner: &Arc<Inner>, id: &str) -> io::Result<()> {
             return Ok(());
         }
     };
-    let (Some(started_at_ns), Some(init)) = (started_at_ns, dir.process("init")) else {
+    let (Some(started_at_ns), Some(init)) = (started_at_ns, dir.process("init")?) else {
         // The shim is still running, but has not finished the start in time. It is unknown what it has done, so kill
         // everything.
         let _ = inner.hierarchies.kill(&order.cgroup);
@@ -116,15 +116,15 @@ type LiveShim = (std::os::fd::OwnedFd, Option<u64>);
 fn live_shim(dir: &StateDir) -> io::Result<Option<LiveShim>> {
     let since = Instant::now();
     loop {
-        if dir.exit().is_some() {
+        if dir.exit()?.is_some() {
             return Ok(None);
         }
         let is_late = since.elapsed() > SETTLE_MAX;
-        match dir.process("shim") {
+        match dir.process("shim")? {
             Some(shim) => match shim.open()? {
                 None => return Ok(None),
                 Some(pidfd) => {
-                    let started = dir.started_at_ns();
+                    let started = dir.started_at_ns()?;
                     if started.is_some() || is_late {
                         return Ok(Some((pidfd, started)));
                     }

@@ -333,7 +333,7 @@ impl Runtime {
 
     /// Returns when the container was last started, in nanoseconds since 1970, or `None` if it was never started.
     pub fn started_at_ns(&self, id: &str) -> Option<u64> {
-        self.inner.dir(id).started_at_ns()
+        self.inner.dir(id).started_at_ns().ok()?
     }
 
     /// Subscribes to future exits of containers. A listener that falls behind must call [`observe`](Runtime::observe)

@@ -2,11 +2,17 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rustix::process::{WaitId, WaitIdOptions};
 
 use super::{ContainerState, Exit, ExitEvent, Inner, Outcome};
+use crate::state::RawExit;
 use crate::sys;
+
+/// Maximum time to wait for a file descriptor or memory. The container counts as running, and is not replaced, until then.
+const SHORTAGE_MAX: Duration = Duration::from_secs(5);
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Waits until the shim exits, and then determines the container's final state.
 pub(super) async fn watch(inner: Arc<Inner>, id: String, shim: OwnedFd) {
@@ -38,7 +44,7 @@ pub(super) async fn watch(inner: Arc<Inner>, id: String, shim: OwnedFd) {
 
 /// Records and reports how a container ended. Call this after its shim has exited.
 fn settle(inner: &Inner, id: &str) {
-    let outcome = outcome(inner, id);
+    let outcome = outcome(inner, id, read_exit(inner, id));
     // Before the new state, so that these hooks do not overlap with those of the next start.
     crate::shim::run_poststop(&inner.dir(id));
     let state = match &outcome {
@@ -50,11 +56,26 @@ fn settle(inner: &Inner, id: &str) {
     let _ = inner.exits.send(ExitEvent { id: id.to_owned(), outcome });
 }
 
+/// Reads a container's exit status, and retries while the daemon lacks file descriptors or memory.
+fn read_exit(inner: &Inner, id: &str) -> Option<RawExit> {
+    let began = Instant::now();
+    loop {
+        match inner.dir(id).exit() {
+            Ok(exit) => return exit,
+            Err(_) if began.elapsed() < SHORTAGE_MAX => std::thread::sleep(SHORTAGE_PAUSE),
+            Err(error) => {
+                tracing::error!(container.id = id, %error, "cannot read a container's exit code");
+                return None;
+            }
+        }
+    }
+}
+
 /// Returns how a container ended. Call this after its shim has exited. If the shim has left no exit status, this kills
 /// the container's remaining processes.
-pub(super) fn outcome(inner: &Inner, id: &str) -> Outcome {
+pub(super) fn outcome(inner: &Inner, id: &str, exit: Option<RawExit>) -> Outcome {
     let cgroup = inner.cgroup(id);
-    match inner.dir(id).exit() {
+    match exit {
         Some(raw) => {
             let oom = raw.wait_status != 0 && inner.hierarchies.has_run_out_of_memory(&cgroup);
             // The kernel kills a container's other processes only if the first one was process 1 of its pid namespace.

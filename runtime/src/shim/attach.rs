@@ -54,7 +54,7 @@ pub(super) fn attach(dir: &StateDir, order: &Order, wanted: &AttachOrder, line: 
     let plan = &order.plan;
     let init = init_of(dir)?;
     let speaks = wanted.has_input && (plan.tty || plan.open_stdin);
-    let reaper = dir.process("shim").ok_or_else(|| not_running(dir))?;
+    let reaper = dir.process("shim")?.ok_or_else(|| not_running(dir))?;
     let taken = |place| {
         taken_from(reaper.pid, place).map_err(|error| match error.kind() {
             ErrorKind::NotFound => not_running(dir),
@@ -102,7 +102,7 @@ pub(super) fn attach(dir: &StateDir, order: &Order, wanted: &AttachOrder, line: 
         process: init.map(|(_, pidfd)| pidfd),
     };
     // The reaper closes the connections when it exits, after it has written the exit status.
-    Ok(pump(line, streams, Until::Silence(&|| dir.exit().map_or(LOST, RawExit::code)))?)
+    Ok(pump(line, streams, Until::Silence(&|| dir.exit().ok().flatten().map_or(LOST, RawExit::code)))?)
 }
 
 /// Copies a descriptor of the reaper. `place` is the position of the descriptor's number in the reaper's arguments.

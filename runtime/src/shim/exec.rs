@@ -71,7 +71,7 @@ fn serve(dir: &StateDir, line: &mut Line) -> Result<(), Failure> {
 
 /// Returns the container's first process. While the descriptor is open, its pid cannot be reused.
 pub(super) fn init_of(dir: &StateDir) -> Result<Option<(ProcessId, OwnedFd)>, Failure> {
-    let Some(init) = dir.process("init") else { return Ok(None) };
+    let Some(init) = dir.process("init")? else { return Ok(None) };
     Ok(init.open()?.map(|pidfd| (init, pidfd)))
 }
 
