@@ -436,7 +436,9 @@ impl Consensus {
             }
             // The command has no log entry, and another attempt would fail too.
             Ok(Err(RaftProposeError::TooLarge { bytes, limit })) => {
-                let text = format!("has {bytes} bytes, and the maximum is {limit}; move large values to configs");
+                let fix =
+                    "create configs for large values with `rswarm config create`; in a stack, mark them as external";
+                let text = format!("has {bytes} bytes, and the maximum is {limit}; {fix}");
                 Ok((0, Err(Refusal::invalid("change", text))))
             }
             Ok(Err(error)) => {

@@ -1,7 +1,8 @@
 use rswarm_api::Wire;
 use rswarm_api::pb::change_volume_request as asked;
+use rswarm_types::KeptId;
 use rswarm_types::volume::{
-    BackupSettings, BackupTarget, DrainPolicy, FailoverSettings, StandbySettings, VolumeSettings,
+    BackupSettings, BackupTarget, DrainPolicy, FailoverSettings, StandbySettings, VolumeReport, VolumeSettings,
 };
 
 use super::*;
@@ -123,4 +124,26 @@ fn a_backup_of_some_paths_does_not_replace_a_volume_that_has_data() {
     };
     assert!(restore("dump", true, "").unwrap().contains("only dump is backed up"));
     assert_eq!([restore("./", true, ""), restore("dump", false, ""), restore("dump", true, "new")], [None, None, None]);
+}
+
+#[test]
+fn a_kept_copy_is_not_removed_while_it_is_restored_under_a_new_name() {
+    let (mut lab, home, _) = with_database();
+    let kept = KeptCopy { id: KeptId(5), volumes: vec!["pgdata".into()], ..KeptCopy::default() };
+    let (id, epoch) = (kept.id.to_string(), lab.node(home).session_epoch);
+    let reports = vec![VolumeReport { group: GroupId(1), kept: vec![kept], ..VolumeReport::default() }];
+    for change in [
+        VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: Some(home) },
+        VolumeChange::Report { node: home, epoch, reports },
+    ] {
+        lab.run(Body::Volume(Box::new(change))).unwrap();
+    }
+    let remove = |state: &State| planned(state, &id, Action::RemoveKept(asked::Plain {}), &Seen::default());
+    remove(&lab.state).unwrap();
+    let wanted = asked::Restore { new_name: "old".into(), kept: id.clone(), ..Default::default() };
+    let restore = planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default()).unwrap();
+    for change in [restore.adoption, restore.change] {
+        lab.run(Body::Volume(Box::new(change.unwrap()))).unwrap();
+    }
+    assert!(remove(&lab.state).unwrap_err().ends_with("is being restored"));
 }

@@ -107,9 +107,12 @@ impl Draft {
     fn remove_kept(&mut self, id: KeptId) -> Result<(), Refusal> {
         let group = self.state.volume_groups().find(|group| group.kept.iter().any(|kept| kept.id == id));
         let mut group = VolumeGroup::clone(group.ok_or_else(|| Refusal::not_found("kept copy", id))?);
-        if let Phase::Restoring(restore) = &group.phase
-            && matches!(restore.source, RestoreSource::Kept { id: read, .. } if read == id)
-        {
+        let reads_copy = |phase: &Phase| match phase {
+            Phase::Restoring(restore) => matches!(restore.source, RestoreSource::Kept { id: read, .. } if read == id),
+            _ => false,
+        };
+        // A restore under a new name belongs to another group than the copy.
+        if self.state.volume_groups().any(|group| reads_copy(&group.phase)) {
             return Err(Refusal::Conflict(format!("kept copy {} is being restored", id.short())));
         }
         group.kept.iter_mut().filter(|kept| kept.id == id).for_each(|kept| kept.is_removing = true);
