@@ -50,3 +50,16 @@ fn the_next_daemon_removes_the_network_namespace_of_a_build_without_a_cluster() 
     repeat_crash(&format!(r#"scene builds, `{build}`, Kill at rename number 1 of "containers/build-*/started""#))
         .unwrap();
 }
+
+#[test]
+fn the_next_daemon_finishes_the_removal_of_a_managed_volume() {
+    let point = r#"unlink number 1 of "volumes/_groups/*/former/data/_data/file""#;
+    repeat_crash(&format!("scene managed, `rswarm volume rm --cluster data`, Kill at {point}")).unwrap();
+}
+
+#[test]
+fn the_next_backup_removes_the_index_that_a_killed_daemon_has_left() {
+    let backup = "rswarm volume backup -q data; sleep 0.3; while ls /var/lib/rswarm/cluster-backup | grep -q .; do sleep 0.1; done";
+    let point = r#"unlink number 2 of "volumes/_groups/*/sent/*/index-*""#;
+    repeat_crash(&format!("scene backups, `{backup}`, Kill at {point}")).unwrap();
+}

@@ -33,7 +33,7 @@ pub struct Step {
     pub command: &'static str,
     /// The view after the command.
     pub then: &'static str,
-    /// If the command fails, it may keep finished work for the next attempt. That is anything that it creates without
+    /// An interrupted command may keep finished work for its next run. That is anything that it creates without
     /// faults, and the things in the inventory that start with one of these texts.
     pub may_keep: &'static [&'static str],
 }
@@ -42,9 +42,10 @@ const fn step(command: &'static str, then: &'static str) -> Step {
     Step { command, then, may_keep: &[] }
 }
 
-pub const SCENES: &[Scene] = &[INIT, SERVICES, KEYS, AUTOLOCK, SNAPSHOTS, IMAGES, CONTAINERS, BUILDS, VOLUMES, RESTORE];
+pub const SCENES: &[Scene] =
+    &[INIT, SERVICES, KEYS, AUTOLOCK, SNAPSHOTS, IMAGES, CONTAINERS, BUILDS, VOLUMES, MANAGED, RESTORE];
 /// Scenes with restic, whose key derivation takes too long for a run of all their points.
-pub const SLOW_SCENES: &[Scene] = &[BACKUPS];
+pub const SLOW_SCENES: &[Scene] = &[BACKUPS, KEPT];
 
 const INIT: Scene = Scene {
     name: "init",
@@ -197,6 +198,24 @@ const VOLUMES: Scene = Scene {
     steps: &[step("rswarm volume create --label tier=db data", "data tier=db"), step("rswarm volume rm data", "")],
 };
 
+const MANAGED: Scene = Scene {
+    name: "managed",
+    setup: Some(
+        "rswarm init --advertise-addr eth0; rswarm volume create data
+         echo saved > /var/lib/rswarm/volumes/data/_data/file",
+    ),
+    view: r#"
+        rswarm volume ls --cluster --format '{{.State}}'
+        if [ -e /var/lib/rswarm/volumes/data ]; then cd /var/lib/rswarm/volumes/data; find . -name group; cat _data/file; fi"#,
+    first: "unmanaged saved",
+    steps: &[
+        step("rswarm volume update --drain move data", "ready ./group saved"),
+        step("rswarm volume update --unmanage data", "unmanaged saved"),
+        step("rswarm volume update --drain wait data", "ready ./group saved"),
+        step("rswarm volume rm --cluster data", ""),
+    ],
+};
+
 const BACKUPS: Scene = Scene {
     name: "backups",
     setup: Some(
@@ -225,6 +244,28 @@ const BACKUPS: Scene = Scene {
             may_keep: &["file volumes/_groups/*/copy/", "file volumes/_groups/*/sent/"],
         },
         step("rswarm volume restore -q --as trial data", "backup saved saved"),
+    ],
+};
+
+const KEPT: Scene = Scene {
+    name: "kept",
+    setup: Some(
+        r#"ln -s "$restic" /run/lab/bin/restic
+           rswarm init --advertise-addr eth0; rswarm volume create data
+           echo saved > /var/lib/rswarm/volumes/data/_data/file
+           mkdir target; rswarm backup-target create --node m1 spare "$PWD/target"
+           rswarm volume update --backup spare data; rswarm volume backup -q data
+           sleep 0.3; while ls /var/lib/rswarm/cluster-backup | grep -q .; do sleep 0.1; done
+           echo later > /var/lib/rswarm/volumes/data/_data/file"#,
+    ),
+    view: r#"
+        rswarm volume ls --cluster --format '{{.State}}'
+        if rswarm volume ls --cluster | grep -q kept; then echo kept; fi
+        cd /var/lib/rswarm/volumes; cat data/_data/file; find _groups -path '*/kept/*/file' -exec cat {} +"#,
+    first: "ready later",
+    steps: &[
+        step("rswarm volume restore -q data", "ready kept saved later"),
+        step("rswarm volume rm --kept $(ls /var/lib/rswarm/volumes/_groups/*/kept)", "ready saved"),
     ],
 };
 

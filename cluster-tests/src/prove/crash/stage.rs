@@ -112,7 +112,10 @@ impl<'a> Stage<'a> {
             ensure_no_more(&found, &[expected, last])
         };
         eventually("the command is complete or absent", is_whole).context("after the restart")?;
-        if !is_complete {
+        // A complete command may also leave things for its next run, which must remove them.
+        let has_kept = !step.may_keep.is_empty()
+            && ensure_no_more(&self.inventory()?, &[&recording.inventories[index + 1], last]).is_err();
+        if !is_complete || has_kept {
             self.complete(step).context("the command cannot be repeated")?;
             counts.add("commands repeated", 1);
         }
