@@ -31,6 +31,10 @@ const SOON_BACK_MS: u64 = RESTART_GRACE_MS / 2;
 /// Number of missed heartbeats after which an open session no longer proves that its node is alive.
 pub const HEARTBEATS_MISSED_MAX: u32 = 3;
 
+/// Number of heartbeat periods for which a node may wait for a session. It gets no orders meanwhile, so its tasks must
+/// move in the end, for example if it reaches only a manager that is stuck.
+const WAITING_PERIODS_MAX: u32 = 240;
+
 /// Time after which a node counts towards [`MassSilence`], in milliseconds. It is longer than a heartbeat takes to reach
 /// the leader. It is shorter than every timeout, so that nodes that fail together are counted before the first verdict.
 const SILENT_AFTER_MS: u64 = 1_100;
@@ -75,8 +79,10 @@ struct Heard {
 struct LastHeard {
     nodes: BTreeMap<NodeId, Heard>,
     /// The latest session of each node, and when this leader first saw it. A new session is a sign of life, and the
-    /// first report about its heartbeats arrives later. Waiting for a session is a sign of life too.
+    /// first report about its heartbeats arrives later.
     opened: BTreeMap<NodeId, (u64, Instant)>,
+    /// When each node last waited for a session. That is a sign of life too, up to [`WAITING_PERIODS_MAX`].
+    waited: BTreeMap<NodeId, Instant>,
     /// When silence started to count: at the election, when this manager regained contact, or when the heartbeat period
     /// changed.
     elected: Instant,
@@ -93,6 +99,7 @@ impl LastHeard {
         Self {
             nodes: BTreeMap::new(),
             opened: BTreeMap::new(),
+            waited: BTreeMap::new(),
             elected: Instant::now(),
             heartbeat: Duration::ZERO,
             size_factor: 1,
@@ -122,7 +129,9 @@ impl LastHeard {
             *opened = (node.session_epoch, Instant::now());
         }
         let heard = self.nodes.get(&node.id).filter(|h| h.epoch == node.session_epoch);
-        heard.map_or(opened.1, |h| h.at.max(opened.1)).max(self.elected).max(self.shrinks_until)
+        let since = heard.map_or(opened.1, |h| h.at.max(opened.1)).max(self.elected).max(self.shrinks_until);
+        let latest = since + self.heartbeat * WAITING_PERIODS_MAX;
+        self.waited.get(&node.id).map_or(since, |at| (*at).clamp(since, latest))
     }
 }
 
@@ -181,7 +190,7 @@ impl Liveness {
             let at = now.checked_sub(Duration::from_millis(fact.silent_ms)).unwrap_or(now);
             if fact.is_waiting {
                 // This says nothing about the last session, so it must not make a rebooted host look like a copy.
-                let (_, since) = last_heard.opened.entry(fact.node).or_insert((fact.epoch, at));
+                let since = last_heard.waited.entry(fact.node).or_insert(at);
                 *since = at.max(*since);
                 continue;
             }
@@ -252,6 +261,7 @@ impl Liveness {
         last_heard.elected = later(last_heard.elected);
         last_heard.nodes.values_mut().for_each(|heard| heard.at = later(heard.at));
         last_heard.opened.values_mut().for_each(|(_, at)| *at = later(*at));
+        last_heard.waited.values_mut().for_each(|at| *at = later(*at));
     }
 
     /// Returns the changes of node states that are due.
@@ -282,6 +292,7 @@ impl Liveness {
         }
         if last_heard.opened.len().max(last_heard.nodes.len()) > count {
             last_heard.opened.retain(|id, _| state.node(*id).is_some());
+            last_heard.waited.retain(|id, _| state.node(*id).is_some());
             last_heard.nodes.retain(|id, _| state.node(*id).is_some());
         }
         overdue.truncate(last_heard.mass.allow(moment, silent, overdue.len(), state.heartbeat_period()));

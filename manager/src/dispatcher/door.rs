@@ -96,6 +96,13 @@ impl Door {
         Err(pause)
     }
 
+    /// Lets the node's silence count from now at the earliest. See [`Visitor::epoch`].
+    pub fn excuse(&self, node: NodeId, epoch: Option<u64>) {
+        let (now, mut line) = (Instant::now(), self.line());
+        let until = line.waiting.get(&node).map_or(now, |(_, until)| now.max(*until));
+        line.waiting.insert(node, (epoch, until));
+    }
+
     /// Returns the waiting nodes, for the leader. Their silence counts from the time at which they should return.
     pub fn facts(&self) -> Vec<SessionFact> {
         let (now, mut facts) = (Instant::now(), Vec::new());

@@ -1,5 +1,6 @@
 //! A worker's session, from `Open` to its end. It uses channels and does not depend on a transport.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -7,9 +8,11 @@ use std::time::Duration;
 use rswarm_api::identity::Identity;
 use rswarm_api::roots;
 use rswarm_metrics::recorded::{SESSIONS_DEFERRED, SESSIONS_OPENED};
+use rswarm_store::State;
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::level::{HEARTBEAT_LEVEL, VOLUMES_LEVEL};
+use rswarm_types::limits::HEARTBEAT_PERIOD_MS;
 use rswarm_types::node::{Node, NodeDescription, NodeState, Roots};
 use rswarm_types::session::{CloseReason, Down, Open, Up};
 use rswarm_types::spec::Role;
@@ -61,7 +64,7 @@ pub async fn serve(
     stop: CancellationToken,
 ) {
     let Some(Up::Open(open)) = arrival.up.recv().await else { return };
-    let node = open.node;
+    let (node, boot_id) = (open.node, open.boot_id.clone());
     let wants_answers = open.description.feature_range.1 >= HEARTBEAT_LEVEL;
     let opening = async {
         let turn = line_up(&consensus, &sessions, &liveness, &arrival, &open).await?;
@@ -73,6 +76,7 @@ pub async fn serve(
         // The worker has given up. An entry that was already proposed does no harm: the next session replaces it.
         () = arrival.down.closed() => Err(None),
         opened = opening => opened,
+        never = report_waiting(&consensus, &sessions, arrival.identity.node, &boot_id) => match never {},
     };
     let end = match opened {
         Ok((session, Turn { pass, is_favoured })) => {
@@ -130,8 +134,7 @@ async fn line_up(
     let epoch = {
         let state = sessions.read.latest(consensus).await.map_err(|e| stale(e.to_string()))?.state;
         let Some(known) = state.node(node) else { return Ok(Turn::default()) };
-        // An older leader takes the report for a heartbeat of the last session, and a rebooted host for a copy.
-        (state.level() >= HEARTBEAT_LEVEL || known.boot_id == open.boot_id).then_some(known.session_epoch)
+        epoch_to_report(&state, known, &open.boot_id)
     };
     if is_manager {
         return Ok(Turn { pass: None, is_favoured });
@@ -146,6 +149,24 @@ async fn line_up(
             Err(None)
         }
     }
+}
+
+/// Keeps telling the leader that a node is alive. It sends no heartbeats until its session is open, and must not lose
+/// its tasks because the managers are slow. The first report waits, so that a node that they refuse goes down.
+async fn report_waiting(consensus: &Consensus, sessions: &Sessions, node: NodeId, boot_id: &str) -> Infallible {
+    loop {
+        tokio::time::sleep(Duration::from_millis(HEARTBEAT_PERIOD_MS)).await;
+        let epoch = consensus.peek(|at| at.state.node(node).map(|known| epoch_to_report(&at.state, known, boot_id)));
+        if let Some(epoch) = epoch {
+            sessions.door.excuse(node, epoch);
+        }
+    }
+}
+
+/// Returns [`Visitor::epoch`].
+fn epoch_to_report(state: &State, node: &Node, boot_id: &str) -> Option<u64> {
+    // An older leader takes the report for a heartbeat of the last session, and a rebooted host for a copy.
+    (state.level() >= HEARTBEAT_LEVEL || node.boot_id == boot_id).then_some(node.session_epoch)
 }
 
 /// Opens the session in the replicated state. The worker must have passed [`line_up`].

@@ -5,20 +5,26 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
+use rswarm_api::identity::Identity;
 use rswarm_api::{Wire, pb};
 use rswarm_raft::{
     ChangeError, LogPosition, MemberId, ProposeError as RaftProposeError, ReadError, Role, StateMachine, Status,
 };
+use rswarm_types::assignment::LogId;
 use rswarm_types::command::{Answer, Command};
-use rswarm_types::spec::{ContainerSpec, ServiceSpec, TaskSpec};
+use rswarm_types::node::NodeState;
+use rswarm_types::session::{Open, Up};
+use rswarm_types::spec::{self, ContainerSpec, ServiceSpec, TaskSpec};
 use rswarm_types::{Refusal, ServiceId};
+use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
 use super::*;
+use crate::dispatcher::Arrival;
 use crate::engine::Engine;
 use crate::environment::Environment;
 use crate::machine::Machine;
-use crate::orchestrate::harness::init;
+use crate::orchestrate::harness::{MANAGER, init};
 use crate::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
 
 const TERM: u64 = 1;
@@ -29,10 +35,18 @@ enum Fate {
     Lost,
 }
 
+/// What happens to reads.
+#[derive(Clone, Copy, Debug)]
+enum Reads {
+    Succeed,
+    Hang,
+}
+
 /// A Raft engine with a single voter. It commits every entry immediately.
 struct Alone {
     machine: Mutex<(Machine, u64)>,
     fate: Mutex<Option<Fate>>,
+    reads: Reads,
 }
 
 impl Alone {
@@ -94,7 +108,10 @@ impl Engine for Alone {
     }
 
     fn read_index(&self) -> BoxFuture<'static, Result<u64, ReadError>> {
-        unreachable!()
+        match self.reads {
+            Reads::Succeed => Box::pin(std::future::ready(Ok(self.machine.lock().unwrap().1))),
+            Reads::Hang => Box::pin(std::future::pending()),
+        }
     }
 
     fn handle(&self, _: Bytes) -> BoxFuture<'static, Bytes> {
@@ -175,21 +192,31 @@ fn web() -> Body {
     Body::CreateService { id: ServiceId(50), spec: Arc::new(spec), auth: Default::default() }
 }
 
-/// Returns how long it takes until a service gets its task, if the reconciler's first decision fails like this.
-async fn waits(fate: Fate) -> Duration {
-    let (mut machine, current, feed) = Machine::new();
-    machine.applied_blank(LogPosition { term: TERM, index: 1 });
-    let engine = Arc::new(Alone { machine: Mutex::new((machine, 1)), fate: Mutex::default() });
+fn environment() -> Environment {
     let number = Arc::new(Mutex::new(1u128 << 64));
     let random = move || {
         let mut number = number.lock().unwrap();
         *number += 1;
         *number
     };
+    Environment::new(random, || TimestampMs(1))
+}
+
+/// Returns how long it takes until a service gets its task, if the reconciler's first decision fails like this.
+async fn waits(fate: Fate) -> Duration {
+    let (mut machine, current, feed) = Machine::new();
+    machine.applied_blank(LogPosition { term: TERM, index: 1 });
+    let engine = Arc::new(Alone { machine: Mutex::new((machine, 1)), fate: Mutex::default(), reads: Reads::Succeed });
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-    let environment = Environment::new(random, || TimestampMs(1));
-    let consensus =
-        Consensus::start(Arc::clone(&engine) as _, Arc::new(Nobody), current, feed, environment, &tasks, stop.clone());
+    let consensus = Consensus::start(
+        Arc::clone(&engine) as _,
+        Arc::new(Nobody),
+        current,
+        feed,
+        environment(),
+        &tasks,
+        stop.clone(),
+    );
     consensus.propose_own(init()).await.unwrap();
     let work = async {
         // Wait until the first pass over all objects is complete.
@@ -220,4 +247,55 @@ async fn waits(fate: Fate) -> Duration {
 async fn a_refused_or_lost_decision_is_retried_without_an_event() {
     assert!(waits(Fate::Refused).await < Duration::from_secs(1));
     assert!(waits(Fate::Lost).await < Duration::from_secs(1));
+}
+
+/// Returns the state of a node after it has asked for a session `attempts` times, and after five more, silent seconds.
+async fn states_without_a_session(reads: Reads, attempts: u32) -> [NodeState; 2] {
+    let (mut machine, current, feed) = Machine::new();
+    machine.applied_blank(LogPosition { term: TERM, index: 1 });
+    let engine = Arc::new(Alone { machine: Mutex::new((machine, 1)), fate: Mutex::default(), reads });
+    // With this rest, the leader only does the work that the test starts.
+    let core = Core::start(engine, Arc::new(Nobody), current, feed, environment(), Duration::from_secs(1_000));
+    let (node, boot_id, description) = (MANAGER, String::new(), Box::default());
+    let first = Body::OpenSession { node, boot_id, description, address: None, raft_lost: false, sandboxes: vec![] };
+    for body in [init(), first] {
+        core.consensus.propose_own(body).await.unwrap();
+    }
+    let cluster = core.consensus.local().state.cluster().unwrap().id;
+    let state = || core.consensus.local().state.node(node).unwrap().status.state;
+    let asking = async {
+        for _ in 0..attempts {
+            let ((sender, up), (down, mut answers)) = (mpsc::channel(1), mpsc::channel(1));
+            // A manager refuses a node that is ahead of it.
+            let open = Open { node, applied: LogId { era: 9, ..LogId::default() }, ..Open::default() };
+            sender.send(Up::Open(Box::new(open))).await.unwrap();
+            let identity = Identity { cluster, node, role: spec::Role::Manager, as_of: None };
+            core.serve(Arrival { identity, address: None, up, down });
+            let _ = tokio::time::timeout(Duration::from_millis(2_500), answers.recv()).await;
+            drop(answers);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let while_asking = state();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        [while_asking, state()]
+    };
+    tokio::select! {
+        () = judge(&core.consensus, &core.liveness, TERM) => unreachable!(),
+        states = asking => states,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_stays_ready_while_the_managers_are_too_slow_to_open_its_session() {
+    assert_eq!(states_without_a_session(Reads::Hang, 20).await, [NodeState::Ready, NodeState::Down]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_gets_no_session_for_minutes_goes_down() {
+    assert_eq!(states_without_a_session(Reads::Hang, 40).await, [NodeState::Down; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_sessions_are_refused_goes_down() {
+    assert_eq!(states_without_a_session(Reads::Succeed, 5).await, [NodeState::Down; 2]);
 }
