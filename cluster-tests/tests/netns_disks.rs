@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rswarm_api::pb;
 use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, rswarm, start};
+use rswarm_cluster_tests::lab::disk::Disk;
 use rswarm_cluster_tests::lab::load::get_load;
 use rswarm_cluster_tests::lab::page::{blocks, type_lines};
 use rswarm_cluster_tests::lab::{Host, Lab, until};
@@ -296,4 +297,19 @@ fn a_manager_that_joins_uses_the_snapshot_interval_of_the_cluster() {
         let files = std::fs::read_dir(cluster.host("m2").data_dir().join("raft/snapshot"));
         files.into_iter().flatten().flatten().any(|file| file.path().extension().is_some_and(|ending| ending == "snap"))
     });
+}
+
+#[test]
+fn filling_a_disk_again_takes_the_space_that_has_become_free() {
+    let lab = Lab::builder().hosts(["m1"]).build().unwrap();
+    let m1 = lab.host("m1");
+    let works = |line: &str| m1.exec(&["sh", "-c", &format!("cd /var/lib/rswarm && {line}")]).unwrap().status.success();
+    Disk(m1).create(64).unwrap();
+    assert!(works("fallocate --length 16M segment"));
+    Disk(m1).fill().unwrap();
+    assert!(works("rm segment && sync --file-system ."));
+    Disk(m1).fill().unwrap();
+    assert!(!works("fallocate --length 8M segment"));
+    Disk(m1).free().unwrap();
+    assert!(works("fallocate --length 8M segment"));
 }

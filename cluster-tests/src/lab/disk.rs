@@ -32,7 +32,7 @@ impl Disk<'_> {
         self.mount()
     }
 
-    /// Leaves no free space.
+    /// Leaves no free space. Another call takes the space that has become free since.
     ///
     /// # Errors
     /// Returns an error if the host is off.

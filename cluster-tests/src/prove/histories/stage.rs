@@ -162,13 +162,15 @@ impl<'a> Stage<'a> {
             }
             Fault::FullDisk => {
                 let before = log_of(host)?.matches(NO_SPACE).count();
-                Disk(host).fill()?;
+                let mut filled = Ok(());
                 // The log has reserved its current segment, so the manager notices the full disk only at the next one.
                 self.cluster.until("the manager runs out of space", || {
+                    // The manager frees space whenever it removes an old segment or snapshot.
+                    filled = Disk(host).fill();
                     self.clients.write_ballast(followers[0]);
-                    log_of(host).is_ok_and(|log| log.matches(NO_SPACE).count() > before)
+                    filled.is_err() || log_of(host).is_ok_and(|log| log.matches(NO_SPACE).count() > before)
                 });
-                Ok(())
+                filled
             }
         }
     }
