@@ -152,13 +152,14 @@ async fn line_up(
 }
 
 /// Keeps telling the leader that a node is alive. It sends no heartbeats until its session is open, and must not lose
-/// its tasks because the managers are slow. The first report waits, so that a node that they refuse goes down.
+/// its tasks because the managers are slow. The first report waits, so that a quick refusal does not count.
 async fn report_waiting(consensus: &Consensus, sessions: &Sessions, node: NodeId, boot_id: &str) -> Infallible {
     loop {
         tokio::time::sleep(Duration::from_millis(HEARTBEAT_PERIOD_MS)).await;
-        let epoch = consensus.peek(|at| at.state.node(node).map(|known| epoch_to_report(&at.state, known, boot_id)));
-        if let Some(epoch) = epoch {
-            sessions.door.excuse(node, epoch);
+        let state = consensus.local().state;
+        // Without a session, the owner of a lease freezes its containers, so their failover must not wait.
+        if let Some(known) = state.node(node).filter(|_| steps::leases(&state, node).is_empty()) {
+            sessions.door.excuse(node, epoch_to_report(&state, known, boot_id));
         }
     }
 }

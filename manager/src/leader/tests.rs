@@ -15,7 +15,8 @@ use rswarm_types::command::{Answer, Command};
 use rswarm_types::node::NodeState;
 use rswarm_types::session::{Open, Up};
 use rswarm_types::spec::{self, ContainerSpec, ServiceSpec, TaskSpec};
-use rswarm_types::{Refusal, ServiceId};
+use rswarm_types::volume::{FailoverSettings, StandbySettings, VolumeChange, VolumePolicy, VolumeSettings};
+use rswarm_types::{GroupId, Refusal, ServiceId};
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
@@ -250,7 +251,7 @@ async fn a_refused_or_lost_decision_is_retried_without_an_event() {
 }
 
 /// Returns the state of a node after it has asked for a session `attempts` times, and after five more, silent seconds.
-async fn states_without_a_session(reads: Reads, attempts: u32) -> [NodeState; 2] {
+async fn states_without_a_session(reads: Reads, attempts: u32, volumes: &[VolumeChange]) -> [NodeState; 2] {
     let (mut machine, current, feed) = Machine::new();
     machine.applied_blank(LogPosition { term: TERM, index: 1 });
     let engine = Arc::new(Alone { machine: Mutex::new((machine, 1)), fate: Mutex::default(), reads });
@@ -258,7 +259,7 @@ async fn states_without_a_session(reads: Reads, attempts: u32) -> [NodeState; 2]
     let core = Core::start(engine, Arc::new(Nobody), current, feed, environment(), Duration::from_secs(1_000));
     let (node, boot_id, description) = (MANAGER, String::new(), Box::default());
     let first = Body::OpenSession { node, boot_id, description, address: None, raft_lost: false, sandboxes: vec![] };
-    for body in [init(), first] {
+    for body in [init(), first].into_iter().chain(volumes.iter().cloned().map(Box::new).map(Body::Volume)) {
         core.consensus.propose_own(body).await.unwrap();
     }
     let cluster = core.consensus.local().state.cluster().unwrap().id;
@@ -287,15 +288,26 @@ async fn states_without_a_session(reads: Reads, attempts: u32) -> [NodeState; 2]
 
 #[tokio::test(start_paused = true)]
 async fn a_node_stays_ready_while_the_managers_are_too_slow_to_open_its_session() {
-    assert_eq!(states_without_a_session(Reads::Hang, 20).await, [NodeState::Ready, NodeState::Down]);
+    assert_eq!(states_without_a_session(Reads::Hang, 20, &[]).await, [NodeState::Ready, NodeState::Down]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_gets_no_session_for_minutes_goes_down() {
-    assert_eq!(states_without_a_session(Reads::Hang, 40).await, [NodeState::Down; 2]);
+    assert_eq!(states_without_a_session(Reads::Hang, 40, &[]).await, [NodeState::Down; 2]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_sessions_are_refused_goes_down() {
-    assert_eq!(states_without_a_session(Reads::Succeed, 5).await, [NodeState::Down; 2]);
+    assert_eq!(states_without_a_session(Reads::Succeed, 5, &[]).await, [NodeState::Down; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_manager_does_not_delay_the_failover_of_a_volume() {
+    let (standby, failover) = (Some(StandbySettings::default()), Some(FailoverSettings::default()));
+    let settings = VolumeSettings { standby, failover, ..VolumeSettings::default() };
+    let volumes = [
+        VolumeChange::SetPolicy(Box::new(VolumePolicy { name: "db".into(), stack: String::new(), settings })),
+        VolumeChange::Adopt { id: GroupId(1), volumes: vec!["db".into()], owner: Some(MANAGER) },
+    ];
+    assert_eq!(states_without_a_session(Reads::Hang, 5, &volumes).await, [NodeState::Down; 2]);
 }
