@@ -1,6 +1,6 @@
 //! Transfers in a temporary folder. They need root, because they set owners and create devices.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;
 

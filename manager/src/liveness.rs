@@ -81,7 +81,8 @@ struct LastHeard {
     /// The latest session of each node, and when this leader first saw it. A new session is a sign of life, and the
     /// first report about its heartbeats arrives later.
     opened: BTreeMap<NodeId, (u64, Instant)>,
-    /// When each node last waited for a session. That is a sign of life too, up to [`WAITING_PERIODS_MAX`].
+    /// The last time at which each node waited for a session. A waiting node cannot send heartbeats, so the leader
+    /// counts its silence from this time. [`WAITING_PERIODS_MAX`] limits the delay.
     waited: BTreeMap<NodeId, Instant>,
     /// When silence started to count: at the election, when this manager regained contact, or when the heartbeat period
     /// changed.

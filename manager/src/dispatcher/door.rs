@@ -96,7 +96,7 @@ impl Door {
         Err(pause)
     }
 
-    /// Lets the node's silence count from now at the earliest. See [`Visitor::epoch`].
+    /// Records that the node is still waiting, for the next report to the leader. For `epoch`, see [`Visitor::epoch`].
     pub fn excuse(&self, node: NodeId, epoch: Option<u64>) {
         let (now, mut line) = (Instant::now(), self.line());
         let until = line.waiting.get(&node).map_or(now, |(_, until)| now.max(*until));

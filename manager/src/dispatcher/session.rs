@@ -151,8 +151,9 @@ async fn line_up(
     }
 }
 
-/// Keeps telling the leader that a node is alive. It sends no heartbeats until its session is open, and must not lose
-/// its tasks because the managers are slow. The first report waits, so that a quick refusal does not count.
+/// Keeps telling the leader that a node is alive. The node sends no heartbeats until its session is open, and must not
+/// lose its tasks because the managers are slow. The loop sleeps first, so that it never reports a node that this
+/// manager refuses at once.
 async fn report_waiting(consensus: &Consensus, sessions: &Sessions, node: NodeId, boot_id: &str) -> Infallible {
     loop {
         tokio::time::sleep(Duration::from_millis(HEARTBEAT_PERIOD_MS)).await;
@@ -164,7 +165,7 @@ async fn report_waiting(consensus: &Consensus, sessions: &Sessions, node: NodeId
     }
 }
 
-/// Returns [`Visitor::epoch`].
+/// Returns the epoch of the node's last session, or `None` if the leader must not learn that the node waits.
 fn epoch_to_report(state: &State, node: &Node, boot_id: &str) -> Option<u64> {
     // An older leader takes the report for a heartbeat of the last session, and a rebooted host for a copy.
     (state.level() >= HEARTBEAT_LEVEL || node.boot_id == boot_id).then_some(node.session_epoch)

@@ -36,7 +36,7 @@ enum Fate {
     Lost,
 }
 
-/// What happens to reads.
+/// The engine answers reads at once, or lets them hang like an overloaded manager.
 #[derive(Clone, Copy, Debug)]
 enum Reads {
     Succeed,
@@ -255,7 +255,7 @@ async fn states_without_a_session(reads: Reads, attempts: u32, volumes: &[Volume
     let (mut machine, current, feed) = Machine::new();
     machine.applied_blank(LogPosition { term: TERM, index: 1 });
     let engine = Arc::new(Alone { machine: Mutex::new((machine, 1)), fate: Mutex::default(), reads });
-    // With this rest, the leader only does the work that the test starts.
+    // The long delay keeps the leader's own tasks from starting, so that only `judge` below changes the node.
     let core = Core::start(engine, Arc::new(Nobody), current, feed, environment(), Duration::from_secs(1_000));
     let (node, boot_id, description) = (MANAGER, String::new(), Box::default());
     let first = Body::OpenSession { node, boot_id, description, address: None, raft_lost: false, sandboxes: vec![] };

@@ -378,7 +378,7 @@ impl Folders {
         for folder in [former, self.of(group).join("sent"), self.of(group).join("new")] {
             remove_folder(&folder).map_err(io::Error::other)?;
         }
-        // A complete hook stays, because it must still run.
+        // Remove only a half-written file of the hook. The hook in a complete file must still run.
         found(fs::remove_file(self.hook(group).with_extension(durable::UNFINISHED)))?;
         self.remove_file(group, CHANGE)?;
         self.remove_file(group, MARK)?;
