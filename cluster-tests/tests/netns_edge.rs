@@ -2,7 +2,7 @@
 //! replacement of rswarm's processes interrupts them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-#[path = "../../edge/tests/proxy/client.rs"]
+#[path = "../../overlay/edge/tests/proxy/client.rs"]
 mod client;
 
 use std::collections::BTreeSet;

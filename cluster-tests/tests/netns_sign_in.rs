@@ -102,7 +102,7 @@ fn dashboards(host: &Host) -> Vec<Process> {
 fn users_sign_in_at_the_dashboards_domain() {
     let cluster = Cluster::new(1, 1);
     let m1 = cluster.host("m1");
-    let provider = Path::new(env!("CARGO_MANIFEST_DIR")).join("../dashboard/tests/provider.js");
+    let provider = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/dashboard/tests/provider.js");
     let provider = provider.to_str().unwrap();
     m1.spawn("provider", &["node", provider, "9000", &format!("{SITE}/auth/callback"), "s:e cret"]).unwrap();
     shell(m1, &format!("echo '{} ui.test' >> /etc/hosts", m1.address())).unwrap();
@@ -173,7 +173,9 @@ fn both_apis_answer_to_a_token(cluster: &Cluster, token: &str) {
 
 fn the_provider_names_the_user(cluster: &Cluster) {
     let m1 = cluster.host("m1");
-    cluster.until("the provider runs (it needs `npm ci` in dashboard/)", || m1.curl(&format!("{ISSUER}/jwks")).is_ok());
+    cluster.until("the provider runs (it needs `npm ci` in node/dashboard/)", || {
+        m1.curl(&format!("{ISSUER}/jwks")).is_ok()
+    });
     let settings =
         format!("--oidc-issuer {ISSUER} --oidc-client-id rswarm --oidc-client-secret oidc --oidc-scope groups");
     assert!(refused(m1, &format!("swarm update {settings}")).text.contains("must name a secret"));

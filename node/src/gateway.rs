@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn every_call_that_returns_a_stream_gets_its_own_connection() {
-        let (_, api) = include_str!("../../api/proto/control.proto").split_once("service ControlApi {").unwrap();
+        let (_, api) = include_str!("../../common/api/proto/control.proto").split_once("service ControlApi {").unwrap();
         let calls = api.lines().take_while(|line| *line != "}").filter(|line| line.contains("returns (stream "));
         let names = calls.filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
         let names: Vec<String> = names.map(|(name, _)| format!("/{name}")).collect();

@@ -52,7 +52,7 @@ pub fn check() -> Result<ExitCode> {
 }
 
 fn dashboard() -> PathBuf {
-    sh::root().join("dashboard")
+    sh::root().join("node/dashboard")
 }
 
 /// Reads the output of `node --version`, such as `v20.19.2`.

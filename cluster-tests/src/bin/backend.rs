@@ -1,7 +1,7 @@
 //! The web server that tests of the edge run in containers, on port 80. It ends at once on SIGTERM, without answering its
 //! open requests.
 
-#[path = "../../../edge/tests/proxy/backend.rs"]
+#[path = "../../../overlay/edge/tests/proxy/backend.rs"]
 mod backend;
 
 use tokio::net::TcpListener;

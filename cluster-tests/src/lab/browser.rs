@@ -1,4 +1,4 @@
-//! Runs the scripts in dashboard/tests, which control Chromium.
+//! Runs the scripts in node/dashboard/tests, which control Chromium.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +18,7 @@ pub fn run(script: &str, lab_program: &Path) -> Result<()> {
     let status = Command::new("nsenter")
         .arg(format!("--net={}", lab.host("m1").network().display()))
         .arg("node")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../dashboard/tests").join(script))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/dashboard/tests").join(script))
         .env("RSWARM_LAB", lab.name())
         .env("RSWARM_LAB_BIN", lab_program)
         .env("RSWARM_IMAGES", archive.parent().context("the images are in no folder")?)
@@ -27,6 +27,6 @@ pub fn run(script: &str, lab_program: &Path) -> Result<()> {
     if !status.success() {
         eprintln!("the daemons' logs are in {}", lab.collect()?.display());
     }
-    ensure!(status.success(), "{script} ended with {status}; it needs node, chromium, and `npm ci` in dashboard/");
+    ensure!(status.success(), "{script} ended with {status}; it needs node, chromium, and `npm ci` in node/dashboard/");
     Ok(())
 }

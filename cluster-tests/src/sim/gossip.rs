@@ -1,7 +1,7 @@
 //! Simulated gossip. It returns only the final result of real gossip: a host is alive if it has power and others can
 //! reach it.
 //!
-//! The gossip process survives the end of the daemon. `gossip/examples/gossipsim` simulates the real protocol and its
+//! The gossip process survives the end of the daemon. `overlay/gossip/examples/gossipsim` simulates the real protocol and its
 //! timing.
 
 use rswarm_manager::Snapshot;

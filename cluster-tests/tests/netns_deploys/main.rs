@@ -53,7 +53,7 @@ fn shows(cluster: &Cluster, line: &str, words: &[&str]) {
     });
 }
 
-/// Returns the end of a `service create` line for the web server in `edge/tests/proxy/backend.rs`, on port 80.
+/// Returns the end of a `service create` line for the web server in `overlay/edge/tests/proxy/backend.rs`, on port 80.
 fn backend() -> String {
     let program = env!("CARGO_BIN_EXE_backend");
     let files = [program, "/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());

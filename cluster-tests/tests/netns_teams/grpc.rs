@@ -11,7 +11,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
-const PROTOCOL: &str = include_str!("../../../api/proto/control.proto");
+const PROTOCOL: &str = include_str!("../../../common/api/proto/control.proto");
 /// Time to listen for further messages of a stream.
 const LISTEN: Duration = Duration::from_millis(150);
 const ANSWER_MAX: Duration = Duration::from_secs(60);

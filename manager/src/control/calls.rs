@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn the_table_has_every_call_of_the_protocol_once() {
-        let proto = include_str!("../../../api/proto/control.proto");
+        let proto = include_str!("../../../common/api/proto/control.proto");
         let service = proto.split_once("service ControlApi {").unwrap().1.split_once("\n}").unwrap().0;
         let calls = service.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
         let (mut calls, mut rows): (Vec<&str>, Vec<&str>) =

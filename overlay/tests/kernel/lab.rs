@@ -24,7 +24,7 @@ use rswarm_types::examination::FastPathState;
 
 use crate::fixture::Cluster;
 
-#[path = "../../../netd/tests/tunnel/alone.rs"]
+#[path = "../../netd/tests/tunnel/alone.rs"]
 mod alone;
 
 pub use alone::*;

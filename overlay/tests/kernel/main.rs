@@ -21,7 +21,7 @@ mod older;
 mod routing;
 mod sctp;
 mod self_managed;
-#[path = "../../../netd/tests/tunnel/sniffer.rs"]
+#[path = "../../netd/tests/tunnel/sniffer.rs"]
 mod sniffer;
 #[expect(dead_code, reason = "the example that is killed builds them")]
 mod stages;

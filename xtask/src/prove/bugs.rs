@@ -12,7 +12,7 @@ use crate::{Result, lab, sh};
 
 const PROGRAM: &str = "swarmsim-bugs";
 /// Crates that patches may change. Nearly everything else depends on the lower ones, and would be compiled again.
-const CRATES: [&str; 5] = ["raft", "store", "manager", "worker", "node"];
+const CRATES: [&str; 5] = ["raft", "manager/store", "manager", "worker", "node"];
 /// Addition to the root of each patched crate.
 const SWITCH: &str = r#"
 fn bug(name: &str) -> bool {
@@ -48,7 +48,8 @@ fn changes(root: &Path) -> Result<Changes> {
         apply(root, &name, &read(&path)?, &mut changes).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     for name in CRATES {
-        let patched: Vec<PathBuf> = changes.keys().filter(|path| path.starts_with(name)).cloned().collect();
+        let patched: Vec<PathBuf> =
+            changes.keys().filter(|path| path.starts_with(format!("{name}/src"))).cloned().collect();
         if patched.is_empty() {
             continue;
         }

@@ -118,7 +118,7 @@ pub fn missing_features(manifests: &[Manifest]) -> Vec<Finding> {
     for manifest in manifests.iter().filter(|manifest| manifest.package.starts_with("rswarm")) {
         for Dependency { name, line, .. } in &manifest.dependencies {
             if layer(name).is_none() && !listed.contains(&name.as_str()) {
-                let reason = format!("add {name} to features/Cargo.toml, or Cargo may compile it several times");
+                let reason = format!("add {name} to xtask/features/Cargo.toml, or Cargo may compile it several times");
                 found.push(Finding { path: manifest.path.clone(), line: *line, reason });
             }
         }

@@ -25,15 +25,15 @@ const CLOCKS_AND_DICE: &[&str] = &[
 /// Files (`….rs`) and folders that must not use clocks or random numbers. The list next to each contains other
 /// forbidden words.
 pub const CORES: &[(&str, &[&str])] = &[
-    ("types/src", &[]),
-    ("store/src", &["HashMap", "HashSet"]),
+    ("common/types/src", &[]),
+    ("manager/store/src", &["HashMap", "HashSet"]),
     ("scheduler/src", &[]),
-    ("stack/src", &[]),
-    ("dockerfile/src", &[]),
-    ("domains/src/routes", &[]),
-    ("domains/src/table", &[]),
-    ("domains/src/status", &[]),
-    ("domains/src/certificates/plan", &[]),
+    ("common/stack/src", &[]),
+    ("common/dockerfile/src", &[]),
+    ("manager/domains/src/routes", &[]),
+    ("manager/domains/src/table", &[]),
+    ("manager/domains/src/status", &[]),
+    ("manager/domains/src/certificates/plan", &[]),
     ("manager/src/assign", &["HashMap", "HashSet"]),
     ("manager/src/autoscale", &[]),
     ("manager/src/alerts/message", &[]),
@@ -54,12 +54,12 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("worker/src/local/rules", &[]),
     ("overlay/src/desired", &[]),
     ("overlay/src/diff", &[]),
-    ("gossip/src", &["HashMap", "HashSet"]),
-    ("dashboard/src/pages", &[]),
-    ("metrics/src/cluster", &[]),
-    ("metrics/src/container", &[]),
-    ("metrics/src/engine", &[]),
-    ("metrics/src/text", &[]),
+    ("overlay/gossip/src", &["HashMap", "HashSet"]),
+    ("node/dashboard/src/pages", &[]),
+    ("common/metrics/src/cluster", &[]),
+    ("common/metrics/src/container", &[]),
+    ("common/metrics/src/engine", &[]),
+    ("common/metrics/src/text", &[]),
 ];
 
 /// Macros for unfinished code and for debugging.
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_hash_map_is_refused_in_the_store_only() {
-        assert_eq!(reasons("store/src/tables.rs", "use std::collections::HashMap;\n").len(), 1);
+        assert_eq!(reasons("manager/store/src/tables.rs", "use std::collections::HashMap;\n").len(), 1);
         assert!(reasons("scheduler/src/tables.rs", "use std::collections::HashMap;\n").is_empty());
     }
 
