@@ -18,7 +18,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use prost::Message as _;
 use rswarm_api::Wire;
-use rswarm_manager::feed::everything;
+use rswarm_manager::changes::feed::everything;
 use rswarm_manager::{Catalog, ReaderId, Snapshot};
 use rswarm_store::{Changed, State};
 use rswarm_types::assignment::{AssignedTask, Assignments};

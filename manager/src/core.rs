@@ -11,25 +11,25 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::announce::Announcements;
-use crate::autolock::Autolock;
+use crate::changes::feed::Feed;
 use crate::consensus::Consensus;
+use crate::consensus::engine::Engine;
+use crate::consensus::machine::Snapshot;
+use crate::consensus::peers::Peers;
+use crate::consensus::standings::Standings;
 use crate::control::Mirrors;
-use crate::disconnect::{Tied, Ties, cut_removed};
 use crate::dispatcher::{
     Arrival, Entries, Examinations, Givers, Sessions, Streams, distribute, relay, serve, supervise,
 };
-use crate::engine::Engine;
 use crate::environment::Environment;
-use crate::feed::Feed;
 use crate::leader::lead;
 use crate::leader::scaling::Verdicts;
 use crate::liveness::Liveness;
 use crate::load::Loads;
-use crate::machine::Snapshot;
-use crate::peers::Peers;
+use crate::recover::announce::Announcements;
 use crate::sign_in::SignIns;
-use crate::standings::Standings;
+use crate::trust::autolock::Autolock;
+use crate::trust::disconnect::{Tied, Ties, cut_removed};
 
 /// Maximum time to wait for tasks when the manager stops.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);

@@ -26,17 +26,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 
-use crate::admission::{self, AdmissionError, Issued};
-use crate::announce::announce;
 use crate::consensus::ProposeError;
+use crate::consensus::distance::keep_pace;
+use crate::consensus::grpc_peers::GrpcPeers;
+use crate::consensus::machine::Machine;
 use crate::control::ControlService;
 use crate::core::Core;
-use crate::distance::keep_pace;
 use crate::environment::Environment;
-use crate::grpc_peers::GrpcPeers;
-use crate::machine::Machine;
+use crate::recover::announce::announce;
 use crate::server::{CaService, DispatcherService, ManagersService};
-use crate::token;
+use crate::trust::admission::{self, AdmissionError, Issued};
+use crate::trust::token;
 
 /// Time between two checks whether the Raft engine is still running.
 const LOOK: Duration = Duration::from_secs(1);
@@ -137,7 +137,7 @@ impl Manager {
             config.rest,
         );
         core.tasks().spawn(keep_pace(core.consensus.clone(), peers.clone(), core.stopping()));
-        let copies = crate::image_copies::keep_copies(core.clone(), peers.clone());
+        let copies = crate::images::copies::keep_copies(core.clone(), peers.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(copies)));
         let overdue = crate::volumes::events::tell_overdue(core.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(overdue)));

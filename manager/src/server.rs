@@ -16,15 +16,15 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::access::{self, Denied};
-use crate::admission::{AdmissionError, Applicant, Gate, issue};
 use crate::consensus::ProposeError;
+use crate::consensus::grpc_peers::{GrpcPeers, fact_from_pb, relayed_to_pb};
 use crate::control::check_own_call;
 use crate::core::Core;
+use crate::dispatcher::log_streams;
 use crate::dispatcher::{Arrival, DOWN_QUEUE, Entry, NoReply};
-use crate::grpc_peers::{GrpcPeers, fact_from_pb, relayed_to_pb};
 use crate::images::{self, PartStream};
-use crate::log_streams;
+use crate::trust::access::{self, Denied};
+use crate::trust::admission::{AdmissionError, Applicant, Gate, issue};
 
 /// Maximum number of a worker's messages that wait to be handled.
 const UP_QUEUE: usize = 64;
@@ -272,7 +272,7 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
     async fn wake(&self, request: Request<pb::WakeRequest>) -> Answer<pb::WakeReply> {
         node_of(&self.core, &request)?;
         let services = Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
-        let woken = crate::wake::wake(&self.core.consensus, services).await;
+        let woken = crate::edge::wake::wake(&self.core.consensus, services).await;
         woken.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::WakeReply {}))
     }
@@ -305,12 +305,12 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
 
     async fn send_volumes(&self, request: Request<Streaming<pb::EnterMessage>>) -> Answer<Self::SendVolumesStream> {
         let node = node_of(&self.core, &request)?.node;
-        crate::volume_relay::connect(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
+        crate::volumes::relay::connect(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
     }
 
     async fn newest_image(&self, request: Request<pb::NewestImageRequest>) -> Answer<pb::NewestImageReply> {
         let node = node_of(&self.core, &request)?.node;
-        crate::image_names::newest_for_node(&self.core, &self.peers, node, request.into_inner())
+        crate::images::names::newest_for_node(&self.core, &self.peers, node, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -419,8 +419,8 @@ impl pb::managers_server::Managers for ManagersService {
         let command = Wire::from_pb(command).map_err(status::from_wire)?;
         let taken = self.core.take_proposal(&caller, command).await.map_err(|why| denied(&why))?;
         let (reply, index) = match taken {
-            Ok(crate::peers::Proposed::Applied { index, result }) => (Reply::Result(result.to_pb()), index),
-            Ok(crate::peers::Proposed::NotLeader) => (Reply::NotLeader(NotLeader { leader: None }), 0),
+            Ok(crate::consensus::peers::Proposed::Applied { index, result }) => (Reply::Result(result.to_pb()), index),
+            Ok(crate::consensus::peers::Proposed::NotLeader) => (Reply::NotLeader(NotLeader { leader: None }), 0),
             Err(text) => return Err(Status::unavailable(text)),
         };
         Ok(Response::new(pb::ProposeReply { reply: Some(reply), index }))

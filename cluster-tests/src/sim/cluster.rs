@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_manager::feed::everything;
+use rswarm_manager::changes::feed::everything;
 use rswarm_manager::orchestrate::{self, Scope};
 use rswarm_manager::{Snapshot, troubles};
 use rswarm_types::NodeId;

@@ -11,10 +11,11 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::identity::Identity;
 use rswarm_api::pb;
-use rswarm_manager::access::Denied;
-use rswarm_manager::engine::Engine;
-use rswarm_manager::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
-use rswarm_manager::{Core, Environment, Machine, Snapshot, WrapKey, announce};
+use rswarm_manager::consensus::engine::Engine;
+use rswarm_manager::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
+use rswarm_manager::recover::announce;
+use rswarm_manager::trust::access::Denied;
+use rswarm_manager::{Core, Environment, Machine, Snapshot, WrapKey};
 use rswarm_raft::{
     ChangeError, ClusterTag, Config, Halt, LogPosition, MemberId, Membership, MemoryDisk, ProposeError, Raft,
     ReadError, SnapshotSource, StartError, StateMachine, Status, Transport, TransportError, WriterMode, seeded,

@@ -18,7 +18,7 @@ use rswarm_types::node::Node;
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, ServiceId, Table};
 
-use crate::machine::Snapshot;
+use crate::consensus::machine::Snapshot;
 use shards::{Place, Share, Spread};
 
 pub use catalog::Catalog;

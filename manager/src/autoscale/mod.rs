@@ -18,8 +18,8 @@ use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{ServiceId, TaskId, TimestampMs};
 
+use crate::jobs::schedule;
 use crate::load::TaskLoads;
-use crate::schedule;
 use formula::Usage;
 use history::{Choice, Facts, History};
 

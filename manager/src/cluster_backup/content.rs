@@ -11,7 +11,7 @@ use rswarm_types::NodeId;
 use rswarm_types::parse::ImageName;
 use rswarm_types::sort::CollectExt;
 
-use crate::image_names::Holdings;
+use crate::images::names::Holdings;
 
 /// An image that a service needs and no registry has.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +69,7 @@ pub fn unseal(recovery_key: &[u8], mut sealed: Vec<u8>) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image_names::tests::{hold, image};
+    use crate::images::names::tests::{hold, image};
     use crate::orchestrate::harness::{Lab, replicated};
 
     #[test]

@@ -13,7 +13,7 @@ use rswarm_types::volume::{BackupTarget, VolumeChange};
 use rswarm_types::{ClusterId, NodeId, PayloadId, Refusal, TimestampMs, validate};
 
 use crate::recover::{Heir, RecoverError, Saved};
-use crate::token;
+use crate::trust::token;
 use crate::volumes::usage;
 
 /// The place from which a state was restored.
@@ -147,8 +147,8 @@ mod tests {
     use rswarm_types::{GroupId, MemberId};
 
     use super::*;
-    use crate::ca;
     use crate::orchestrate::harness::MANAGER;
+    use crate::trust::ca;
     use crate::volumes::views::tests::with_database;
 
     const WALL: TimestampMs = TimestampMs(1_790_000_000_000);

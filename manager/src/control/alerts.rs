@@ -20,8 +20,8 @@ use super::ControlService;
 use super::services::{Counts, counts};
 use crate::alerts::{Failure, Look, Message, Retries, Watch, Webhook, delivered, is_allowed};
 use crate::consensus::ProposeError;
+use crate::consensus::machine::Snapshot;
 use crate::diagnose::{Check, Examined, Finding, diagnose};
-use crate::machine::Snapshot;
 use crate::troubles;
 
 /// Maximum time between two looks at the replicated state.

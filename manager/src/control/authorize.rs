@@ -25,10 +25,10 @@ use tonic::{Request, Status};
 use super::calls::{self, Need, Who};
 use super::claim::Claim;
 use super::{ControlService, refuse};
-use crate::access;
 use crate::consensus::Consensus;
-use crate::machine::Snapshot;
+use crate::consensus::machine::Snapshot;
 use crate::server::denied;
+use crate::trust::access;
 
 /// Time between two checks whether the token of a stream has expired.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(1);

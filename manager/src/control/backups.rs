@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 
 use super::{ControlService, found, node_named, refuse};
 use crate::cluster_backup::runner;
-use crate::image_names::order_node;
+use crate::images::names::order_node;
 use crate::volumes::repositories::{Repository, access, of_volume};
 use crate::volumes::usage::suggestion;
 

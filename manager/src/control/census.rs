@@ -12,9 +12,9 @@ use rswarm_types::{NodeId, TimestampMs};
 
 use super::services::{Counts, counts};
 use crate::cluster_backup;
+use crate::consensus::standings::Standing;
 use crate::core::Core;
-use crate::runs;
-use crate::standings::Standing;
+use crate::jobs::runs;
 use crate::volumes::backups;
 
 const NODE_STATES: [NodeState; 4] = [NodeState::Unknown, NodeState::Down, NodeState::Ready, NodeState::Disconnected];

@@ -13,9 +13,10 @@ use super::authorize::Permit;
 use super::edge::check_edge_settings;
 use super::{ControlService, refuse, unexpected};
 use crate::alerts::Webhook;
-use crate::ca::{self, CaError};
-use crate::machine::Snapshot;
-use crate::{root_change, token};
+use crate::consensus::machine::Snapshot;
+use crate::trust::ca::{self, CaError};
+use crate::trust::root_change;
+use crate::trust::token;
 
 /// Returns the cluster as everybody may see it: without keys and tokens, and with only the names of the edge's rules,
 /// whose headers may contain passwords.

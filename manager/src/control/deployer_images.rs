@@ -15,7 +15,7 @@ use rswarm_types::{Refusal, validate};
 use tonic::Status;
 
 use super::{ControlService, refuse};
-use crate::image_names::{Holdings, order_node};
+use crate::images::names::{Holdings, order_node};
 
 /// Maximum time for a registry to confirm an image.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -18,9 +18,9 @@ use tonic::{Request, Status};
 
 use super::ControlService;
 use super::authorize::Permit;
+use crate::consensus::machine::Snapshot;
 use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
 use crate::dispatcher::NoReply;
-use crate::machine::Snapshot;
 use crate::{alerts, troubles, volumes};
 
 /// Maximum number of messages that wait for the client.
@@ -242,7 +242,7 @@ impl ControlService {
         let mut troubles = troubles::all(state, now);
         troubles.extend(volumes::troubles::all(state, now, wall));
         troubles.extend(alerts::trouble(state));
-        troubles.extend(crate::root_change::trouble(state));
+        troubles.extend(crate::trust::root_change::trouble(state));
         Observed {
             progress: self.core.standings.all(),
             examined,

@@ -19,9 +19,9 @@ use tonic::{Request, Status};
 
 use super::authorize::Permit;
 use super::{ControlService, refuse};
+use crate::consensus::machine::Snapshot;
 use crate::diagnose::shorten;
 use crate::edge::Replicated;
-use crate::machine::Snapshot;
 
 impl ControlService {
     pub(super) async fn domains(&self, request: Request<pb::Ref>) -> Result<pb::DomainList, Status> {

@@ -8,7 +8,7 @@ use tonic::{Request, Status};
 
 use super::ControlService;
 use super::authorize::Permit;
-use crate::events::STACK_ATTRIBUTE;
+use crate::changes::events::STACK_ATTRIBUTE;
 
 pub(super) type EventStream = BoxStream<'static, Result<pb::Event, Status>>;
 
@@ -49,9 +49,9 @@ mod tests {
     use rswarm_types::{ServiceId, TimestampMs};
 
     use super::*;
+    use crate::changes::events::happened;
+    use crate::changes::feed::everything;
     use crate::control::visible::tests::two_stacks;
-    use crate::events::happened;
-    use crate::feed::everything;
 
     #[test]
     fn the_removal_of_a_service_reaches_only_the_viewers_of_its_stack() {

@@ -7,7 +7,7 @@ use rswarm_types::parse::ImageName;
 use tonic::{Request, Status};
 
 use super::{ControlService, refuse};
-use crate::image_names::Holdings;
+use crate::images::names::Holdings;
 
 impl ControlService {
     /// Returns the newest image with this name, and the nodes that have it.

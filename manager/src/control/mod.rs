@@ -51,9 +51,9 @@ use rswarm_types::{NodeId, Refusal, RequestId};
 use tonic::Status;
 
 use crate::consensus::ProposeError;
+use crate::consensus::grpc_peers::GrpcPeers;
+use crate::consensus::machine::Snapshot;
 use crate::core::Core;
-use crate::grpc_peers::GrpcPeers;
-use crate::machine::Snapshot;
 use authorize::{Ask, Permit};
 pub(crate) use claim::{check_own_call, request_id};
 use named::found;

@@ -15,8 +15,8 @@ use tonic::{Request, Status};
 use super::authorize::{Ask, Permit};
 use super::page::page;
 use super::{ControlService, node_named, refuse};
-use crate::machine::Snapshot;
-use crate::standings::{self, Standing};
+use crate::consensus::machine::Snapshot;
+use crate::consensus::standings::{self, Standing};
 
 /// Maximum time to wait for a demoted node to leave the managers.
 const DEMOTED_WITHIN: Duration = Duration::from_secs(5);

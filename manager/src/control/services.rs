@@ -25,7 +25,7 @@ use super::edge::domain_violations;
 use super::named::with_nearest;
 use super::page::page;
 use super::{ControlService, refuse, unexpected};
-use crate::schedule;
+use crate::jobs::schedule;
 
 /// Checks a service's spec, and replaces the names of networks with their ids.
 ///

@@ -16,7 +16,7 @@ use tonic::{Request, Status};
 
 use super::authorize::{Ask, Permit};
 use super::{ControlService, found, node_named, refuse};
-use crate::image_names::order_node;
+use crate::images::names::order_node;
 use crate::volumes::drain;
 use crate::volumes::requests::{self, Plan, Wish};
 use crate::volumes::views::{self, Call, Seen};

@@ -3,6 +3,8 @@
 //! Only the services that the deploy has created or changed count. All facts are in the replicated state, so a new
 //! leader reaches the same verdict.
 
+pub(crate) mod canaries;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +20,9 @@ use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::Phase;
 
+use crate::jobs::runs;
 use crate::orchestrate::{depend, restart};
-use crate::{runs, troubles};
+use crate::troubles;
 
 /// Time in which a failing service can recover after the others are up, because it may have needed them.
 const PATIENCE: Duration = Duration::from_millis(UPDATE_STALL_MS);

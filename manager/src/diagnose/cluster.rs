@@ -13,7 +13,7 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId};
 
 use super::{Check, Diagnosis, Finding, Observed, count};
-use crate::standings::Standing;
+use crate::consensus::standings::Standing;
 
 /// Maximum number of log entries that a healthy manager may be behind.
 const LAG_ENTRIES_MAX: u64 = 1_000;

@@ -9,7 +9,7 @@ use rswarm_types::TimestampMs;
 use rswarm_types::node::Node;
 
 use super::{Check, Diagnosis, Finding, Observed, count, shorten};
-use crate::machine::Snapshot;
+use crate::consensus::machine::Snapshot;
 
 /// A certificate is about to expire when less than this time is left, and less than a quarter of its life.
 const EXPIRY_WARNING: Duration = Duration::from_secs(21 * 24 * 3_600);

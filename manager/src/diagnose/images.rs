@@ -56,8 +56,8 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image_copies::shortages;
-    use crate::image_names::tests::{hold, image};
+    use crate::images::copies::shortages;
+    use crate::images::names::tests::{hold, image};
     use crate::orchestrate::harness::{Lab, replicated};
 
     #[test]

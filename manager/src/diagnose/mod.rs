@@ -24,9 +24,9 @@ use rswarm_types::task::Task;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::{MemberId, NodeId};
 
-use crate::image_copies::{Shortage, shortages};
-use crate::machine::Snapshot;
-use crate::standings::Standing;
+use crate::consensus::machine::Snapshot;
+use crate::consensus::standings::Standing;
+use crate::images::copies::{Shortage, shortages};
 pub use cluster::shorten;
 pub use domains::Domains;
 

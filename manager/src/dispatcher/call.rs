@@ -8,8 +8,8 @@ use rswarm_types::NodeId;
 use rswarm_types::session::{Down, StreamRequest};
 
 use super::Entry;
+use crate::consensus::grpc_peers::GrpcPeers;
 use crate::core::Core;
-use crate::grpc_peers::GrpcPeers;
 
 /// Maximum time until the node connects.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use rswarm_types::session::Down;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::peers::SessionFact;
+use crate::consensus::peers::SessionFact;
 
 /// Maximum number of sessions that open at the same time.
 const AT_ONCE: u32 = 16;

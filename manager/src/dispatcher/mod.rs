@@ -8,6 +8,7 @@ mod examinations;
 mod forward;
 mod givers;
 mod listener;
+pub(crate) mod log_streams;
 mod orders;
 mod relay;
 mod replies;
@@ -26,7 +27,7 @@ use rswarm_types::session::{Down, Leaving, Settled};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
-use crate::peers::SessionFact;
+use crate::consensus::peers::SessionFact;
 use door::Door;
 use shared_read::SharedRead;
 use supervise::{Contact, Dismissal};

@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Sessions;
 use crate::assign::{Catalog, ReaderId};
+use crate::changes::feed::{Inbox, everything};
 use crate::consensus::Consensus;
-use crate::feed::{Inbox, everything};
-use crate::machine::Snapshot;
+use crate::consensus::machine::Snapshot;
 
 /// Number of messages about other nodes' rows that a manager sends without delay after a quiet time.
 const BURST: u32 = 2_000;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use rswarm_raft::{Status, in_step};
 use tokio::time::{Instant, sleep_until};
 
+use crate::consensus::peers::{Peers, SessionFact};
 use crate::core::Core;
-use crate::peers::{Peers, SessionFact};
 
 /// Time between two reports. Workers send a heartbeat every half second. A node that gossip considers dead is down
 /// after three missed heartbeats, so reports must be frequent. In a large cluster, heartbeats are rarer, and most

@@ -28,10 +28,10 @@ use super::listener::{Listener, size_factor};
 use super::orders::Subscription;
 use super::reporter::{Report, Reporter};
 use super::{PASS_TIMEOUT, Sessions};
-use crate::access::{self, Denied};
+use crate::consensus::machine::Snapshot;
 use crate::consensus::{Consensus, ProposeError};
 use crate::liveness::{HEARTBEATS_MISSED_MAX, Liveness};
-use crate::machine::Snapshot;
+use crate::trust::access::{self, Denied};
 use crate::volumes::steps;
 
 /// A worker that has connected.

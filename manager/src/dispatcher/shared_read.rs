@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Mutex, watch};
 
+use crate::consensus::machine::Snapshot;
 use crate::consensus::{Consensus, ReadError};
-use crate::machine::Snapshot;
 
 /// One read at a time. Clones share it.
 #[derive(Clone, Default)]

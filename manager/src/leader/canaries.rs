@@ -10,8 +10,8 @@ use rswarm_types::limits::BATCH_CHANGES_MAX;
 use rswarm_types::service::{Split, Tally};
 
 use super::{commit, reigns};
-use crate::canaries::{Counts, is_judged, judge, with_unanswered};
 use crate::core::Core;
+use crate::deploy_watch::canaries::{Counts, is_judged, judge, with_unanswered};
 use crate::load::{self, Outcomes, SplitLoad};
 
 /// Time between two verdicts. A bad version gets its share of the requests for about this much longer than necessary.

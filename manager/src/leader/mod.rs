@@ -20,12 +20,12 @@ use crate::aside::{aside, is_large};
 use crate::consensus::{Consensus, ProposeError};
 use crate::core::Core;
 use crate::edge::keep_certificates;
-use crate::gossip_keys;
+use crate::jobs::schedule;
 use crate::liveness::Liveness;
 use crate::orchestrate::rebalance;
 use crate::roles;
-use crate::root_change;
-use crate::schedule;
+use crate::trust::gossip_keys;
+use crate::trust::root_change;
 use crate::volumes::steps;
 
 /// Time between two checks of all nodes, times the size factor.

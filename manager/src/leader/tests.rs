@@ -21,12 +21,12 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
 use super::*;
+use crate::consensus::engine::Engine;
+use crate::consensus::machine::Machine;
+use crate::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
 use crate::dispatcher::Arrival;
-use crate::engine::Engine;
 use crate::environment::Environment;
-use crate::machine::Machine;
 use crate::orchestrate::harness::{MANAGER, init};
-use crate::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
 
 const TERM: u64 = 1;
 

@@ -23,9 +23,9 @@ use rswarm_types::{NodeId, ServiceId, TaskId};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
+use crate::consensus::peers::{PeerError, Peers};
 use crate::core::Core;
 use crate::dispatcher::Replies;
-use crate::peers::{PeerError, Peers};
 use cache::Cache;
 pub use split::{Outcomes, SplitLoad, of_splits};
 

@@ -8,8 +8,8 @@ use rswarm_types::node::{Node, NodeState};
 use rswarm_types::{NodeId, ServiceId};
 
 use super::{Answers, collect};
+use crate::consensus::peers::Peers;
 use crate::core::Core;
-use crate::peers::Peers;
 
 /// Totals of all edges since a split began. The edges keep them, so a new leader gets the same numbers. They fall if
 /// an edge process ends, or if a node is down or missing.

@@ -24,7 +24,7 @@ use rswarm_types::{
 };
 
 use super::{Memory, Scope, reconcile};
-use crate::feed::everything;
+use crate::changes::feed::everything;
 
 /// What happens to a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use rswarm_types::node::NodeDescription;
 use rswarm_types::spec::Availability;
 
 use super::*;
+use crate::consensus::standings::Standings;
 use crate::orchestrate::harness::{Lab, MANAGER};
-use crate::standings::Standings;
 
 /// Index of the last log entry.
 const LAST: u64 = 426;

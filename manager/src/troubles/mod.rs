@@ -17,11 +17,11 @@ use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs, shell};
 
-use crate::canaries;
+use crate::deploy_watch::canaries;
 use crate::diagnose::{Check, Finding, shorten};
+use crate::jobs::runs;
 use crate::orchestrate::home::{self, LeftBehind};
 use crate::orchestrate::{depend, restart};
-use crate::runs;
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {

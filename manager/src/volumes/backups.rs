@@ -14,7 +14,7 @@ use rswarm_types::volume::{
 };
 use rswarm_types::{NodeId, TimestampMs};
 
-use crate::schedule;
+use crate::jobs::schedule;
 
 /// Time after which a failed backup is retried, if the schedule has no earlier run. Each attempt freezes the tasks.
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);

@@ -9,9 +9,9 @@ use rswarm_types::GroupId;
 use rswarm_types::volume::{BackupTarget, Origin, Phase, VolumeGroup};
 
 use super::backups;
+use crate::changes::events::event;
 use crate::cluster_backup;
 use crate::core::Core;
-use crate::events::event;
 
 /// Time between two checks for overdue backups.
 const OVERDUE_PERIOD: Duration = Duration::from_secs(30);

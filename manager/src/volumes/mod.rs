@@ -5,6 +5,7 @@ pub mod backups;
 pub(crate) mod drain;
 pub(crate) mod events;
 mod needed;
+pub(crate) mod relay;
 pub mod repositories;
 pub(crate) mod requests;
 mod standbys;

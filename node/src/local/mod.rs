@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use rswarm_api::{Reason, Wire, pb, status};
-use rswarm_manager::token::TokenError;
+use rswarm_manager::trust::token::TokenError;
 use rswarm_types::spec::ClusterSpec;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};

@@ -11,7 +11,7 @@ pub(crate) mod resume;
 pub mod runner;
 
 use rswarm_api::pb;
-use rswarm_manager::ca;
+use rswarm_manager::trust::ca;
 use rswarm_types::NodeId;
 use rswarm_types::spec::{Availability, ClusterSpec, Role};
 use rswarm_types::validate::Violation;

@@ -1,7 +1,8 @@
 //! Gets new certificates for this node. [`crate::life`] decides when.
 
 use rswarm_api::tls::Credentials;
-use rswarm_manager::{Manager, ca};
+use rswarm_manager::Manager;
+use rswarm_manager::trust::ca;
 use rswarm_types::TimestampMs;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_worker::Worker;

@@ -1,8 +1,9 @@
 //! Backups of the cluster's state, and clusters that are restored from them.
 
 use rswarm_api::{Wire, pb};
+use rswarm_manager::Snapshot;
 use rswarm_manager::recover::{Heir, Saved, write_state};
-use rswarm_manager::{Snapshot, ca};
+use rswarm_manager::trust::ca;
 use rswarm_types::cluster::JoinTokens;
 use rswarm_types::spec::Role;
 use rswarm_types::{MemberId, NodeId};

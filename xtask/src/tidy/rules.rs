@@ -39,7 +39,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("manager/src/alerts/message", &[]),
     ("manager/src/alerts/pace", &[]),
     ("manager/src/alerts/watch", &[]),
-    ("manager/src/canaries", &[]),
+    ("manager/src/deploy_watch/canaries", &[]),
     ("manager/src/orchestrate", &[]),
     ("manager/src/preview", &[]),
     ("node/src/life", &[]),

@@ -15,8 +15,8 @@ use crate::assign::own::{Hints, Urgency};
 use crate::assign::rows;
 use crate::assign::sheet::ReaderId;
 use crate::assign::views::Audience;
-use crate::feed::everything;
-use crate::machine::Snapshot;
+use crate::changes::feed::everything;
+use crate::consensus::machine::Snapshot;
 
 /// Number of earlier versions of the peers from which a worker can resume. Enough for 1,000 nodes that fail and return
 /// one by one.

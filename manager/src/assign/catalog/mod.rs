@@ -24,7 +24,7 @@ use super::own::Own;
 use super::rows;
 use super::sheet::{Journal, ReaderId, Sheet};
 use super::views::{ViewId, Views};
-use crate::machine::Snapshot;
+use crate::consensus::machine::Snapshot;
 use edge_changes::KnownChanges;
 
 /// What the catalog knows about one session.

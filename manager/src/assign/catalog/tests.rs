@@ -10,7 +10,7 @@ use rswarm_types::task_state::TaskState;
 
 use super::*;
 use crate::assign::whole_orders;
-use crate::feed::everything;
+use crate::changes::feed::everything;
 use crate::orchestrate::harness::{Lab, global, join_network, replicated};
 
 fn snapshot(state: &State) -> Snapshot {

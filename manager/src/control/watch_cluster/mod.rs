@@ -22,7 +22,7 @@ use tonic::{Request, Status};
 use super::ControlService;
 use super::authorize::Permit;
 use super::cluster::cluster_for;
-use crate::feed::Inbox;
+use crate::changes::feed::Inbox;
 use rows::{Entry, Rows};
 
 /// Time between two messages.

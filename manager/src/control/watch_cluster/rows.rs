@@ -13,9 +13,9 @@ use rswarm_types::table::{Change, Row};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, NodeId, PayloadId, ServiceId, Table, TaskId, TimestampMs};
 
+use crate::changes::feed::everything;
 use crate::control::authorize::Permit;
 use crate::control::{payloads, services, tasks};
-use crate::feed::everything;
 
 /// Maximum number of rows in one message.
 const PART_ROWS: usize = 4_096;

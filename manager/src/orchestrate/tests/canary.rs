@@ -10,7 +10,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NanoCpus, NodeId, ServiceId, TimestampMs};
 
 use super::update::lab;
-use crate::canaries::{self, Counts};
+use crate::deploy_watch::canaries::{self, Counts};
 use crate::orchestrate::harness::{Fate, Lab, replicated};
 use crate::troubles;
 

@@ -25,7 +25,7 @@ use rswarm_types::task::Slot;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NanoCpus, NetworkId, NodeId, ServiceId, TimestampMs};
 
-use crate::feed::everything;
+use crate::changes::feed::everything;
 use crate::orchestrate::harness::{Fate, Lab, global, join_network, replicated};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -6,8 +6,8 @@ use rswarm_types::spec::{Dependency, DependencyCondition, ServiceSpec};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId};
 
+use crate::edge::wake;
 use crate::orchestrate::harness::{Lab, MANAGER, database, replicated};
-use crate::wake;
 
 /// Creates a service with one task, and tells it to fall asleep.
 fn drowsy(lab: &mut Lab, spec: ServiceSpec) -> ServiceId {

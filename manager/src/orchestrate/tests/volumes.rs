@@ -14,7 +14,7 @@ use rswarm_types::volume::{
 use rswarm_types::{Bytes, NanoCpus, NodeId, ServiceId, TimestampMs};
 
 use super::{MINUTE, SECOND};
-use crate::machine::Snapshot;
+use crate::consensus::machine::Snapshot;
 use crate::orchestrate::harness::{Fate, Lab, database, global, replicated};
 use crate::orchestrate::{home, volumes};
 use crate::volumes::drain::{What, outlook};

@@ -20,7 +20,7 @@ use rswarm_types::{GroupId, NodeId, Refusal, RequestId, TimestampMs};
 
 use super::usage;
 use super::views::{Call, Seen};
-use crate::schedule;
+use crate::jobs::schedule;
 
 /// Number of managers that automatic failover needs. With fewer, the loss of one would freeze the volume's tasks.
 const MANAGERS_MIN: usize = 3;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use rswarm_api::pb;
-use rswarm_manager::ca;
 use rswarm_manager::cluster_backup::{self, Source};
 use rswarm_manager::recover::Saved;
+use rswarm_manager::trust::ca;
 use rswarm_runtime::blocking;
 use rswarm_types::payload::Content;
 use rswarm_types::validate;

@@ -9,7 +9,7 @@ use rswarm_types::command::Body;
 use rswarm_types::node::{Node, NodeState};
 
 use crate::diagnose::{Check, Finding, shorten};
-use crate::token;
+use crate::trust::token;
 
 /// Returns the last step of the change, if every node has a certificate from the new root. `fresh` returns 128 random
 /// bits.
@@ -72,8 +72,8 @@ mod tests {
     use rswarm_types::node::{NodeDescription, Roots};
 
     use super::*;
-    use crate::ca;
     use crate::orchestrate::harness::Lab;
+    use crate::trust::ca;
 
     fn root() -> RootCa {
         ca::new_root(TimestampMs(1_790_000_000_000)).expect("a root")

@@ -19,9 +19,9 @@ use rswarm_types::{NodeId, ServiceId};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::aside::{aside, is_large};
+use crate::consensus::grpc_peers::GrpcPeers;
 use crate::core::Core;
-use crate::grpc_peers::GrpcPeers;
-use crate::image_names::{Holdings, order_node};
+use crate::images::names::{Holdings, order_node};
 
 /// Number of nodes that must have an image.
 const COPIES: usize = 2;
@@ -197,7 +197,7 @@ mod tests {
     use rswarm_types::node::HeldImage;
 
     use super::*;
-    use crate::image_names::tests::{hold, image};
+    use crate::images::names::tests::{hold, image};
     use crate::orchestrate::harness::{Lab, replicated};
 
     fn create(lab: &mut Lab, id: u128, image: &str, constraints: &[&str]) -> ServiceId {

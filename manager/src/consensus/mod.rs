@@ -4,6 +4,19 @@
 //! until its own state has reached it. The leader adds the cluster time to each command. A single task does this, so
 //! that times increase in log order.
 
+pub(crate) mod batch;
+pub(crate) mod distance;
+pub mod engine;
+pub(crate) mod grpc_peers;
+pub(crate) mod leader_exit;
+pub(crate) mod lost_peers;
+pub mod machine;
+pub(crate) mod peer_calls;
+pub mod peers;
+pub(crate) mod raft_stream;
+pub(crate) mod records;
+pub mod standings;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::{Mutex, PoisonError};
@@ -27,13 +40,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::access::Denied;
-use crate::batch::{self, Waiting};
-use crate::engine::Engine;
+use crate::changes::feed::{Feed, Inbox};
+use crate::consensus::batch::Waiting;
+use crate::consensus::engine::Engine;
+use crate::consensus::machine::{Snapshot, encode};
+use crate::consensus::peers::{PeerError, Peers, Proposed};
 use crate::environment::Environment;
-use crate::feed::{Feed, Inbox};
-use crate::machine::{Snapshot, encode};
-use crate::peers::{PeerError, Peers, Proposed};
+use crate::trust::access::Denied;
 
 /// Capacity of the leader's queue of commands. Further callers wait until there is room.
 const QUEUE_LENGTH: usize = 4_096;

@@ -20,9 +20,9 @@ use rswarm_types::spec::{Control, Role};
 use rswarm_types::{NodeId, TimestampMs};
 use tonic::Status;
 
+use crate::consensus::grpc_peers::GrpcPeers;
 use crate::core::Core;
 use crate::dispatcher::call;
-use crate::grpc_peers::GrpcPeers;
 
 /// Maximum time for a node to say which of its unlisted images have a name.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -15,11 +15,11 @@ use rswarm_types::spec::{Availability, Role};
 use rswarm_types::{ClusterId, NodeId, Refusal, RequestId, level};
 use tokio::time::Instant;
 
-use crate::access::{self, Denied};
-use crate::ca::{self, CheckedRequest, Grant};
 use crate::consensus::Consensus;
-use crate::machine::Snapshot;
-use crate::token::{self, TokenError};
+use crate::consensus::machine::Snapshot;
+use crate::trust::access::{self, Denied};
+use crate::trust::ca::{self, CheckedRequest, Grant};
+use crate::trust::token::{self, TokenError};
 
 /// Maximum number of calls without a certificate, per source address and second.
 const ANONYMOUS_PER_SECOND: u32 = 10;

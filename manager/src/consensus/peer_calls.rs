@@ -9,11 +9,11 @@ use rswarm_types::load::LoadQuestion;
 use rswarm_types::{NodeId, Refusal};
 use tonic::Status;
 
-use crate::access::{self, Denied};
-use crate::batch::Withheld;
+use crate::consensus::batch::Withheld;
+use crate::consensus::peers::{Proposed, RelayAnswer, SessionFact};
 use crate::core::Core;
 use crate::dispatcher::copied;
-use crate::peers::{Proposed, RelayAnswer, SessionFact};
+use crate::trust::access::{self, Denied};
 
 impl Core {
     /// Accepts callers that are managers of this cluster.

@@ -15,9 +15,10 @@ use rswarm_types::command::{Body, Command};
 use rswarm_types::limits::FEATURE_LEVEL;
 use tokio::sync::watch;
 
-use crate::events::{happened, is_told};
-use crate::feed::{Feed, everything};
-use crate::{journal, records};
+use crate::changes::events::{happened, is_told};
+use crate::changes::feed::{Feed, everything};
+use crate::changes::journal;
+use crate::consensus::records;
 
 /// The replicated state at one log position. Clones are cheap.
 #[derive(Clone, Debug, Default)]

@@ -1,6 +1,9 @@
 //! Arranges the transfers of images between nodes, and decides which node may have which image. The data passes through
 //! this manager only if the sender cannot connect to the receiver.
 
+pub(crate) mod copies;
+pub(crate) mod names;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +23,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use crate::consensus::grpc_peers::GrpcPeers;
 use crate::core::Core;
 use crate::dispatcher::{Turn, call};
-use crate::grpc_peers::GrpcPeers;
-use crate::image_names::Holdings;
+use crate::images::names::Holdings;
 
 /// Maximum number of chunks that wait for the receiving node. Each has up to 256 KiB.
 const QUEUE_LENGTH: usize = 4;
@@ -228,7 +231,7 @@ impl Errand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image_names::tests::{hold, image};
+    use crate::images::names::tests::{hold, image};
     use crate::orchestrate::harness::{Lab, replicated};
 
     #[test]

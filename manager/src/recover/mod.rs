@@ -3,6 +3,8 @@
 //! The state stays the same, except for the managers. The cluster begins a new era, so that nodes reject orders from
 //! the former managers.
 
+pub mod announce;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +21,9 @@ use rswarm_types::spec::{Availability, ClusterSpec, NodeSpec, Role};
 use rswarm_types::volume::EntryId;
 use rswarm_types::{ClusterId, MemberId, NodeId, Refusal, RequestId, TimestampMs};
 
-use crate::access::MADE_ANEW;
-use crate::machine::{Machine, source};
-use crate::records;
+use crate::consensus::machine::{Machine, source};
+use crate::consensus::records;
+use crate::trust::access::MADE_ANEW;
 
 /// Time that nodes have to find the new manager before their tasks are replaced.
 const FIND_WITHIN: Duration = Duration::from_secs(60);
@@ -251,9 +253,9 @@ mod tests {
     use rswarm_types::assignment::LogId;
 
     use super::*;
-    use crate::access::{self, Denied};
-    use crate::machine::Snapshot;
+    use crate::consensus::machine::Snapshot;
     use crate::orchestrate::harness::{Lab, MANAGER, replicated};
+    use crate::trust::access::{self, Denied};
 
     const WALL: TimestampMs = TimestampMs(1_790_000_000_000);
     const SECOND: NodeId = NodeId(2);

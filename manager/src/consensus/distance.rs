@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::Consensus;
-use crate::grpc_peers::GrpcPeers;
+use crate::consensus::grpc_peers::GrpcPeers;
 
 /// Number of latest measurements per manager. The median of several is used, so that a single slow reply has no effect.
 const SAMPLES: usize = 5;

@@ -9,9 +9,9 @@ use rswarm_types::{GroupId, NodeId};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
+use crate::consensus::grpc_peers::GrpcPeers;
 use crate::core::Core;
 use crate::dispatcher::{call, forward};
-use crate::grpc_peers::GrpcPeers;
 
 /// Maximum time until the sender's first message.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,7 +16,7 @@ use rswarm_types::cluster::Cluster;
 use rswarm_types::node::Node;
 use rswarm_types::spec::Role;
 
-use crate::machine::Snapshot;
+use crate::consensus::machine::Snapshot;
 
 /// Why a call is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -25,11 +25,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use crate::consensus::lost_peers::LostPeers;
+use crate::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
+use crate::consensus::raft_stream::{self, Line};
+use crate::consensus::standings::Standing;
 use crate::dispatcher::EXAMINE_TIMEOUT;
-use crate::lost_peers::LostPeers;
-use crate::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
-use crate::raft_stream::{self, Line};
-use crate::standings::Standing;
 
 /// Maximum size of a short message, in bytes. Longer messages use a separate connection, so that they do not delay
 /// heartbeats and other short messages.

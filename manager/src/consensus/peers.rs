@@ -10,7 +10,7 @@ use rswarm_types::command::{Answer, Command};
 use rswarm_types::session::{Leaving, Settled};
 use rswarm_types::{MemberId, NodeId, Refusal};
 
-use crate::standings::Standing;
+use crate::consensus::standings::Standing;
 
 /// The state of one node's session, as its manager reports it to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

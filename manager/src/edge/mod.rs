@@ -1,5 +1,7 @@
 //! Connects the edge's certificate keeper to the replicated state.
 
+pub(crate) mod wake;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +13,8 @@ use rswarm_types::TimestampMs;
 use rswarm_types::command::Body;
 use rswarm_types::edge::certificate::EdgeChange;
 
+use crate::changes::feed::Inbox;
 use crate::consensus::Consensus;
-use crate::feed::Inbox;
 
 /// Time for which changes are collected, for each step of the cluster's size factor above 1.
 const COLLECT: Duration = Duration::from_millis(100);

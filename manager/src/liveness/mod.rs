@@ -2,6 +2,8 @@
 //!
 //! These records exist only in memory. A new leader starts to measure silence at its election.
 
+pub(crate) mod mass_silence;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,9 +20,9 @@ use rswarm_types::session::{Leaving, Settled};
 use rswarm_types::units::TimestampMs;
 use tokio::time::Instant;
 
-use crate::machine::Snapshot;
-use crate::mass_silence::MassSilence;
-use crate::peers::SessionFact;
+use crate::consensus::machine::Snapshot;
+use crate::consensus::peers::SessionFact;
+use crate::liveness::mass_silence::MassSilence;
 
 /// Minimum time between two grace periods for planned restarts of the same node, unless the node came back within
 /// `SOON_BACK_MS`.
@@ -517,7 +519,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_many_silent_nodes_slow_down_the_verdicts() {
-        let many = crate::mass_silence::MANY;
+        let many = crate::liveness::mass_silence::MANY;
         for (nodes, down) in [(many - 1, many - 1), (many, 0)] {
             let (liveness, snapshot, now) = (Liveness::default(), cluster_of(nodes as u64), TimestampMs(1_000_000));
             assert_eq!(verdicts(&liveness, &snapshot, now), []);

@@ -1,0 +1,5 @@
+//! Tells others what a log entry has changed.
+
+pub(crate) mod events;
+pub mod feed;
+pub(crate) mod journal;
