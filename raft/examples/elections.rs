@@ -6,7 +6,7 @@
 //! elections while 256 clients write, while all processors are busy too, and while each flush takes 300 ms.
 
 mod shared;
-#[path = "../tests/common/stalling.rs"]
+#[path = "../tests/raft/common/stalling.rs"]
 mod stalling;
 
 use std::io::{self, Write};

@@ -1,19 +1,27 @@
-//! Docker of Debian 13, which has buildx and compose. It is unpacked, so that Docker of Debian 12 can stay installed.
+//! Docker's programs for tests and benchmarks. They are only unpacked, so that they do not change the machine.
 
 use std::process::ExitCode;
 
 use crate::rights::Rights;
 use crate::{Result, images, install, sh, unpacked};
 
+/// Debian 13 has buildx and compose.
 const RELEASE: &str = "trixie";
 
-/// Unpacks the command line and its plugins where the lab looks for them.
+/// Unpacks Debian 12's client and daemon where the lab looks for them.
+pub fn unpack() -> Result<()> {
+    install::ensure(&[install::FOR_DOCKER])?;
+    unpacked::folder("docker", &["containerd", "docker.io", "tini"]).map(drop)
+}
+
+/// Unpacks Debian 13's command line and its plugins where the lab looks for them.
 pub fn unpack_clients() -> Result<()> {
     unpacked::folder_of(RELEASE, "docker-clients", &["docker-cli", "docker-buildx", "docker-compose"]).map(drop)
 }
 
-/// Unpacks the daemon, which uses containerd and runc of this machine.
+/// Unpacks Debian 13's daemon, which uses Debian 12's containerd.
 pub fn unpack_daemon() -> Result<()> {
+    unpack()?;
     unpacked::folder_of(RELEASE, "docker-daemon", &["docker.io"]).map(drop)
 }
 
@@ -24,7 +32,7 @@ pub fn record_builds() -> Result<ExitCode> {
     images::build()?;
     unpack_clients()?;
     unpack_daemon()?;
-    let test = ["test", "--package", "rswarm-cluster-tests", "--test", "netns_docker_builds", "--", "--ignored"];
+    let test = ["test", "--package", "rswarm-lab", "--test", "netns", "--", "docker_builds::", "--ignored"];
     sh::run(sh::command("cargo", &test).env("RSWARM_IMAGES", images::dir()))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -24,7 +24,6 @@ pub const PIP: Package = package("python3-pip", "pip3");
 
 /// Packages for the demo and the lab.
 pub const DEMO: &[Package] = &[
-    package("clang-14", "clang-14"),
     package("curl", "curl"),
     package("docker-registry", "docker-registry"),
     package("iproute2", "ip"),
@@ -38,6 +37,7 @@ pub const DEMO: &[Package] = &[
 /// Packages for the tests that any user can run.
 pub const TESTS: &[Package] = &[
     package("apache2-utils", "htpasswd"),
+    package("clang-14", "clang-14"),
     package("curl", "curl"),
     package("docker-registry", "docker-registry"),
     package("procps", "ps"),
@@ -50,19 +50,17 @@ pub const HOST_TESTS: &[Package] = &[
     package("btrfs-progs", "mkfs.btrfs"),
     BUSYBOX,
     package("conntrack", "conntrack"),
-    package("dbus", "dbus-daemon"),
+    package("dbus-daemon", "dbus-daemon"),
     package("dnsutils", "dig"),
-    package("docker.io", "dockerd"),
     package("e2fsprogs", "mkfs.ext4"),
     package("ethtool", "ethtool"),
-    package("firewalld", "firewalld"),
     package("git", "git"),
     package("iptables", "iptables-legacy"),
     package("iputils-ping", "ping"),
     package("jq", "jq"),
     package("knot", "knotd"),
+    package("libwrap0", "/usr/share/doc/libwrap0/copyright"),
     package("openssh-client", "ssh-keygen"),
-    package("openssh-server", "sshd"),
     package("openssl", "openssl"),
     package("pebble", "pebble"),
     package("prometheus", "prometheus"),
@@ -73,9 +71,12 @@ pub const HOST_TESTS: &[Package] = &[
     package("strace", "strace"),
     package("sudo", "sudo"),
     package("tcpdump", "tcpdump"),
-    package("ufw", "ufw"),
     package("xfsprogs", "mkfs.xfs"),
 ];
+
+/// Packages that the unpacked dockerd needs.
+pub const FOR_DOCKER: &[Package] =
+    &[package("dmsetup", "dmsetup"), package("iptables", "iptables"), package("runc", "runc")];
 
 /// Packages for the tests of the dashboard.
 pub const BROWSER: &[Package] =
@@ -114,7 +115,6 @@ pub const VOLUME_BENCH: &[Package] = &[package("btrfs-progs", "mkfs.btrfs"), pac
 pub const PEERS: &[Package] = &[
     package("crun", "crun"),
     package("dnsmasq-base", "dnsmasq"),
-    package("docker.io", "dockerd"),
     package("etcd-server", "etcd"),
     package("haproxy", "haproxy"),
     package("nginx", "nginx"),
@@ -167,13 +167,10 @@ pub const VAGRANT: &[Package] = &[
 /// Services in these packages. They must not start automatically at the next boot.
 const SERVICES: &[(&str, &[&str])] = &[
     ("docker-registry", &["docker-registry"]),
-    ("docker.io", &["docker.service", "docker.socket", "containerd"]),
     ("etcd-server", &["etcd"]),
-    ("firewalld", &["firewalld"]),
     ("haproxy", &["haproxy"]),
     ("nginx", &["nginx"]),
     ("postgresql-15", &["postgresql"]),
-    ("openssh-server", &["ssh"]),
     ("prometheus", &["prometheus"]),
 ];
 

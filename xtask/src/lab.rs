@@ -33,11 +33,10 @@ pub fn program() -> Result<Command> {
     Ok(command)
 }
 
-/// Builds the programs that a lab needs, without the simulator and the benchmarks. Selecting a single package instead of
-/// the workspace would compile its dependencies again, with other features than the tests.
+/// Builds the programs that a lab needs, without the simulator and the benchmarks.
 pub fn build() -> Result<()> {
-    let programs = ["rswarm", "lab", "backend", "xtask"].map(|name| format!("--bin={name}"));
-    sh::run(sh::command("cargo", &["build", "--workspace"]).args(programs))
+    let mut cargo = sh::command("cargo", &["build", "--package=rswarm", "--package=rswarm-lab", "--package=xtask"]);
+    sh::run(cargo.args(["rswarm", "lab", "xtask"].map(|name| format!("--bin={name}"))))
 }
 
 /// Returns the path of a program in the debug build.

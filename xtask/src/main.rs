@@ -49,6 +49,7 @@ cargo xtask COMMAND
   test --long         move PostgreSQL 20 times under load while its hosts fail, then fail it
                       over, and check each acknowledged transaction; also test `node add` and
                       `node upgrade` with all their faults; needs root
+  tools               install or unpack the programs and images that the tests use
   bench scale [--nodes=N] [--phases=NAME,…] [--workload=full|published]
                       measure three managers with N hollow workers [default: 5000] and 30
                       tasks for each; the phases after the join are start, idle, lists,
@@ -124,6 +125,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["test"] => test::run(false),
         ["test", "--quick"] => test::run(true),
         ["test", "--long"] => test::run_long(),
+        ["tools"] => test::tools::prepare(rights::Rights::of_this_process().0, false).map(|_| ExitCode::SUCCESS),
         ["bench", rest @ ..] => bench::run(rest),
         ["prove", rest @ ..] => prove::run(rest),
         ["ci"] => ci::run(),
@@ -154,6 +156,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "accept-stacks",
                 "demo",
                 "test",
+                "tools",
                 "ci",
                 "check-arm64",
                 "check-web",

@@ -123,6 +123,19 @@ pub fn folder_of(release: &str, name: &str, packages: &[&str]) -> Result<PathBuf
     fill(name, packages, |debs| download(debs, packages, &Lists::of(release)?))
 }
 
+/// Like [`folder_of`], with all dependencies of the packages, so that their programs run under `chroot`.
+///
+/// # Errors
+/// Returns the same errors as [`folder`].
+pub fn system_of(release: &str, name: &str, packages: &[&str]) -> Result<PathBuf> {
+    fill(name, packages, |debs| {
+        let mut apt = sh::command("apt-get", &["install", "--download-only", "-qq", "--no-install-recommends"]);
+        apt.args(["-o", "Dir::State::status=/dev/null", "-o", "Debug::NoLocking=1", "-o"]);
+        apt.arg(format!("Dir::Cache::archives={}", debs.display()));
+        sh::run(Lists::of(release)?.add_to(&mut apt).args(packages))
+    })
+}
+
 fn fill(name: &str, packages: &[&str], download: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let root = sh::target_dir().join("unpacked").join(name);
     let list = root.with_extension("list");

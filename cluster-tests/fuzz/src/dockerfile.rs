@@ -35,7 +35,7 @@ pub const IGNORE: Target = Target {
 
 /// Returns the Dockerfiles that the tests compare with Docker.
 fn seeds() -> Vec<Vec<u8>> {
-    let cases = include_str!("../../tests/builds/cases.txt").split("\n=== ").skip(1);
+    let cases = include_str!("../../lab/tests/builds/cases.txt").split("\n=== ").skip(1);
     let files = cases.filter_map(|case| case.split("\n--- ").next()?.split_once('\n'));
     files.map(|(_, text)| text.as_bytes().to_vec()).collect()
 }

@@ -6,8 +6,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use anyhow::{Result, anyhow};
 
 use super::{Counts, Part, Setting};
-use crate::lab::{self, Lab};
 use crate::sim::dice::Dice;
+use rswarm_lab::{self as lab, Lab};
 
 /// Size of a case's stack, as on a main thread. The simulator's futures are large.
 const STACK_BYTES: usize = 8 << 20;

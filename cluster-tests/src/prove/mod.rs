@@ -27,8 +27,8 @@ pub use self::crash::repeat_crash;
 pub use self::progress::Length;
 pub use self::report::Report;
 pub use self::run::Run;
-use crate::lab::cluster::Cluster;
-use crate::lab::{self, Host};
+use rswarm_lab::cluster::Cluster;
+use rswarm_lab::{self as lab, Host};
 
 /// All parts, in the order of the table.
 pub const PARTS: &[Part] = &[

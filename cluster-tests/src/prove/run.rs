@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 
 use super::progress::{self, Entry, Failure, Length, Progress};
 use super::{Case, Counts, Part, Report, Setting, old_program};
-use crate::lab;
+use rswarm_lab as lab;
 
 /// File in which a case's process leaves its result.
 const RESULT: &str = "result.json";

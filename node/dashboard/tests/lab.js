@@ -1,4 +1,4 @@
-// Commands on the hosts of a lab. The variables are those that cluster-tests/src/lab/browser.rs sets.
+// Commands on the hosts of a lab. The variables are those that cluster-tests/lab/src/browser.rs sets.
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,7 +12,7 @@ export const BUSYBOX = "busybox:1.35";
 /** @param {string} name */
 export function variable(name) {
   const value = process.env[name];
-  if (!value) throw new Error(`${name} is not set; run the test netns_dashboard`);
+  if (!value) throw new Error(`${name} is not set; run the lab's test dashboard::`);
   return value;
 }
 

@@ -1,4 +1,4 @@
-// An OpenID Connect provider for cluster-tests/tests/netns_sign_in.rs: `node provider.js PORT REDIRECT_URL SECRET`.
+// An OpenID Connect provider for cluster-tests/lab/tests/netns/sign_in.rs: `node provider.js PORT REDIRECT_URL SECRET`.
 //
 // It listens on the loopback interface, and signs in whoever `login_hint` names. The users in `FORGED` get an ID token
 // with a wrong claim, and with a valid signature.

@@ -1,4 +1,4 @@
-// Tests the dashboard in Chromium, on a lab that cluster-tests/tests/netns_dashboard.rs creates.
+// Tests the dashboard in Chromium, on a lab that cluster-tests/lab/tests/netns/dashboard.rs creates.
 //
 // RSWARM_STEP=NAME[,NAME] runs only these steps. RSWARM_SCREENSHOTS=FOLDER saves a picture of every page and state.
 

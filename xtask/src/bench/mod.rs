@@ -72,6 +72,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     install::ensure(&[install::DEMO, install::BENCH])?;
     if has_peers {
         install::ensure(&[install::PEERS])?;
+        docker::unpack()?;
     }
     if names.is_empty() || names.contains(&"build") {
         docker::unpack_clients()?;

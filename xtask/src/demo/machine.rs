@@ -27,7 +27,7 @@ pub fn up(reason: &str, is_kept: bool) -> Result<ExitCode> {
     }
     step("building the daemon, the lab and the images");
     lab::build()?;
-    images::build()?;
+    images::build_for_demo()?;
     step("starting the virtual machine");
     let began = Instant::now();
     let port = dashboard::free_port()?;

@@ -26,10 +26,11 @@ pub fn up(is_kept: bool) -> Result<ExitCode> {
     if let (_, Some(reason)) = Rights::of_this_process() {
         return machine::up(&reason, is_kept);
     }
+    println!("On two cores, the demo takes about a minute. The first run needs 10 more to install and compile.");
     let began = Instant::now();
     step("building the daemon, the lab and the images");
     let program = lab::prepare()?.get_program().to_owned();
-    images::build()?;
+    images::build_for_demo()?;
     let cluster = Cluster::new(&program);
     if Cluster::exists() {
         step("removing the previous demo");

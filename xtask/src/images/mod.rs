@@ -53,6 +53,11 @@ pub fn build() -> Result<()> {
     build_if_stale(recipes::all())
 }
 
+/// Like [`build`], without restic, which needs the package lists of another Debian release.
+pub fn build_for_demo() -> Result<()> {
+    build_if_stale(recipes::all().into_iter().filter(|image| image.name != "restic").collect())
+}
+
 /// Builds the image of PostgreSQL. It is large, and only the long tests and the benchmark need it.
 pub fn build_postgres() -> Result<()> {
     build_if_stale(vec![recipes::postgres()])

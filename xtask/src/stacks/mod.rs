@@ -92,6 +92,9 @@ pub fn run(published: Option<&str>, client: Client) -> Result<ExitCode> {
         sh::run(sh::command("cargo", &test).env(VARIABLE, folder))?;
     }
 
+    if matches!(client, Client::Docker) {
+        crate::docker::unpack()?;
+    }
     let mut up = lab::prepare()?;
     // Remove the lab of a previous run that was interrupted.
     let _ = lab::program()?.args(["--name", LAB, "down"]).stdout(Stdio::null()).stderr(Stdio::null()).status();

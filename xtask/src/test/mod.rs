@@ -1,17 +1,18 @@
 //! `cargo xtask test`: runs all tests that this process has the rights for, and counts the results.
 
 mod needs;
+mod times;
+pub mod tools;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
-use std::time::Instant;
 
 use needs::{LABS, Selection};
+use times::Times;
 
-use crate::npm::Node;
 use crate::rights::{self, Rights};
-use crate::{Result, docker, images, install, sh};
+use crate::{Result, images, install, sh};
 
 #[derive(Debug, Default, PartialEq, Clone, Copy)]
 struct Counts {
@@ -31,43 +32,34 @@ const WITHOUT_RIGHTS: &[&str] =
 /// Installs the required packages, builds everything and runs the tests. The last line of the output contains the
 /// number of passed and failed tests.
 pub fn run(is_quick: bool) -> Result<ExitCode> {
-    let began = Instant::now();
     require_tokio_unstable()?;
+    let minutes = if is_quick { 6 } else { 20 };
+    println!(
+        "On two cores, the tests take about {minutes} minutes. The first run needs 20 more to install and compile."
+    );
     let (rights, reason) = Rights::of_this_process();
-    install::ensure(if rights < Rights::Namespaces {
-        &[install::TESTS]
-    } else {
-        &[install::DEMO, install::TESTS, install::HOST_TESTS]
-    })?;
-    let mut node = None;
-    if !is_quick && rights == Rights::Hosts {
-        install::ensure(&[install::BROWSER])?;
-        node = Some(Node::prepare()?);
-        images::build()?;
-        docker::unpack_clients()?;
-        crate::backup::unpack_s3()?;
-    }
-    sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
+    let mut times = Times::default();
+    let (node, runs) =
+        times.phase("installing", || Result::Ok((tools::prepare(rights, is_quick)?, phases(rights, is_quick)?)))?;
+    let build = ["build", "--workspace", "--bins", "--examples", "--tests"];
+    times.phase("compiling", || sh::run(&mut sh::command("cargo", &build)))?;
     let skipped = Skipped::new(rights, reason, is_quick)?;
     skipped.show();
-    let has_nextest = sh::output(&mut sh::command("cargo", &["nextest", "--version"])).is_ok();
-    if !has_nextest {
-        eprintln!("cargo-nextest is not installed: running the tests with cargo test");
-    }
-    let runs = if has_nextest { nextest(rights, is_quick) } else { cargo_test(rights, is_quick)? };
     let mut total = Counts::default();
     let mut is_good = true;
-    for mut command in runs {
+    for (phase, mut command) in runs {
         if let Some(node) = &node {
             node.add_to(&mut command);
         }
-        let (counts, succeeded) = counted(&mut command)?;
+        let (counts, succeeded) = times.phase(phase, || counted(&mut command))?;
+        if let Err(error) = times.keep_report(phase) {
+            eprintln!("warning: {error}");
+        }
         total.passed += counts.passed;
         total.failed += counts.failed;
         is_good &= succeeded;
     }
-    let secs = began.elapsed().as_secs();
-    println!("tests took {} min {} s", secs / 60, secs % 60);
+    times.show();
     if !is_good && total.failed == 0 {
         return Err("not all tests could run: see above".into());
     }
@@ -85,12 +77,13 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
 pub fn run_long() -> Result<ExitCode> {
     require_tokio_unstable()?;
     Rights::Hosts.require("the long test")?;
-    install::ensure(&[install::DEMO, install::HOST_TESTS, install::DATABASE])?;
+    tools::for_hosts()?;
+    install::ensure(&[install::DATABASE])?;
     images::build()?;
     images::build_postgres()?;
     sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
-    let args = ["test", "--workspace", "--no-fail-fast", "--test", "netns_volumes", "--test", "netns_node_add"];
-    let args = [&args[..], &["--", "--ignored", "--nocapture"]].concat();
+    let args = ["test", "--workspace", "--no-fail-fast", "--test", "netns", "--", "volumes::", "node_add::"];
+    let args = [&args[..], &["--ignored", "--nocapture", "--test-threads=1"]].concat();
     let (Counts { passed, failed }, is_good) = counted(&mut cargo("cargo", &args))?;
     println!("{passed} passed, {failed} failed");
     Ok(if is_good && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -165,43 +158,29 @@ fn require_tokio_unstable() -> Result<()> {
     }
 }
 
-/// Returns the nextest commands.
+/// Returns the name and the command of each phase.
 ///
 /// Tests that need no rights run without any, so that they also pass on other machines. The tests with hosts run
 /// separately at the end, because each of them starts a whole cluster, which mostly waits.
-fn nextest(rights: Rights, is_quick: bool) -> Vec<Command> {
+fn phases(rights: Rights, is_quick: bool) -> Result<Vec<(&'static str, Command)>> {
+    let nextest = tools::nextest()?.display().to_string();
     let run = |before: &[&str], filter: &str, more: &[&str]| {
-        let words = ["cargo", "nextest", "run", "--workspace", "--no-fail-fast", "--filterset", filter];
+        let words = [&nextest, "nextest", "run", "--workspace", "--no-fail-fast", "--filterset", filter];
         let words = [before, &words, more].concat();
         cargo(words[0], &words[1..])
     };
     let others = format!("not ({})", Selection::by_rights(|_| true).filter());
     let can_drop = sh::output(&mut sh::command(WITHOUT_RIGHTS[0], &[&WITHOUT_RIGHTS[1..], &["true"]].concat())).is_ok();
-    let mut runs = vec![run(if can_drop { WITHOUT_RIGHTS } else { &[] }, &others, &[])];
+    let mut runs = vec![("tests without rights", run(if can_drop { WITHOUT_RIGHTS } else { &[] }, &others, &[]))];
     let allowed = Selection::by_rights(|needed| needed <= rights).without(LABS);
     if !allowed.is_empty() {
         // A program may also contain tests that need more rights than this process has.
         let forbidden = Selection::by_rights(|needed| needed > rights);
         let filter = format!("({}) & not ({})", allowed.filter(), forbidden.filter());
-        runs.push(run(&[], &filter, &["--test-threads", WITH_RIGHTS_AT_ONCE]));
+        runs.push(("tests with rights", run(&[], &filter, &["--test-threads", WITH_RIGHTS_AT_ONCE])));
     }
     if !is_quick && rights == Rights::Hosts {
-        runs.push(run(&[], &format!("binary({LABS})"), &["--test-threads", LABS_AT_ONCE]));
-    }
-    runs
-}
-
-/// Returns the commands for machines without nextest. The tests with hosts run one at a time, because they load the
-/// machine.
-fn cargo_test(rights: Rights, is_quick: bool) -> Result<Vec<Command>> {
-    let test = ["test", "--workspace", "--no-fail-fast"];
-    let mut excluded = Selection::by_rights(|needed| needed > rights).without(LABS);
-    excluded.programs.push(LABS);
-    let mut most = cargo("cargo", &test);
-    most.args(excluded.cargo_args_for_others()?);
-    let mut runs = vec![most];
-    if !is_quick && rights == Rights::Hosts {
-        runs.push(cargo("cargo", &[&test[..], &["--test", LABS, "--", "--test-threads=1"]].concat()));
+        runs.push(("tests with clusters", run(&[], &format!("binary({LABS})"), &["--test-threads", LABS_AT_ONCE])));
     }
     Ok(runs)
 }

@@ -1,8 +1,6 @@
 //! Lists the tests that need rights that a normal user lacks.
 
-use std::collections::BTreeSet;
 use std::io::Read as _;
-use std::path::Path;
 use std::process::Stdio;
 
 use crate::rights::Rights;
@@ -39,7 +37,7 @@ const GROUPS: &[Group] = &[
     },
     Group {
         rights: Rights::Namespaces,
-        programs: &["copier_*", "kernel", "package", "process", "tunnel"],
+        programs: &["copier", "kernel", "package", "process", "tunnel"],
         tests: &[
             "tests::builds_never_use_a_file_whose",
             "tests::builds_release_their_locks",
@@ -69,15 +67,15 @@ const GROUPS: &[Group] = &[
     },
     Group {
         rights: Rights::Hosts,
-        programs: &["container_*", LABS],
+        programs: &["containers", LABS],
         tests: &["netd_moves_to_the_cgroups_it_is_given", "version_2_opens_only_the_devices_that_rules_allow"],
     },
 ];
 
 /// Tests that create hosts with the lab.
-pub const LABS: &str = "netns_*";
+pub const LABS: &str = "netns*";
 
-/// Set of tests, which both nextest and cargo can select.
+/// Set of tests that nextest can select.
 #[derive(Debug, Default, PartialEq)]
 pub struct Selection {
     pub programs: Vec<&'static str>,
@@ -109,24 +107,10 @@ impl Selection {
         let terms: Vec<String> = programs.chain(self.tests.iter().map(|name| format!("test({name})"))).collect();
         if terms.is_empty() { "none()".to_owned() } else { terms.join(" | ") }
     }
-
-    /// Returns arguments for `cargo test` that run all tests outside of this selection.
-    pub fn cargo_args_for_others(&self) -> Result<Vec<String>> {
-        let mut args = vec!["--lib".to_owned(), "--bins".to_owned()];
-        for program in
-            programs()?.into_iter().filter(|name| !self.programs.iter().any(|pattern| matches(pattern, name)))
-        {
-            args.extend(["--test".to_owned(), program]);
-        }
-        args.push("--".to_owned());
-        args.extend(self.tests.iter().flat_map(|name| ["--skip".to_owned(), (*name).to_owned()]));
-        Ok(args)
-    }
 }
 
 /// Returns the names of all tests that need more than `rights`, as `PROGRAM::TEST`. Builds the tests if necessary.
 pub fn beyond(rights: Rights) -> Result<Vec<String>> {
-    sh::run(&mut sh::command("cargo", &["build", "--workspace", "--tests"]))?;
     // Both streams use one pipe: cargo announces each program in one, and the program prints its tests to the other.
     let (mut reader, writer) = std::io::pipe()?;
     let mut command = sh::command("cargo", &["test", "--workspace", "--lib", "--bins", "--tests", "--", "--list"]);
@@ -175,35 +159,35 @@ fn matches(pattern: &str, program: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == program, |start| program.starts_with(start))
 }
 
-/// Returns the names of the workspace's integration tests: `tests/NAME.rs` and `tests/NAME/main.rs` of each crate.
-fn programs() -> Result<BTreeSet<String>> {
-    let mut found = BTreeSet::new();
-    for path in sh::files(&sh::root(), &[".rs"])? {
-        let Some(folder) = path.parent() else { continue };
-        let is_tests = |folder: &Path| folder.ends_with("tests") && folder.with_file_name("Cargo.toml").exists();
-        let name = if is_tests(folder) {
-            path.file_stem()
-        } else if path.ends_with("main.rs") && folder.parent().is_some_and(is_tests) {
-            folder.file_name()
-        } else {
-            None
-        };
-        found.extend(name.map(|name| name.to_string_lossy().into_owned()));
-    }
-    Ok(found)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
     use super::*;
 
+    /// Returns the names of the workspace's integration tests: `tests/NAME.rs` and `tests/NAME/main.rs` of each crate.
+    fn programs() -> Result<BTreeSet<String>> {
+        let mut found = BTreeSet::new();
+        for path in sh::files(&sh::root(), &[".rs"])? {
+            let Some(folder) = path.parent() else { continue };
+            let is_tests = |folder: &Path| folder.ends_with("tests") && folder.with_file_name("Cargo.toml").exists();
+            let name = if is_tests(folder) {
+                path.file_stem()
+            } else if path.ends_with("main.rs") && folder.parent().is_some_and(is_tests) {
+                folder.file_name()
+            } else {
+                None
+            };
+            found.extend(name.map(|name| name.to_string_lossy().into_owned()));
+        }
+        Ok(found)
+    }
+
     #[test]
-    fn nextest_and_cargo_select_the_same() {
+    fn a_selection_becomes_a_filterset() {
         let some = Selection { programs: vec!["kernel", "netns_*"], tests: vec!["echo::tests::"] };
         assert_eq!(some.filter(), "binary(kernel) | binary(netns_*) | test(echo::tests::)");
-        let others = some.cargo_args_for_others().unwrap().join(" ");
-        assert!(others.starts_with("--lib --bins --test ") && others.ends_with(" -- --skip echo::tests::"), "{others}");
-        assert!(others.contains(" --test sim_seeds ") && !others.contains("kernel") && !others.contains("netns_"));
         assert_eq!(Selection::default().filter(), "none()");
     }
 

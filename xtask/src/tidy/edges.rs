@@ -6,6 +6,9 @@ use crate::manifest::{Dependency, Manifest};
 /// The empty crate that depends on every library, so that all commands enable the same features.
 const FEATURES: &str = "rswarm-features";
 
+/// Libraries that [`FEATURES`] leaves out, because the demo would download and compile them in vain.
+const PROTOBUF_COMPILER: [&str; 2] = ["prost-build", "protox"];
+
 /// All crates of the workspace with their layer.
 const LAYERS: &[(&str, u8)] = &[
     ("base2histogram", 1),
@@ -29,6 +32,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-runtime", 3),
     ("rswarm-edge", 4),
     ("rswarm-overlay", 4),
+    ("rswarm-lab", 4),
     ("rswarm-manager", 5),
     ("rswarm-worker", 5),
     ("rswarm-docker-api", 5),
@@ -113,7 +117,11 @@ pub fn check(manifests: &[Manifest]) -> Vec<Finding> {
 /// Returns the libraries that a crate uses and the crate `features` lacks.
 pub fn missing_features(manifests: &[Manifest]) -> Vec<Finding> {
     let features = manifests.iter().filter(|manifest| manifest.package == FEATURES);
-    let listed: Vec<&str> = features.flat_map(|manifest| &manifest.dependencies).map(|d| d.name.as_str()).collect();
+    let listed: Vec<&str> = features
+        .flat_map(|manifest| &manifest.dependencies)
+        .map(|d| d.name.as_str())
+        .chain(PROTOBUF_COMPILER)
+        .collect();
     let mut found = Vec::new();
     for manifest in manifests.iter().filter(|manifest| manifest.package.starts_with("rswarm")) {
         for Dependency { name, line, .. } in &manifest.dependencies {

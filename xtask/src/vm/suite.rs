@@ -18,14 +18,14 @@ const TEST_MAX: &str = "600";
 
 /// Test programs, with the tests that depend most on the kernel. Running all tests would take hours.
 const TESTS: &[(&str, &[&str])] = &[
-    ("container_older", &["mounts_are_as_restricted_as_on_newer_kernels"]),
-    ("container_enter", &["files_are_copied_to_and_from_running_and_stopped_containers"]),
+    ("containers", &["older::mounts_are_as_restricted_as_on_newer_kernels"]),
+    ("containers", &["enter::files_are_copied_to_and_from_running_and_stopped_containers"]),
     (
-        "container_host",
+        "containers",
         &[
-            "embedded::a_device_needs_a_rule",
-            "embedded::cgroups_are_read_only",
-            "embedded::swap_is_limited_with_memory",
+            "host::embedded::a_device_needs_a_rule",
+            "host::embedded::cgroups_are_read_only",
+            "host::embedded::swap_is_limited_with_memory",
         ],
     ),
     (
@@ -77,7 +77,8 @@ pub fn run(lan: &mut Lan, emulator: &Emulator, programs: &[PathBuf]) -> Result<(
             let outcome = step(&format!("{program}: {test}"), || {
                 let command = ["timeout", TEST_MAX, "env", PATIENCE, &path, "--exact", "--nocapture", test];
                 let output = machine.run(&command)?;
-                if output.code == 0 {
+                // A name that matches no test also ends with 0.
+                if output.code == 0 && String::from_utf8_lossy(output.out.as_ref()).contains(" 1 passed") {
                     return Ok(());
                 }
                 let log = lan.folder.join(format!("{program}.{}.log", test.replace("::", ".")));

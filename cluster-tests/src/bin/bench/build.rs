@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use rswarm_cluster_tests::lab::cluster::{BUSYBOX, load, start};
-use rswarm_cluster_tests::lab::docker::{CLI, buildx};
-use rswarm_cluster_tests::lab::{Host, Lab, image};
+use rswarm_lab::cluster::{BUSYBOX, load, start};
+use rswarm_lab::docker::{buildx, cli};
+use rswarm_lab::{Host, Lab, image};
 
 use crate::{OURS, times};
 
@@ -27,7 +27,7 @@ pub fn run(who: &str) -> Result<()> {
         load(host, "busybox")?;
     } else {
         host.start_newer_docker()?;
-        host.exec(&[CLI, "load", "--quiet", "--input", &image("busybox")?.display().to_string()])?.text()?;
+        host.exec(&[&cli()?, "load", "--quiet", "--input", &image("busybox")?.display().to_string()])?.text()?;
     }
     let folder = tempfile::tempdir_in("/var/tmp")?;
     let builder = Builder { host, folder: folder.path() };

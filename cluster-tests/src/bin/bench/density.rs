@@ -5,7 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use rswarm_cluster_tests::lab::cluster::{self, HTTPD};
+use rswarm_lab::cluster::{self, HTTPD};
 
 use crate::rswarm::Rswarm;
 use crate::swarm::{Quorum as _, Swarm as _, await_until};

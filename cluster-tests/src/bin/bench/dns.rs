@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster};
-use rswarm_cluster_tests::lab::{Host, Lab, NameServer, until, within};
+use rswarm_lab::cluster::{BUSYBOX, Cluster};
+use rswarm_lab::{Host, Lab, NameServer, until, within};
 
 use crate::{OURS, note, values};
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
-use rswarm_cluster_tests::lab::docker::{CLI, DAEMON, PROCESS};
-use rswarm_cluster_tests::lab::{Host, Lab, image};
+use rswarm_lab::docker::{PROCESS, cli, dockerd};
+use rswarm_lab::{Host, Lab, image};
 use serde_json::{Value, json};
 
 use crate::http;
@@ -26,7 +26,7 @@ impl Docker {
     pub fn new(managers: usize, workers: usize) -> Result<Docker> {
         let named = |letter: char, count: usize| (1..=count).map(move |n| format!("{letter}{n}")).collect();
         let (managers, workers): (Vec<String>, Vec<String>) = (named('m', managers), named('w', workers));
-        let lab = Lab::builder().hosts(managers.iter().chain(&workers).cloned()).binary(DAEMON).build()?;
+        let lab = Lab::builder().hosts(managers.iter().chain(&workers).cloned()).binary(dockerd()?).build()?;
         let mut docker = Docker { lab, managers, workers, image: String::new() };
         for name in docker.hosts() {
             docker.start(name)?;
@@ -68,7 +68,7 @@ impl Docker {
     }
 
     fn command_on(&self, host: &str) -> Result<Command> {
-        let mut command = Command::new(CLI);
+        let mut command = Command::new(cli()?);
         command.args(["--host", &format!("unix://{}", socket(self.lab.find(host)?).display())]);
         Ok(command)
     }

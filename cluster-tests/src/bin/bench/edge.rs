@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use rswarm_cluster_tests::lab::cluster::{Cluster, load};
-use rswarm_cluster_tests::lab::{Host, until};
+use rswarm_lab::cluster::{Cluster, load};
+use rswarm_lab::{Host, until};
 
 use crate::{OURS, note, values};
 

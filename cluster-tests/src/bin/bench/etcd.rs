@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use prost::Message;
-use rswarm_cluster_tests::lab::Lab;
+use rswarm_lab::Lab;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tonic::Request;

@@ -112,7 +112,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("edge", _) => edge::run(who),
         ("wake", "rswarm") => wake::run(),
         ("dashboard", "rswarm") => {
-            rswarm_cluster_tests::lab::browser::run("bench.js", &std::env::current_exe()?.with_file_name("lab"))
+            rswarm_lab::browser::run("bench.js", &std::env::current_exe()?.with_file_name("lab"))
         }
         ("volumes", "rswarm") => volumes::run(&arguments.volumes),
         ("scale", "rswarm") => scale::run(&arguments.scale),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use rswarm_cluster_tests::lab::cluster::{BUSYBOX, Cluster};
+use rswarm_lab::cluster::{BUSYBOX, Cluster};
 use rswarm_types::load::STEP_MS;
 
 use crate::{OURS, values};

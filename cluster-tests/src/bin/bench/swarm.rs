@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use rswarm_cluster_tests::lab::Lab;
+use rswarm_lab::Lab;
 
 /// Image of all services.
 pub const IMAGE: &str = "busybox:1.35";

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use rswarm_cluster_tests::lab::backup::restic;
-use rswarm_cluster_tests::lab::cluster::{Cluster, must};
-use rswarm_cluster_tests::lab::postgres::Postgres;
-use rswarm_cluster_tests::lab::volume::folder;
-use rswarm_cluster_tests::lab::{self, Host};
+use rswarm_lab::backup::restic;
+use rswarm_lab::cluster::{Cluster, must};
+use rswarm_lab::postgres::Postgres;
+use rswarm_lab::volume::folder;
+use rswarm_lab::{self as lab, Host};
 
 use crate::{OURS, note, times, values};
 

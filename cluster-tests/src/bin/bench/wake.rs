@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rswarm_cluster_tests::lab::cluster::{Cluster, load};
+use rswarm_lab::cluster::{Cluster, load};
 
 use crate::{OURS, note, times};
 

@@ -17,8 +17,8 @@ use self::injector::{Fault, Point};
 use self::script::{SCENES, SLOW_SCENES, Scene};
 use self::stage::{Recording, Stage};
 use super::{Case, Counts, Part, Setting, require_lab, with_logs};
-use crate::lab::{self, Lab};
 use crate::sim::dice::Dice;
+use rswarm_lab::{self as lab, Lab};
 
 pub const PART: Part = Part {
     name: "crashes",

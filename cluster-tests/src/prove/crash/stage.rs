@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::calls::without_ids;
 use super::injector::{Fault, Injector, Point};
 use super::script::{INVENTORY, RESTART, Scene, Step};
-use crate::lab::{self, Host, Lab, Output, until};
 use crate::prove::Counts;
+use rswarm_lab::{self as lab, Host, Lab, Output, until};
 
 const DATA_DIR: &str = "/var/lib/rswarm";
 /// Folder for the script's own files.

@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result};
 use self::harm::Target;
 use self::stage::Stage;
 use super::{Case, Counts, Part, require_lab, with_logs};
-use crate::lab::cluster::Cluster;
 use crate::sim::dice::Dice;
+use rswarm_lab::cluster::Cluster;
 
 pub const PART: Part = Part {
     name: "damage",

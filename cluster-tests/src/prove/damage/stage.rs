@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use super::harm::{Target, damage};
-use crate::lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, rswarm, start};
-use crate::lab::page::type_lines;
-use crate::lab::{Host, Lab, Process};
 use crate::prove::{Counts, ensure_no_panic};
 use crate::sim::dice::Dice;
+use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, rswarm, start};
+use rswarm_lab::page::type_lines;
+use rswarm_lab::{Host, Lab, Process};
 
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 const WORKER: &str = "w1";

@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::check::{Action, Operation, Outcome};
 use super::digests;
-use crate::lab::cluster::BUSYBOX;
-use crate::lab::{Host, until};
 use crate::sim::dice::Dice;
+use rswarm_lab::cluster::BUSYBOX;
+use rswarm_lab::{Host, until};
 
 /// Few keys make clients compete. The checker's memory grows with the square of one key's operations.
 const KEYS: usize = 8;

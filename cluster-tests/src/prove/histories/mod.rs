@@ -17,8 +17,8 @@ use rswarm_types::limits::FEATURE_LEVEL;
 use self::check::{Action, Operation, Outcome, Verdict, check, with_stale_read};
 use self::stage::{Fault, MANAGERS, Stage, WORKERS};
 use super::{Case, Counts, Part, Setting, old_program, require_lab, with_logs};
-use crate::lab;
 use crate::sim::dice::Dice;
+use rswarm_lab as lab;
 
 const LIMIT: Duration = Duration::from_secs(900);
 

@@ -8,11 +8,11 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::check::Operation;
 use super::clients::Clients;
-use crate::lab::cluster::{BUSYBOX, Cluster, HTTPD, load, rswarm};
-use crate::lab::disk::Disk;
-use crate::lab::{Host, Lab, Process};
 use crate::prove::{Case, Counts, ensure_no_panic, log_of};
 use crate::sim::dice::Dice;
+use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, load, rswarm};
+use rswarm_lab::disk::Disk;
+use rswarm_lab::{Host, Lab, Process};
 
 pub const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 pub const WORKERS: [&str; 2] = ["w1", "w2"];

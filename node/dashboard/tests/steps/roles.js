@@ -1,4 +1,4 @@
-// What viewers and deployers see and may do. cluster-tests/tests/netns_teams does the same for the two other clients.
+// What viewers and deployers see and may do. cluster-tests/lab/tests/netns/teams does the same for the two other clients.
 
 import assert from "node:assert/strict";
 import { PLANTED } from "../cluster.js";

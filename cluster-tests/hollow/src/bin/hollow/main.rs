@@ -1,4 +1,4 @@
-//! Plays thousands of workers that run no containers. `cluster-tests/src/lab/scale/` starts and controls it.
+//! Plays thousands of workers that run no containers. `cluster-tests/src/scale/` starts and controls it.
 
 mod fleet;
 mod gossip;

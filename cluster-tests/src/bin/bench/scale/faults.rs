@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use rswarm_cluster_tests::lab::Host;
-use rswarm_cluster_tests::lab::scale::Waited;
+use rswarm_cluster_tests::scale::Waited;
 use rswarm_hollow::Counts;
+use rswarm_lab::Host;
 
 use super::{Run, count, figures, note, waited};
 
@@ -97,7 +97,7 @@ impl Run<'_> {
         for host in self.scale.managers() {
             host.await_socket(RETURN_LIMIT)?;
             let answers = || host.rswarm(&["node", "inspect", "self"]).is_ok_and(|output| output.is_success());
-            rswarm_cluster_tests::lab::until(&format!("{} is a manager", host.name()), RETURN_LIMIT, answers)?;
+            rswarm_lab::until(&format!("{} is a manager", host.name()), RETURN_LIMIT, answers)?;
         }
         Ok(())
     }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
-use rswarm_cluster_tests::lab::cluster::{BUSYBOX, words};
-use rswarm_cluster_tests::lab::scale::{Scale, Waited, Workload};
-use rswarm_cluster_tests::lab::until;
+use rswarm_cluster_tests::scale::{Scale, Waited, Workload};
 use rswarm_hollow::LABEL;
+use rswarm_lab::cluster::{BUSYBOX, words};
+use rswarm_lab::until;
 
 use self::progress::{Peaks, memory_mib};
 use crate::{OURS, cpu_time, values};

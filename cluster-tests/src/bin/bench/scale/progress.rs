@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use rswarm_cluster_tests::lab::scale::{HOLLOW, Scale};
+use rswarm_cluster_tests::scale::{HOLLOW, Scale};
 
 use crate::cpu_time;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use rswarm_cluster_tests::lab::scale::hollow_service;
+use rswarm_cluster_tests::scale::hollow_service;
 use rswarm_hollow::hostname;
 use rswarm_types::task_state::TaskState;
 

@@ -1,0 +1,79 @@
+//! Docker's own daemon on a host, for comparisons with rswarm.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+
+use super::{Host, files, until};
+
+/// Name of the process for [`Host::spawn`] and [`Host::kill`].
+pub const PROCESS: &str = "dockerd";
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns the path of Debian 12's client, the oldest one that rswarm supports.
+///
+/// # Errors
+/// Returns an error if it is not unpacked.
+pub fn cli() -> Result<String> {
+    files::unpacked("docker/usr/bin/docker")
+}
+
+/// Returns the path of Debian 12's dockerd.
+///
+/// # Errors
+/// Returns an error if it is not unpacked.
+pub fn dockerd() -> Result<String> {
+    files::unpacked("docker/usr/sbin/dockerd")
+}
+
+/// Returns the folder with the command line of Debian 13's Docker, and with its plugins.
+///
+/// # Errors
+/// Returns an error if the packages are not unpacked.
+pub fn newer_clients() -> Result<PathBuf> {
+    files::unpacked("docker-clients").map(PathBuf::from)
+}
+
+/// Returns the path of Debian 13's buildx, which also works without Docker's command line.
+///
+/// # Errors
+/// Returns the same errors as [`newer_clients`].
+pub fn buildx() -> Result<String> {
+    Ok(newer_clients()?.join("usr/libexec/docker/cli-plugins/docker-buildx").display().to_string())
+}
+
+impl Host {
+    /// Starts dockerd. It listens at `/var/run/docker.sock` on the host, and at the returned path, which is also
+    /// reachable from outside of the host.
+    ///
+    /// # Errors
+    /// Returns an error if dockerd does not start.
+    pub fn start_docker(&self) -> Result<PathBuf> {
+        self.start_dockerd(&dockerd()?)
+    }
+
+    /// Like [`Host::start_docker`], with Debian 13's dockerd, which has a recent BuildKit.
+    ///
+    /// # Errors
+    /// Returns an error if dockerd is not unpacked or does not start.
+    pub fn start_newer_docker(&self) -> Result<PathBuf> {
+        let daemon = files::built("unpacked/docker-daemon/usr/sbin/dockerd")?;
+        let daemon = daemon.context("Docker's daemon is not unpacked: cargo xtask record-builds")?;
+        self.start_dockerd(&daemon.display().to_string())
+    }
+
+    fn start_dockerd(&self, program: &str) -> Result<PathBuf> {
+        // Files in the run folder are reachable from outside of the host.
+        let socket = self.socket().with_file_name("docker.sock");
+        let parent = self.cgroup_parent();
+        let mut words = vec![program, "--data-root", "/var/lib/rswarm/docker", "--exec-root", "/run/docker"];
+        words.extend(["--pidfile", "/run/docker.pid", "--storage-driver", "overlay2", "--cgroup-parent", &parent]);
+        words.extend(["--host", "unix:///run/docker.sock", "--host", "unix:///run/rswarm/docker.sock"]);
+        self.spawn(PROCESS, &words)?;
+        let cli = cli()?;
+        let answers = || self.exec(&[&cli, "version"]).is_ok_and(|output| output.is_success());
+        until("dockerd answers", PATIENCE, answers)?;
+        Ok(socket)
+    }
+}

@@ -1,0 +1,279 @@
+//! Tests that today's program reads everything that earlier releases stored, and that a cluster can be upgraded host by host.
+//!
+//! `cluster-tests/fixtures/make` creates the disks. The old nodes run today's program with the feature level of that
+//! release. To use the release's own program instead, set `RSWARM_OLD` to its path.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rswarm_lab::cluster::{Cluster, must, refused, rswarm};
+use rswarm_lab::{Host, Lab};
+use rswarm_types::level;
+use rswarm_types::limits::FEATURE_LEVEL;
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
+const STOP: Duration = Duration::from_secs(30);
+
+/// A released version whose disks are in `cluster-tests/fixtures`.
+struct Release {
+    level: u32,
+    /// Command that the cluster refuses until every node supports the next level, if there is one.
+    newer: Option<&'static str>,
+}
+
+impl Release {
+    fn version(&self) -> &'static str {
+        level::version_of(self.level)
+    }
+
+    /// Starts the daemon of this release on a host.
+    fn start(&self, host: &Host) {
+        let program = std::env::var("RSWARM_OLD").ok().filter(|program| {
+            let output = Command::new(program).arg("--version").output().unwrap();
+            String::from_utf8_lossy(&output.stdout).contains(self.version())
+        });
+        match program {
+            Some(program) => host.spawn("daemon", &[&program, "daemon"]).unwrap(),
+            None => host.start_daemon(&["--feature-level", &self.level.to_string()]).unwrap(),
+        }
+        host.await_socket(STOP).unwrap();
+    }
+}
+
+fn start_new(host: &Host) {
+    host.start_daemon(&[]).unwrap();
+    host.await_socket(STOP).unwrap();
+}
+
+/// Returns the replicas of all services, sorted by name. Leaves out jobs, because the number of their runs depends on
+/// the date.
+fn replicas(host: &Host) -> String {
+    let output =
+        rswarm(host, "service ls --filter mode=replicated --filter mode=global --format '{{.Name}} {{.Replicas}}'");
+    let mut lines: Vec<&str> = output.stdout.lines().collect();
+    lines.sort_unstable();
+    lines.join(", ")
+}
+
+fn level_of(cluster: &Cluster, name: &str) -> String {
+    must(cluster.host(name), "info --format '{{.Swarm.FeatureLevel}}'").trim().to_owned()
+}
+
+#[test]
+fn a_cluster_of_0_1_0_opens_completely_and_is_upgraded_host_by_host() {
+    let release = Release { level: 1, newer: Some("secret create key /etc/hostname") };
+    let cluster = open(&release);
+    finds_everything(
+        &cluster,
+        &release,
+        "agent 3/3, broken 0/1, db 1/1, idle 0/0, shop_back 1/1, shop_front 2/2, web 3/3",
+    );
+    upgrades(&cluster, &release);
+}
+
+#[test]
+fn a_cluster_of_0_2_0_opens_completely_and_is_upgraded_host_by_host() {
+    let release = Release { level: 2, newer: None };
+    opens_locked_and_upgrades(&open(&release), &release, "");
+}
+
+#[test]
+fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
+    let release = Release { level: 3, newer: Some("network create --driver overlay --ipam-opt a=b new") };
+    let cluster = open(&release);
+    opens_locked_and_upgrades(&cluster, &release, " site 1/1,");
+    let m1 = cluster.host("m1");
+    let site = cluster.container("m1", "site").unwrap();
+    assert!(must(m1, &format!("cp {site}:/page -")).contains("built"));
+    assert!(must(m1, "builder du").lines().count() > 1, "the build cache");
+    m1.exec(&["sh", "-c", "rswarm image save site:1 > /dev/null"]).unwrap().text().unwrap();
+    // The task does not listen, so any answer shows that the edge has the route and a certificate.
+    let https = ["curl", "--silent", "--insecure", "--output", "/dev/null", "https://site.localhost/"];
+    cluster.until("the domain is served", || m1.exec(&https).unwrap().is_success());
+}
+
+/// Checks the objects that `cluster-tests/fixtures/make` creates from 0.2.0 on, and upgrades the cluster. `more` lists
+/// the services that only later releases have.
+fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
+    let m1 = cluster.host("m1");
+    let key = std::fs::read_to_string(m1.data_dir().join("unlock-key")).unwrap();
+    for name in ["m1", "m2", "m3"] {
+        refused(cluster.host(name), "node ls").says(5, &["needs to be unlocked"]);
+        unlock(cluster.host(name), &key);
+    }
+    let services = format!(
+        "agent 3/3, broken 0/1, db 1/1, idle 0/0, queue 2/2, shop_back 1/1, shop_front 2/2,{more} vault 1/1, web 3/3"
+    );
+    finds_everything(cluster, release, &services);
+    assert_eq!(must(m1, "secret ls --format '{{.Name}}'"), "key\n");
+    assert!(must(m1, "config inspect --pretty hello").contains("hello"));
+    // Until the nodes report, `service ls` still counts the tasks from before the power failure.
+    cluster.until("vault runs again", || cluster.container("m1", "vault").is_some());
+    let vault = cluster.container("m1", "vault").unwrap();
+    let copied = |path: &str| must(m1, &format!("cp {vault}:{path} -"));
+    assert!(copied("/run/secrets/key").contains("hunter2") && copied("/hello").contains("hello"));
+    assert!(must(m1, "service inspect yearly").contains("@yearly"));
+    let nameless = "cp nameless:/data/note -";
+    assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
+    // Turn autolock off, so that the restarts below do not need the unlock key.
+    must(m1, "swarm update --autolock=false");
+    upgrades(cluster, release);
+    assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
+}
+
+fn unlock(host: &Host, key: &str) {
+    host.exec(&["sh", "-c", &format!("echo {} | rswarm unlock", key.trim())]).unwrap().text().unwrap();
+}
+
+/// Starts three managers on the disks of a release.
+fn open(release: &Release) -> Cluster {
+    let lab = Lab::builder().build().unwrap();
+    let disks = format!("{FIXTURES}/{}.tar.xz", release.version());
+    for name in ["m1", "m2", "m3"] {
+        // Unpack the files into the existing data folder instead of replacing it, because the host has already mounted
+        // it.
+        let folder = lab.host(name).data_dir();
+        let folder = folder.to_str().unwrap();
+        let part = format!("{name}/data");
+        let line = ["tar", "-xJf", &disks, "-C", folder, "--strip-components=2", "--numeric-owner", "--xattrs", &part];
+        lab.client().exec(&line).unwrap().text().unwrap();
+    }
+    let cluster = Cluster::on_disks(lab);
+    for name in ["m1", "m2", "m3"] {
+        release.start(cluster.host(name));
+    }
+    cluster
+}
+
+fn upgrades(cluster: &Cluster, release: &Release) {
+    for name in ["w1", "w2"] {
+        release.start(cluster.host(name));
+        cluster.join(name).unwrap();
+    }
+    cluster.until("five nodes are ready", || cluster.names().all(|name| cluster.is_ready(name)));
+    goes_on_host_by_host(cluster, release);
+}
+
+/// Checks the objects that `cluster-tests/fixtures/make` creates for every release.
+fn finds_everything(cluster: &Cluster, release: &Release, services: &str) {
+    let m1 = cluster.host("m1");
+    cluster.until("all services run again", || replicas(m1) == services);
+    assert!(cluster.tasks("web").len() > 9, "its history: {}", cluster.state());
+    assert!(cluster.tasks("broken").iter().any(|task| task.state == "Failed"));
+    let spec = must(m1, "service inspect --format '{{json .Spec}}' web");
+    assert!(spec.contains("\"round\":\"3\"") && spec.contains("GREETING=a b"), "{spec}");
+    assert_eq!(must(m1, "stack ls --format '{{.Name}} {{.Services}}'"), "shop 2\n");
+    let networks = must(m1, "network ls --format '{{.Name}}/{{.Driver}}/{{.Scope}}'");
+    for network in ["back/overlay/swarm", "shop_inner/overlay/swarm", "ingress/overlay/swarm", "lan/bridge/local"] {
+        assert!(networks.contains(network), "{network}: {networks}");
+    }
+    assert!(must(m1, "node inspect --format '{{json .Spec.Labels}}' m2").contains("fast"));
+    assert!(must(m1, "volume inspect notes").contains("kept"));
+    let note = std::fs::read_to_string(m1.data_dir().join("volumes/notes/_data/note")).unwrap();
+    assert_eq!(note, format!("written by {}\n", release.version()));
+    for name in ["m1", "m2", "m3"] {
+        let images = must(cluster.host(name), "image ls --format '{{.Repository}}:{{.Tag}}'");
+        assert!(images.contains("seed:1") && images.contains("seed:2"), "{images}");
+    }
+    for (host, name, status) in [("m1", "keep", "running"), ("m2", "joined", "running"), ("m3", "stopped", "exited")] {
+        let host = cluster.host(host);
+        let format = "--format '{{.State.Status}}'";
+        cluster.until(name, || rswarm(host, &format!("container inspect {format} {name}")).stdout.trim() == status);
+    }
+    let lines = must(m1, "logs keep");
+    assert!(lines.matches("first").count() >= 2, "before the power cut and after it: {lines}");
+}
+
+/// Upgrades all hosts but one, downgrades them again, and then upgrades all hosts. Meanwhile, a client changes the
+/// cluster, and no container may restart.
+fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
+    let start_old = |host: &Host| release.start(host);
+    let names: Vec<&str> = cluster.names().collect();
+    let containers = cluster.processes("seed");
+    assert!(containers.len() >= 12, "{containers:?}");
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let writes = scope.spawn(|| {
+            let mut count = 0;
+            while !is_done.load(Ordering::Relaxed) {
+                // Use each manager in turn. If it is restarting, or stops during the command, retry.
+                let (from, line) = (count % 3, format!("service update --detach --label-add write={count} idle"));
+                let host = cluster.host(names[from]);
+                if host.is_daemon_running() && rswarm(host, &line).is_success() {
+                    count += 1;
+                }
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            count
+        });
+        let change = |name: &str, start: &dyn Fn(&Host)| {
+            let host = cluster.host(name);
+            host.stop_daemon(STOP).unwrap();
+            start(host);
+            cluster.until(&format!("{name} is back"), || {
+                let node = cluster.node(name);
+                node.is_some_and(|n| n.status == "Ready" && (name.starts_with('w') || !n.manager.contains("Un")))
+            });
+        };
+        let (last, others) = names.split_last().unwrap();
+        for name in others {
+            change(name, &start_new);
+        }
+        assert_eq!(level_of(cluster, "m1"), release.level.to_string(), "{last} is old");
+        if let Some(newer) = release.newer {
+            let needed = format!("this needs version {} on every node", level::version_of(release.level + 1));
+            refused(cluster.host("m1"), newer).says(1, &[&needed, "w2 runs 0."]);
+        }
+        for line in ["volume move notes m2", "volume update --standby 1 notes", "backup-target create spare /srv/spare"]
+        {
+            refused(cluster.host("m1"), line).says(1, &["this needs version 0.4.0 on every node", "w2 runs 0."]);
+        }
+        let told = must(cluster.host("m2"), "info");
+        assert!(
+            told.contains(&format!("Feature Level: {}, until all nodes are upgraded: w2 runs 0.", release.level)),
+            "{told}"
+        );
+        for name in others {
+            change(name, &start_old);
+        }
+        for name in &names {
+            assert!(name == last || cluster.is_ready(name));
+            change(name, &start_new);
+        }
+        cluster.until("the level rises", || {
+            names[..3].iter().all(|name| level_of(cluster, name) == FEATURE_LEVEL.to_string())
+        });
+        is_done.store(true, Ordering::Relaxed);
+        assert!(writes.join().unwrap() > 10);
+    });
+    assert_eq!(cluster.processes("seed"), containers, "no container was restarted");
+
+    // Volumes can be managed now, also one that the release has created.
+    must(cluster.host("m1"), "volume update --drain wait notes");
+    cluster.await_owner("notes", "m1");
+
+    // A downgrade is no longer possible: the cluster refuses the old version, and names the version to install. After
+    // the upgrade, the node is accepted again.
+    let install = format!("install rswarm {} or newer", level::version_of(FEATURE_LEVEL));
+    let w1 = cluster.host("w1");
+    w1.stop_daemon(STOP).unwrap();
+    start_old(w1);
+    cluster.until("w1 is refused by name", || {
+        let log = std::fs::read_to_string(w1.log("daemon")).unwrap();
+        log.contains(&install)
+    });
+    w1.stop_daemon(STOP).unwrap();
+    start_new(w1);
+    cluster.until("w1 is back", || cluster.is_ready("w1"));
+    assert_eq!(cluster.processes("seed"), containers);
+
+    // A node with the old version cannot join either.
+    let w2 = cluster.host("w2");
+    must(w2, "leave");
+    w2.stop_daemon(STOP).unwrap();
+    start_old(w2);
+    let token = cluster.run("join-token --quiet worker");
+    refused(w2, &format!("join --token {} {}:2377", token.trim(), cluster.host("m1").address())).says(7, &[&install]);
+}

@@ -1,0 +1,5 @@
+//! Tests that run the benchmarks and the proof on the hosts of a lab.
+
+mod prove;
+mod scale;
+mod speed;

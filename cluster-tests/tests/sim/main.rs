@@ -1,0 +1,4 @@
+//! Tests of whole clusters in the simulator.
+
+mod seeds;
+mod volumes;

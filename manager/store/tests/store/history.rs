@@ -1,0 +1,307 @@
+//! The history of stacks, and rollbacks to it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::common::{Cell, port, spec, spec_on};
+use rswarm_store::State;
+use rswarm_types::command::{Answer, Body, Change, NetworkSpecWithId, NewPayload, Record, StackChange, StackService};
+use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
+use rswarm_types::limits::{DEPLOYS_KEPT, PAYLOAD_VERSIONS_KEPT};
+use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::service::{RegistryAuth, Service};
+use rswarm_types::spec::{FileRef, NetworkSpec, OnUpdate, STACK_LABEL, ServiceMode, ServiceSpec};
+use rswarm_types::volume::{DrainPolicy, VolumePolicy, VolumeSettings};
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId};
+
+const KEY: PayloadId = PayloadId(70);
+
+fn labels() -> BTreeMap<String, String> {
+    [(STACK_LABEL.to_owned(), "shop".to_owned())].into()
+}
+
+fn service(name: &str, image: &str) -> ServiceSpec {
+    let mut spec = ServiceSpec { labels: labels(), ..spec(name) };
+    spec.task.container.image = image.into();
+    spec
+}
+
+/// Returns a deploy with `--prune`. New services get ids that differ from all earlier ones.
+fn stack(cell: &Cell, specs: Vec<ServiceSpec>) -> StackChange {
+    let ids = (u128::from(cell.state.index()) * 100..).map(ServiceId);
+    let services =
+        ids.zip(specs).map(|(id, spec)| StackService { id, spec: Arc::new(spec), auth: RegistryAuth::default() });
+    StackChange { name: "shop".into(), services: services.collect(), prune: true, ..StackChange::default() }
+}
+
+fn deploy_with(cell: &mut Cell, specs: Vec<ServiceSpec>, edit: impl FnOnce(&mut StackChange)) {
+    let mut change = stack(cell, specs);
+    edit(&mut change);
+    cell.run(Body::DeployStack(Box::new(change))).expect("the deploy is valid");
+}
+
+fn deploy(cell: &mut Cell, image: &str) {
+    deploy_with(cell, vec![service("web", image)], |_| {});
+}
+
+fn watched(cell: &mut Cell, image: &str) {
+    deploy_with(cell, vec![service("web", image)], |change| change.rolls_back_on_failure = true);
+}
+
+/// Deploys `web` with a secret that has this content.
+fn deploy_secret(cell: &mut Cell, text: &str) {
+    let mut web = service("web", "web:1");
+    web.task.container.files = vec![FileRef::new(PayloadKind::Secret, "key")];
+    let spec = PayloadSpec { kind: PayloadKind::Secret, name: "key".into(), labels: labels() };
+    let content = Content { bytes: text.as_bytes().into(), is_template: false };
+    deploy_with(cell, vec![web], |change| change.payloads = vec![NewPayload { id: KEY, spec, content }]);
+}
+
+fn roll_back(cell: &mut Cell, to: u64) -> Result<Answer, Refusal> {
+    cell.run(Body::RollBackStack(StackRollback { name: "shop".into(), to, basis: String::new() }))
+}
+
+fn end(cell: &mut Cell, number: u64, failure: &str) {
+    let index = cell.state.deploy("shop", number).expect("the entry exists").index;
+    cell.run(Body::EndDeploy { stack: "shop".into(), number, index, failure: failure.into() }).expect("never refused");
+}
+
+fn named(cell: &Cell, name: &str) -> Arc<Service> {
+    Arc::clone(cell.state.find_service(name).expect("the service exists"))
+}
+
+fn image(cell: &Cell) -> String {
+    named(cell, "web").spec.task.container.image.clone()
+}
+
+fn numbers(cell: &Cell) -> Vec<u64> {
+    cell.state.deploys_of("shop").iter().map(|deploy| deploy.number).collect()
+}
+
+fn versions(cell: &Cell) -> Vec<u64> {
+    cell.state.payload(KEY).expect("the secret exists").versions.iter().map(|version| version.number).collect()
+}
+
+#[test]
+fn an_entry_lists_images_first_and_no_values_and_an_equal_deploy_adds_none() {
+    let mut cell = Cell::new();
+    deploy_with(&mut cell, vec![service("web", "web@sha256:1"), service("cache", "cache")], |_| {});
+    let mut web = service("web", "web@sha256:2");
+    web.task.container.env = vec!["KEY=planted".into()];
+    for _ in 0..2 {
+        deploy_with(&mut cell, vec![web.clone(), service("worker", "worker")], |_| {});
+    }
+    assert_eq!(numbers(&cell), [1, 2]);
+    let changes = cell.state.deploy("shop", 2).unwrap().changes.iter();
+    let lines: Vec<String> =
+        changes.map(|it| format!("{} {}: {}>{}", it.object, it.field, it.before, it.after)).collect();
+    let expected = [
+        "cache Service: >removed",
+        "web Service: >updated",
+        "web Image: web@sha256:1>web@sha256:2",
+        "worker Service: >created",
+        "worker Image: >worker",
+        "web Variable KEY: >",
+    ];
+    assert_eq!(lines, expected);
+}
+
+#[test]
+fn a_rollback_restores_services_with_their_networks_and_logins_and_leaves_volumes_alone() {
+    let mut cell = Cell::new();
+    let back = NetworkSpec { name: "back".into(), labels: labels(), ..NetworkSpec::default() };
+    let mut cache = service("cache", "private.example/cache");
+    cache.task.networks = spec_on("", &["back"]).task.networks;
+    let agent = ServiceSpec { mode: ServiceMode::Global, ..service("agent", "agent") };
+    deploy_with(&mut cell, vec![cache, service("web", "web:1"), agent], |change| {
+        change.networks = vec![NetworkSpecWithId { id: NetworkId(30), spec: back }];
+        change.services[0].auth = RegistryAuth("for the cache".into());
+    });
+    let pruned = named(&cell, "cache").id;
+    deploy(&mut cell, "web:2");
+    let settings = VolumeSettings { drain: Some(DrainPolicy::Move), ..VolumeSettings::default() };
+    deploy_with(
+        &mut cell,
+        vec![service("web", "other.example/web"), service("agent", "agent"), service("new", "new")],
+        |change| {
+            change.services[0].auth = RegistryAuth("for another registry".into());
+            change.volumes = vec![VolumePolicy { name: "shop_data".into(), stack: String::new(), settings }];
+        },
+    );
+    cell.reconcile(vec![Change::ForgetService { service: pruned }]);
+    cell.run(Body::RemoveNetwork { id: NetworkId(30) }).unwrap();
+
+    roll_back(&mut cell, 1).unwrap();
+    let (cache, back) = (named(&cell, "cache"), cell.state.find_network("back").unwrap().id);
+    assert_eq!(
+        (&cache.spec.task.networks[0].target, cache.registry_auth.0.as_str()),
+        (&back.to_string(), "for the cache")
+    );
+    assert_eq!((image(&cell).as_str(), named(&cell, "web").registry_auth.0.as_str()), ("web:1", ""));
+    assert_eq!(named(&cell, "agent").spec.mode, ServiceMode::Global);
+    assert!(cell.state.find_service("new").is_err() && cell.state.volume_policy("shop_data").is_some());
+    let entry = cell.state.deploy("shop", 4).unwrap();
+    assert_eq!((entry.origin, entry.restores), (Origin::Rollback, 1));
+}
+
+#[test]
+fn a_rollback_that_is_refused_changes_nothing() {
+    let mut cell = Cell::new();
+    assert_eq!(roll_back(&mut cell, 0), Err(Refusal::not_found("stack", "shop")));
+    let publishing = |mut spec: ServiceSpec| {
+        spec.endpoint.ports = vec![port(80, 8080)];
+        spec
+    };
+    deploy_with(&mut cell, vec![service("web", "web:1"), publishing(service("www", "www"))], |_| {});
+    assert!(roll_back(&mut cell, 0).unwrap_err().to_string().contains("no earlier deploy"));
+    deploy(&mut cell, "web:2");
+    assert!(roll_back(&mut cell, 7).unwrap_err().to_string().contains("no deploy 7; its history has 1, 2"));
+    let outdated = StackRollback { name: "shop".into(), to: 1, basis: "0f".into() };
+    assert!(cell.refused(Body::RollBackStack(outdated)).contains("has changed since this plan"));
+    cell.service(5, publishing(spec("other")));
+    assert!(roll_back(&mut cell, 1).unwrap_err().to_string().contains("8080"));
+    assert_eq!((image(&cell).as_str(), numbers(&cell)), ("web:2", vec![1, 2]));
+}
+
+#[test]
+fn a_rollback_returns_to_what_other_commands_had_made_before_the_deploy() {
+    let mut cell = Cell::new();
+    deploy(&mut cell, "web:1");
+    let web = named(&cell, "web").id;
+    cell.update(web, |spec| spec.task.container.image = "web:fix".into()).unwrap();
+    deploy(&mut cell, "web:2");
+    assert_eq!(cell.state.deploy("shop", 2).unwrap().origin, Origin::Other);
+    for expected in ["web:fix", "web:2"] {
+        roll_back(&mut cell, 0).unwrap();
+        assert_eq!(image(&cell), expected);
+    }
+}
+
+#[test]
+fn a_forced_restart_is_no_change_that_a_rollback_undoes() {
+    let mut cell = Cell::new();
+    for image in ["web:1", "web:2"] {
+        deploy_with(&mut cell, vec![service("web", image), service("db", "db")], |_| {});
+    }
+    let db = named(&cell, "db").id;
+    cell.update(db, |spec| spec.task.force_update = 1).unwrap();
+    let restarted = named(&cell, "db").spec_version;
+    roll_back(&mut cell, 0).unwrap();
+    assert_eq!((image(&cell).as_str(), named(&cell, "db").spec_version), ("web:1", restarted));
+    assert_eq!(numbers(&cell), [1, 2, 3]);
+}
+
+#[test]
+fn a_number_of_tasks_that_the_cluster_chooses_is_no_change() {
+    for (autoscale, is_same) in [(None, false), (Some(Default::default()), true)] {
+        let with = |replicas| {
+            let mode = ServiceMode::Replicated { replicas };
+            Arc::new(ServiceSpec { mode, autoscale: Option::clone(&autoscale), ..spec("web") })
+        };
+        let services = vec![DeployedService { spec: with(2), ..DeployedService::default() }];
+        assert_eq!(Deploy { services, ..Deploy::default() }.has(&with(5)), is_same);
+    }
+}
+
+#[test]
+fn ten_deploys_keep_their_secrets_and_never_block_a_new_version() {
+    let mut cell = Cell::new();
+    for number in 1..=25 {
+        deploy_secret(&mut cell, &number.to_string());
+    }
+    let kept: Vec<u64> = (16..=25).collect();
+    assert_eq!((kept.len(), numbers(&cell), versions(&cell)), (DEPLOYS_KEPT, kept.clone(), kept));
+    roll_back(&mut cell, 16).unwrap();
+    assert_eq!(named(&cell, "web").spec.task.container.files[0].version, 16);
+
+    // Versions that are in use push out the oldest ones of the history.
+    for number in 0..7_u8 {
+        let mut user = spec(&format!("user{number}"));
+        user.task.container.files =
+            vec![FileRef { on_update: OnUpdate::Keep, ..FileRef::new(PayloadKind::Secret, "key") }];
+        cell.service(10 + u128::from(number), user);
+        let (version, content) =
+            (cell.state.payload(KEY).unwrap().meta.version, Content { bytes: [number].into(), is_template: false });
+        cell.run(Body::UpdatePayload { id: KEY, version, labels: labels(), content: Some(content), is_deploy: false })
+            .unwrap();
+    }
+    assert_eq!(versions(&cell).len(), PAYLOAD_VERSIONS_KEPT);
+    assert!(roll_back(&mut cell, 17).unwrap_err().to_string().contains("needs version 17 of secret \"key\""));
+}
+
+#[test]
+fn large_deploys_shorten_the_history() {
+    let mut cell = Cell::new();
+    for number in 1..=5 {
+        let mut web = service("web", &format!("web:{number}"));
+        web.task.container.args = vec!["x".repeat(3 << 20)];
+        // One command without the checks of `Cell::run`, which would hash all these bytes again and again.
+        let command = cell.command(Body::DeployStack(Box::new(stack(&cell, vec![web]))));
+        cell.state.apply(cell.state.index() + 1, &command, [0; 32]).result.unwrap();
+    }
+    assert_eq!(numbers(&cell), [3, 4, 5]);
+}
+
+#[test]
+fn a_failure_returns_to_the_last_deploy_with_a_verdict_and_later_rollbacks_skip_it() {
+    let mut cell = Cell::new();
+    deploy(&mut cell, "web:1");
+    watched(&mut cell, "web:2");
+    end(&mut cell, 2, "");
+    for number in 3..=15 {
+        watched(&mut cell, &format!("web:{number}"));
+    }
+    end(&mut cell, 14, "too late");
+    assert_eq!(
+        (image(&cell).as_str(), cell.state.deploy("shop", 14).unwrap().state),
+        ("web:15", DeployState::Replaced)
+    );
+    end(&mut cell, 15, "it crashed");
+    end(&mut cell, 15, "a second leader says so too");
+    let (failed, latest) = (cell.state.deploy("shop", 15).unwrap(), numbers(&cell).pop());
+    assert_eq!((failed.state, failed.reason.as_str(), latest), (DeployState::RolledBack, "it crashed", Some(16)));
+    assert_eq!(image(&cell), "web:2");
+    assert!(roll_back(&mut cell, 0).is_err(), "no other entry has succeeded");
+}
+
+#[test]
+fn a_failed_deploy_that_cannot_be_rolled_back_stays_as_it_is() {
+    let mut cell = Cell::new();
+    deploy_secret(&mut cell, "one");
+    watched(&mut cell, "web:2");
+    cell.run(Body::RemovePayload { id: KEY }).unwrap();
+    end(&mut cell, 2, "it crashed");
+    let failed = cell.state.deploy("shop", 2).unwrap();
+    assert_eq!((failed.state, image(&cell).as_str(), numbers(&cell)), (DeployState::Failed, "web:2", vec![1, 2]));
+    assert!(
+        failed.reason.starts_with("it crashed; the stack was not rolled back: deploy 1 needs"),
+        "{}",
+        failed.reason
+    );
+}
+
+#[test]
+fn the_history_ends_with_the_stack_or_its_last_service_and_needs_level_4() {
+    let mut cell = Cell::new();
+    deploy_with(&mut cell, vec![service("web", "web"), service("db", "db")], |_| {});
+    for (name, left) in [("db", 1), ("web", 0)] {
+        let id = named(&cell, name).id;
+        cell.run(Body::RemoveService { id }).unwrap();
+        assert_eq!(numbers(&cell).len(), left);
+    }
+    deploy(&mut cell, "web:1");
+    cell.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+    assert!(numbers(&cell).is_empty());
+
+    let older = |record| match record {
+        Record::Cluster(mut cluster) => {
+            cluster.feature_level = 3;
+            Record::Cluster(cluster)
+        }
+        other => other,
+    };
+    cell.state = State::from_records(cell.state.records().map(older)).unwrap();
+    deploy(&mut cell, "web:1");
+    assert!(numbers(&cell).is_empty());
+    assert_eq!(StackChange { rolls_back_on_failure: true, ..StackChange::default() }.needs_level(), 4);
+}

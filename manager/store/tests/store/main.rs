@@ -1,0 +1,18 @@
+//! Tests that apply commands to the state.
+
+mod access;
+mod alerts;
+mod batch;
+mod common;
+mod container_networks;
+mod edge;
+mod edge_network;
+mod history;
+mod network;
+mod node;
+mod payload;
+mod random;
+mod rules;
+mod service;
+mod tags;
+mod task;

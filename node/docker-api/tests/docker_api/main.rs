@@ -1,0 +1,5 @@
+//! Tests that call Docker's API.
+
+mod answers;
+mod fields;
+mod port;

@@ -1,0 +1,11 @@
+//! Tests with real containers.
+
+mod basics;
+mod calls;
+mod enter;
+mod host;
+mod mounts;
+mod older;
+mod recovery;
+mod support;
+mod volumes;

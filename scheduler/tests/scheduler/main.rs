@@ -1,0 +1,6 @@
+//! Tests that place tasks on nodes.
+
+mod common;
+mod explain;
+mod place;
+mod random;

@@ -1,0 +1,5 @@
+//! Tests that copy real folders.
+
+mod common;
+mod disks;
+mod transfers;
