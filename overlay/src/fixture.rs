@@ -204,6 +204,7 @@ impl Cluster {
         Arc::new(Assignments {
             log_id: LogId { era: 0, term: 1, index: self.index },
             node: NodeOrders {
+                deployer_folders: Vec::new(),
                 id: own.id,
                 number: own.number,
                 ingress: own.ingress,

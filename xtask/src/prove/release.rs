@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use crate::{Result, sh};
 
-/// Commit of the previous release, 0.3.0.
-const COMMIT: &str = "f9527c03d3656b35741c87a496aeb6c79bd524f9";
+/// Commit of the previous release, 0.4.0.
+const COMMIT: &str = "73bd376e0b5c4fc420385d149673bd1af482f846";
 
 fn program() -> PathBuf {
     sh::target_dir().join("releases").join(COMMIT).join("rswarm")

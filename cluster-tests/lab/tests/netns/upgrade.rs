@@ -94,6 +94,21 @@ fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
     cluster.until("the domain is served", || m1.exec(&https).unwrap().is_success());
 }
 
+#[test]
+fn a_cluster_of_0_4_0_opens_completely_and_is_upgraded_host_by_host() {
+    let release = Release { level: 4, newer: None };
+    let cluster = open(&release);
+    opens_locked_and_upgrades(&cluster, &release, " site 1/1, till 1/1, twin2 1/1, twin3 1/1,");
+    cluster.await_owner("receipts", "m2");
+    assert!(cluster.run("cp till.1:/data/note -").contains("paid"));
+    assert!(cluster.run("token ls").contains("deployer:shop"));
+    assert!(cluster.run("stack history shop").lines().count() > 1);
+    for (service, node) in [("twin2", "m2"), ("twin3", "m3")] {
+        cluster.run(&format!("service update --quiet --force {service}"));
+        assert_eq!(cluster.nodes_of(service), [node.to_owned()].into(), "each task stays with its own data");
+    }
+}
+
 /// Checks the objects that `cluster-tests/fixtures/make` creates from 0.2.0 on, and upgrades the cluster. `more` lists
 /// the services that only later releases have.
 fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
@@ -226,8 +241,9 @@ fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
             let needed = format!("this needs version {} on every node", level::version_of(release.level + 1));
             refused(cluster.host("m1"), newer).says(1, &[&needed, "w2 runs 0."]);
         }
-        for line in ["volume move notes m2", "volume update --standby 1 notes", "backup-target create spare /srv/spare"]
-        {
+        let lines =
+            ["volume move notes m2", "volume update --standby 1 notes", "backup-target create spare /srv/spare"];
+        for line in lines.into_iter().filter(|_| release.level < level::VOLUMES_LEVEL) {
             refused(cluster.host("m1"), line).says(1, &["this needs version 0.4.0 on every node", "w2 runs 0."]);
         }
         let told = must(cluster.host("m2"), "info");

@@ -1,4 +1,4 @@
-//! Compares the states of real managers. Each manager sends its own state as a backup, which 0.3.0 can do too.
+//! Compares the states of real managers. Each manager sends its own state as a backup, which older releases can do too.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -197,7 +197,7 @@ impl<'a> Stage<'a> {
     /// Stops or kills a node's daemon, and starts another program on its disk.
     fn replace(&mut self, name: &'static str, program: &Path) -> Result<()> {
         let host = self.cluster.host(name);
-        let is_killed = self.dice.chance(50) || ignores_sigterm(&log_of(host)?);
+        let is_killed = self.dice.chance(50);
         self.note(&format!("{name} changes to {}, killed: {is_killed}", program.display()));
         if is_killed {
             host.sigkill_daemon()?;
@@ -256,13 +256,6 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// Returns whether the last daemon in this log is a 0.3.0 that has failed to write a snapshot. As a leader, it then
-/// never ends by itself; see `docs/upgrades.md`.
-fn ignores_sigterm(log: &str) -> bool {
-    let last = log.rsplit("daemon ready").next().unwrap_or_default();
-    last.lines().next().is_some_and(|line| line.contains(r#"version="0.3.0""#)) && last.contains("when Write Snapshot")
-}
-
 fn start(host: &Host, program: &Path) -> Result<()> {
     host.spawn("daemon", &[&program.to_string_lossy(), "daemon"])?;
     host.await_socket(DAEMON).map(drop)
@@ -275,18 +268,4 @@ fn await_all_nodes(cluster: &Cluster) {
         voters == MANAGERS.len()
             && nodes.iter().filter(|node| node.status == "Ready").count() == cluster.names().count()
     });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_previous_release_is_killed_after_a_failed_snapshot() {
-        let (old, new) = ("INFO daemon ready version=\"0.3.0\"\n", "INFO daemon ready version=\"0.4.0\"\n");
-        let failure = "ERROR RaftCore::main error: when Write Snapshot(None): no space left on device\n";
-        assert!(ignores_sigterm(&[new, old, failure].concat()));
-        assert!(!ignores_sigterm(&[old, new, failure].concat()));
-        assert!(!ignores_sigterm(&[old, failure, old].concat()));
-    }
 }
