@@ -16,7 +16,22 @@ pub fn unpack() -> Result<()> {
 
 /// Unpacks Debian 13's command line and its plugins where the lab looks for them.
 pub fn unpack_clients() -> Result<()> {
-    unpacked::folder_of(RELEASE, "docker-clients", &["docker-cli", "docker-buildx", "docker-compose"]).map(drop)
+    unpacked::folder_of(RELEASE, "docker-clients", &["docker-cli", "docker-buildx", "docker-compose"])?;
+    unpack_newest_client()
+}
+
+/// Unpacks conda-forge's client, which is newer than Debian's, if the machine has micromamba.
+fn unpack_newest_client() -> Result<()> {
+    let folder = sh::target_dir().join("unpacked/docker-newest");
+    if folder.join("bin/docker").is_file() {
+        return Ok(());
+    }
+    if !sh::has("micromamba") {
+        eprintln!("note: without micromamba, the newest Docker client in the tests is Debian 13's");
+        return Ok(());
+    }
+    let create = ["create", "--quiet", "--yes", "--no-deps", "--channel", "conda-forge", "docker-cli", "--prefix"];
+    sh::run(sh::command("micromamba", &create).arg(folder))
 }
 
 /// Unpacks Debian 13's daemon, which uses Debian 12's containerd.

@@ -19,6 +19,14 @@ pub fn cli() -> Result<String> {
     files::unpacked("docker/usr/bin/docker")
 }
 
+/// Returns the path of the newest client that is unpacked.
+///
+/// # Errors
+/// Returns an error if there is none.
+pub fn newest_cli() -> Result<String> {
+    files::unpacked("docker-newest/bin/docker").or_else(|_| files::unpacked("docker-clients/usr/bin/docker"))
+}
+
 /// Returns the path of Debian 12's dockerd.
 ///
 /// # Errors

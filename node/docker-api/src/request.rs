@@ -21,10 +21,10 @@ use crate::answer::ApiError;
 use crate::{folded, go_json};
 
 /// Newest and oldest supported version of the API, as the number after `1.`.
-pub const VERSION_MAX: u32 = 51;
+pub const VERSION_MAX: u32 = 54;
 pub const VERSION_MIN: u32 = 24;
 /// Version of Docker that introduced the newest supported API. Some clients refuse to work with older ones.
-pub const ENGINE_VERSION: &str = "28.3.0";
+pub const ENGINE_VERSION: &str = "29.3.0";
 /// Maximum size of a JSON object in bytes. The largest are configs: 1 MB plus a third for base64. The daemon's own API
 /// does not accept larger messages either.
 const OBJECT_BYTES_MAX: usize = 4 << 20;

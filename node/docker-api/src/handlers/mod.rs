@@ -16,6 +16,7 @@ pub mod services;
 pub mod swarm;
 pub mod system;
 pub mod tasks;
+mod usage;
 pub mod volumes;
 mod websocket;
 

@@ -130,7 +130,7 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
     let view = named(engine, name).await?;
     let now = &view.service.spec;
     let rollback = match asked.option("rollback") {
-        "" => false,
+        "" | "none" => false,
         "previous" => true,
         other => return Err(ApiError::invalid(format!("unrecognized rollback option {other}"))),
     };

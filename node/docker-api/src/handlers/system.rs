@@ -11,6 +11,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::layers::Layers;
+use super::usage;
 use crate::answer::{ApiError, Response, ok, text};
 use crate::docker_json::{self, Listed, find_image, go_arch, image_listed};
 use crate::folded::field;
@@ -168,5 +169,6 @@ pub async fn disk_usage(engine: &Engine, asked: &Request) -> Result<Response, Ap
     };
     add("Volumes", "volume", volumes.iter().map(volume).collect());
     let cache = if is_wanted("build-cache") { crate::builder::cache::listed(engine).await? } else { Json::Null };
-    Ok(ok(shown.with("BuildCache", cache)))
+    let shown = shown.with("BuildCache", cache);
+    Ok(ok(if asked.version < usage::SINCE { shown } else { usage::with_sums(shown, asked.is("verbose")) }))
 }

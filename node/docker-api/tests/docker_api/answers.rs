@@ -35,13 +35,13 @@ async fn headers_and_errors_match_dockers() {
         (large.as_str(), 413, "its body may have up to 4194304 bytes"),
         ("GET /system/df?type=volume&type=tape", 400, "unknown object type: tape"),
         ("POST /containers/box/wait?condition=gone", 400, r#"invalid condition: \"gone\""#),
-        ("HEAD /_ping", 200, "api-version: 1.51\r\n"),
+        ("HEAD /_ping", 200, "api-version: 1.54\r\n"),
         ("GET /_ping", 200, "\r\n\r\nOK"),
         ("GET /v1.24/_ping", 200, "builder-version: 2\r\n"),
         (
             "GET /v1.99/info",
             400,
-            r#"{"message":"client version 1.99 is too new. Maximum supported API version is 1.51"}"#,
+            r#"{"message":"client version 1.99 is too new. Maximum supported API version is 1.54"}"#,
         ),
         ("GET /v1.20/info", 400, "1.20 is too old"),
         ("GET /nothing", 404, r#"{"message":"page not found"}"#),
@@ -59,7 +59,7 @@ async fn headers_and_errors_match_dockers() {
         let answer = ask(&socket, request).await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {code} ")) && answer.contains(words), "{request:.99}: {answer}");
         assert!(answer.contains("ostype: linux\r\n"), "{request:.99}: {answer}");
-        assert!(answer.contains("server: Docker/28.3.0 (linux)\r\n"), "{request:.99}: {answer}");
+        assert!(answer.contains("server: Docker/29.3.0 (linux)\r\n"), "{request:.99}: {answer}");
     }
     stop.cancel();
     tasks.close();

@@ -3,6 +3,7 @@
 
 mod clients;
 mod endpoints;
+mod versions;
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

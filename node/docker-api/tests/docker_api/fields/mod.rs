@@ -223,12 +223,12 @@ async fn clients_find_a_version_of_docker_and_long_ids() {
     let api = start(folder.path());
     let get = async |line: &str| -> Value { serde_json::from_str(&api.send(line, &json!({})).await.1).unwrap() };
     let version = get("GET /version").await;
-    assert_eq!((&version["Version"], &version["ApiVersion"]), (&json!("28.3.0"), &json!("1.51")));
+    assert_eq!((&version["Version"], &version["ApiVersion"]), (&json!("29.3.0"), &json!("1.54")));
     let components = version["Components"].as_array().unwrap();
     let told: Vec<_> = components.iter().map(|one| (one["Name"].as_str(), one["Version"].as_str())).collect();
-    assert_eq!(told, [(Some("Engine"), Some("28.3.0")), (Some("rswarm"), Some("0.3.0"))]);
+    assert_eq!(told, [(Some("Engine"), Some("29.3.0")), (Some("rswarm"), Some("0.3.0"))]);
     let info = get("GET /info").await;
-    assert_eq!((&info["ServerVersion"], &info["ID"]), (&json!("28.3.0"), &json!("e")));
+    assert_eq!((&info["ServerVersion"], &info["ID"]), (&json!("29.3.0"), &json!("e")));
     let id = "00000000000000000000000000000001".repeat(2);
     assert_eq!(get("GET /containers/box/json").await["Id"], json!(id));
     assert_eq!(get("GET /containers/box/stats?stream=0").await["id"], json!(id));
