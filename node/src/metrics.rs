@@ -1,6 +1,6 @@
 //! Collects the values of this node for Prometheus.
 
-use std::fs::{read_link, read_to_string};
+use std::fs::read_link;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ impl Daemon {
             storage_driver: "overlay2".into(),
             kernel: describe::kernel(),
             operating_system: describe::operating_system(),
-            os_release: read_to_string("/etc/os-release").unwrap_or_default(),
+            os_release: rswarm_metrics::host_file("/etc/os-release"),
             cpus: rswarm_worker::cpus(),
             memory_bytes: describe::memory(),
             running: running.len() - paused,
@@ -106,7 +106,7 @@ impl Daemon {
         if let Some(cluster) = &cluster {
             write_cluster(&mut text, cluster);
         }
-        let host = Container::host(host_traffic(&read_to_string("/proc/self/net/dev").unwrap_or_default()));
+        let host = Container::host(host_traffic(&rswarm_metrics::host_file("/proc/self/net/dev")));
         let host_network = read_link("/proc/self/ns/net").ok();
         let measured = running.iter().map(|view| self.measured(view, host_network.as_ref()));
         let containers: Vec<Container> = measured.chain([host]).collect();
@@ -122,7 +122,7 @@ impl Daemon {
         // Skip shared networks, because their traffic would be counted several times.
         let is_shared = view.networks.iter().any(|network| is_exclusive(network))
             || read_link(of_process("ns/net")).ok().as_ref() == host_network;
-        let table = if is_shared { String::new() } else { read_to_string(of_process("net/dev")).unwrap_or_default() };
+        let table = if is_shared { String::new() } else { rswarm_metrics::host_file(of_process("net/dev")) };
         Container {
             seen_s: Some((self.environment.wall().0 / 1_000) as f64),
             started_s: Some(view.started_at_ms as f64 / 1e3),

@@ -40,7 +40,7 @@ pub(crate) fn of_container(wanted: &str, is_privileged: bool) -> io::Result<Opti
 /// Returns the kernel's list of profiles, if AppArmor is active.
 fn loaded() -> io::Result<Option<String>> {
     let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled").unwrap_or_default();
-    let Ok(loaded) = fs::read_to_string("/sys/kernel/security/apparmor/profiles") else { return Ok(None) };
+    let Ok(loaded) = crate::proc::text("/sys/kernel/security/apparmor/profiles") else { return Ok(None) };
     let counts = enabled.starts_with('Y') && !is_in_container(&fs::read("/proc/1/environ")?);
     Ok(counts.then_some(loaded))
 }

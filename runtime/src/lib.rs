@@ -23,6 +23,7 @@ mod cdi;
 mod cgroup;
 mod device;
 mod oci;
+mod proc;
 mod seccomp;
 mod state;
 mod sys;

@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 
 use rswarm_types::TaskId;
 
+use crate::proc;
 use crate::plan::ContainerPlan;
 use crate::volume::anonymous_name;
 
@@ -134,11 +135,11 @@ impl StateDir {
         }))
     }
 
-    /// Reads a file. A damaged file counts as missing, but a lack of file descriptors or memory is an error.
+    /// Reads a file. A damaged file counts as missing, but one that cannot be read is an error.
     fn text(&self, name: &str) -> io::Result<Option<String>> {
-        match fs::read_to_string(self.join(name)) {
-            Err(error) if is_shortage(&error) => Err(error),
-            read => Ok(read.ok()),
+        match proc::text(self.join(name)) {
+            Err(error) if proc::is_gone(&error) => Ok(None),
+            read => read.map(Some),
         }
     }
 }
@@ -174,7 +175,7 @@ pub(crate) struct ProcessId {
 impl ProcessId {
     /// Returns the process that has this pid now.
     pub fn of(pid: u32) -> io::Result<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        let stat = proc::text(format!("/proc/{pid}/stat"))?;
         // The command may contain spaces and brackets, but the fields after its last bracket cannot.
         let start_time = stat
             .rsplit_once(')')
@@ -206,7 +207,7 @@ impl ProcessId {
         match Self::of(self.pid) {
             Ok(now) if now == self && !has_ended(&fd)? => Ok(Some(fd)),
             // For example, the pidfd has taken the last free descriptor.
-            Err(error) if is_shortage(&error) => Err(error),
+            Err(error) if !proc::is_gone(&error) => Err(error),
             _ => Ok(None),
         }
     }

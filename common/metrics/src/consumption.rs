@@ -1,7 +1,5 @@
 //! Reads only processor time and memory, for callers that do so regularly.
 
-use std::fs;
-
 use crate::cgroup::{Folders, TICKS_PER_S, field, number, text};
 
 /// The resource usage of a container or the host. `None`: the kernel does not count that value here.
@@ -36,7 +34,7 @@ impl Consumption {
     /// Reads the counters of the whole host. Blocks, but does not wait for anything.
     #[must_use]
     pub fn of_host() -> Self {
-        let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        let read = |path: &str| crate::host_file(path);
         Self { cpu_s: busy_s(&read("/proc/stat")), memory_bytes: used_bytes(&read("/proc/meminfo")) }
     }
 }
@@ -67,7 +65,7 @@ mod tests {
             ("memory.current", "1000\n"),
             ("memory.stat", "inactive_file 300\ntotal_inactive_file 400\n"),
         ] {
-            fs::write(folder.path().join(name), content).unwrap();
+            std::fs::write(folder.path().join(name), content).unwrap();
         }
         let expected = Consumption { cpu_s: Some(5.5), memory_bytes: Some(700) };
         let v1 = ["cpu,cpuacct", "memory"].map(|name| (name.to_owned(), folder.path().to_owned())).into();

@@ -1,7 +1,5 @@
 //! Finds and measures the file systems on the host's disks.
 
-use std::fs;
-
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 /// File systems that are always full, because nobody can write to them.
@@ -30,7 +28,7 @@ pub struct Mount {
 
 /// Measures all file systems on disks. Blocks, but does not wait for other machines.
 pub fn file_systems() -> Vec<FileSystem> {
-    let mounts = disks(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
+    let mounts = disks(&crate::host_file("/proc/self/mountinfo"));
     // A disk may have been unmounted in the meantime.
     mounts.into_iter().filter_map(measure).collect()
 }

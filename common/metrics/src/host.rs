@@ -1,6 +1,5 @@
 //! Metrics of the host, with node_exporter's names and labels.
 
-use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::cgroup::{TICKS_PER_S, field};
@@ -35,7 +34,7 @@ impl HostFiles {
     /// Reads all files. Blocks, but does not wait for other machines.
     #[must_use]
     pub fn read() -> Self {
-        let read = |name: &str| fs::read_to_string(format!("/proc/{name}")).unwrap_or_default();
+        let read = |name: &str| crate::host_file(format!("/proc/{name}"));
         let kernel = |name: &str| read(&format!("sys/kernel/{name}")).trim().to_owned();
         Self {
             now_s: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(),

@@ -39,3 +39,9 @@ mod server;
 pub use histogram::Histogram;
 pub use server::{ListenError, Page, Source, parse_address, serve};
 pub use text::{Labels, Text};
+
+/// Returns the text of one of the host's files, or nothing if it cannot be read. Bytes that are not UTF-8 are replaced,
+/// so that one such name does not hide all other lines.
+pub fn host_file(path: impl AsRef<std::path::Path>) -> String {
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+}

@@ -7,7 +7,7 @@ use crate::text::Text;
 
 /// Writes the resource usage of this process. Blocks, but does not wait for anything.
 pub fn write_process(text: &mut Text) {
-    let read = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+    let read = |name: &str| crate::host_file(format!("/proc/self/{name}"));
     let boot_s = fs::read_to_string("/proc/stat").ok().and_then(|stat| field(&stat, "btime"));
     let open_files = fs::read_dir("/proc/self/fd").map(|files| files.count() as f64).ok();
     write(text, &read("stat"), &read("status"), boot_s, open_files);

@@ -382,7 +382,9 @@ impl LocalApi {
             self.mount_points(&id.to_string(), image, container.mounts.clone(), &volumes)
         };
         let log = self.daemon.data.join("containers").join(id.to_string()).join("logs/0");
-        let started_at = self.daemon.runtime.started_at_ns(&id.to_string()).unwrap_or_default() / NS_PER_MS;
+        let started_at = self.daemon.runtime.started_at_ns(&id.to_string());
+        let started_at =
+            started_at.map_err(|error| Status::internal(error.to_string()))?.unwrap_or_default() / NS_PER_MS;
         let (pid, started_at) = match standing.container {
             Some(Container::Running { pid, started_at_ms }) => (pid, started_at_ms),
             _ => (0, started_at),

@@ -376,7 +376,8 @@ fn socket_owners(inodes: &BTreeSet<u64>) -> BTreeMap<u64, Owner> {
                 .ok()
                 .and_then(|target| target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok());
             if let Some(inode) = inode.filter(|inode| inodes.contains(inode)) {
-                let comm = std::fs::read_to_string(process.path().join("comm"));
+                let comm =
+                    std::fs::read(process.path().join("comm")).map(|name| String::from_utf8_lossy(&name).into_owned());
                 let name = comm.map_or_else(|_| "a process".into(), |comm| comm.trim_end().to_owned());
                 owners.entry(inode).or_insert(Owner { name, pid });
             }

@@ -40,7 +40,7 @@ pub(crate) struct Hierarchies {
 
 impl Hierarchies {
     pub fn of_this_machine() -> io::Result<Self> {
-        Ok(Self::parse(&fs::read_to_string("/proc/self/mountinfo")?))
+        Ok(Self::parse(&crate::proc::text("/proc/self/mountinfo")?))
     }
 
     fn parse(mountinfo: &str) -> Self {
@@ -186,7 +186,7 @@ impl Hierarchies {
     /// OCI runtime starts can be killed at once. Returns the previous cgroup.
     pub fn enter_unified(&self, cgroup: &str) -> io::Result<Option<PathBuf>> {
         let (Some(v2), false) = (&self.v2, self.v1.is_empty()) else { return Ok(None) };
-        let own = fs::read_to_string("/proc/self/cgroup")?;
+        let own = crate::proc::text("/proc/self/cgroup")?;
         let own = own.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
         fs::write(below(v2, cgroup).join("cgroup.procs"), "0")?;
         Ok(Some(below(v2, own)))
@@ -204,20 +204,21 @@ impl Hierarchies {
             if let Some(v2) = &self.v2 {
                 let _ = fs::write(below(v2, cgroup).join("cgroup.kill"), "1");
             }
-            if self.processes(cgroup).is_empty() {
+            if self.processes(cgroup)?.is_empty() {
                 return Ok(());
             }
             // Freeze the cgroup, so that no new processes are created between listing and killing them.
             let set = |state: &str| freezer.as_ref().map(|path| fs::write(path, state));
             set("FROZEN");
-            for pid in self.processes(cgroup) {
-                let _ = kill_process(pid, Signal::KILL);
+            let listed = self.processes(cgroup);
+            for pid in listed.iter().flatten() {
+                let _ = kill_process(*pid, Signal::KILL);
             }
             set("THAWED");
             if since.elapsed() > SETTLE_MAX {
                 return Err(io::Error::new(
                     ErrorKind::TimedOut,
-                    format!("processes of cgroup {cgroup} survive SIGKILL: {:?}", self.processes(cgroup)),
+                    format!("processes of cgroup {cgroup} survive SIGKILL: {:?}", listed?),
                 ));
             }
             sleep(STEP);
@@ -225,17 +226,25 @@ impl Hierarchies {
     }
 
     /// Returns all processes in the cgroup and below it, in all hierarchies.
-    pub fn processes(&self, cgroup: &str) -> Vec<Pid> {
-        let mut all = Vec::new();
+    ///
+    /// # Errors
+    ///
+    /// If an existing list cannot be read.
+    pub fn processes(&self, cgroup: &str) -> io::Result<Vec<Pid>> {
+        let (mut all, mut failure) = (Vec::new(), None);
         for point in self.points() {
             walk(&below(point, cgroup), &mut |folder| {
-                let listed = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
-                all.extend(listed.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)));
+                match fs::read_to_string(folder.join("cgroup.procs")) {
+                    Ok(listed) => all.extend(listed.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?))),
+                    // A threaded cgroup has no list. Its parent lists its processes.
+                    Err(error) if crate::proc::is_gone(&error) || error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
+                    Err(error) => failure = Some(error),
+                }
             });
         }
         all.order_by_key(|pid| pid.as_raw_nonzero());
         all.dedup();
-        all
+        failure.map_or(Ok(all), Err)
     }
 
     /// Returns whether the kernel has killed a process of the cgroup because of its memory limit.

@@ -274,7 +274,7 @@ impl Runtime {
 
     /// Returns running containers whose data folder no longer exists. This runtime cannot manage them.
     pub fn strays(&self) -> Vec<&str> {
-        let runs = |id: &&str| !self.inner.hierarchies.processes(&self.inner.cgroup(id)).is_empty();
+        let runs = |id: &&str| !self.inner.hierarchies.processes(&self.inner.cgroup(id)).is_ok_and(|all| all.is_empty());
         self.inner.strays.iter().map(String::as_str).filter(runs).collect()
     }
 
@@ -332,8 +332,11 @@ impl Runtime {
     }
 
     /// Returns when the container was last started, in nanoseconds since 1970, or `None` if it was never started.
-    pub fn started_at_ns(&self, id: &str) -> Option<u64> {
-        self.inner.dir(id).started_at_ns().ok()?
+    ///
+    /// # Errors
+    /// Returns an error if the record cannot be read.
+    pub fn started_at_ns(&self, id: &str) -> Result<Option<u64>, OperateError> {
+        self.inner.dir(id).started_at_ns().map_err(|source| OperateError::Io { id: id.to_owned(), source })
     }
 
     /// Subscribes to future exits of containers. A listener that falls behind must call [`observe`](Runtime::observe)
@@ -347,29 +350,39 @@ impl Runtime {
     /// # Errors
     /// Returns an error if the container does not exist, or if the signal cannot be sent.
     pub fn signal(&self, id: &str, signal: i32) -> Result<(), OperateError> {
+        self.send(id, signal).map(drop)
+    }
+
+    /// Like [`Runtime::signal`]. Returns whether the process was found.
+    fn send(&self, id: &str, signal: i32) -> Result<bool, OperateError> {
         let init = {
             let table = self.inner.table();
             let entry = table.get(id).ok_or_else(|| OperateError::NotFound(id.to_owned()))?;
             if !matches!(table.state(id), Some(ContainerState::Running { .. })) {
-                return Ok(());
+                return Ok(false);
             }
             entry.init
         };
         let io = |source| OperateError::Io { id: id.to_owned(), source };
         match init.open().map_err(io)? {
-            Some(pidfd) => sys::send_signal(&pidfd, signal).map_err(io),
-            None => Ok(()),
+            Some(pidfd) => sys::send_signal(&pidfd, signal).map(|()| true).map_err(io),
+            None => Ok(false),
         }
     }
 
-    /// Kills the container's first process. The kernel then kills all others.
+    /// Kills the container's first process, whose end kills all others. If that process cannot be identified, kills
+    /// everything in the container's cgroup.
     ///
     /// # Errors
     /// Returns an error if the container does not exist, or if the kernel refuses.
     pub fn kill(&self, id: &str) -> Result<(), OperateError> {
-        self.signal(id, libc::SIGKILL)?;
-        if self.inner.leases().has_expired(id) {
-            // Thawing would let the other processes run for a moment.
+        let is_sent = match self.send(id, libc::SIGKILL) {
+            Err(OperateError::Io { .. }) => false,
+            other => other?,
+        };
+        let is_missed = !is_sent && matches!(self.inner.state_of(id), Some(ContainerState::Running { .. }));
+        // Without a lease, thawing would let the other processes run for a moment.
+        if is_missed || self.inner.leases().has_expired(id) {
             let killed = self.inner.hierarchies.kill(&self.inner.cgroup(id));
             return killed.map_err(|source| OperateError::Io { id: id.to_owned(), source });
         }
@@ -440,7 +453,7 @@ impl Runtime {
     pub fn usage(&self, id: &str) -> Option<Usage> {
         let Some(ContainerState::Running { pid, .. }) = self.inner.state_of(id) else { return None };
         let usage = self.inner.hierarchies.usage(&self.inner.cgroup(id));
-        let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
+        let table = crate::proc::text(format!("/proc/{pid}/net/dev")).unwrap_or_default();
         let interfaces = interfaces(&table);
         Some(Usage {
             received_bytes: interfaces.iter().map(|one| one.received.bytes).sum(),
@@ -455,7 +468,7 @@ impl Runtime {
     pub fn callers(&self, id: &str) -> Option<Callers> {
         let Some(ContainerState::Running { pid, .. }) = self.inner.state_of(id) else { return None };
         // Without IPv6, its tables do not exist.
-        let read = |name| std::fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
+        let read = |name| crate::proc::text(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
         let table = |(table, counts)| if has_sockets(&read(counts)) { read(table) } else { String::new() };
         Some(Callers::in_tables(&[("tcp", "sockstat"), ("tcp6", "sockstat6")].map(table)))
     }
@@ -463,7 +476,7 @@ impl Runtime {
     /// Returns the pids of a running container's processes, as seen on the host.
     pub fn processes(&self, id: &str) -> Option<Vec<u32>> {
         let Some(ContainerState::Running { .. }) = self.inner.state_of(id) else { return None };
-        let processes = self.inner.hierarchies.processes(&self.inner.cgroup(id));
+        let processes = self.inner.hierarchies.processes(&self.inner.cgroup(id)).ok()?;
         Some(processes.into_iter().filter_map(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok()).collect())
     }
 

@@ -270,7 +270,7 @@ fn register(
         .and_then(Pid::from_raw)
         .ok_or_else(|| StartError::other("the shim has no pid"))?;
     let shim = rustix::process::pidfd_open(pid, PidfdFlags::empty()).map_err(|e| io(e.into()))?;
-    let init = dir.process("init").ok().flatten().unwrap_or(ProcessId { pid: started.pid, start_time: 0 });
+    let init = dir.process("init").map_err(io)?.unwrap_or(ProcessId { pid: started.pid, start_time: 0 });
     inner.watch(order, init, started.started_at_ns, shim);
     Ok(started)
 }

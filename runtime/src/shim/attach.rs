@@ -102,7 +102,7 @@ pub(super) fn attach(dir: &StateDir, order: &Order, wanted: &AttachOrder, line: 
         process: init.map(|(_, pidfd)| pidfd),
     };
     // The reaper closes the connections when it exits, after it has written the exit status.
-    Ok(pump(line, streams, Until::Silence(&|| dir.exit().ok().flatten().map_or(LOST, RawExit::code)))?)
+    Ok(pump(line, streams, Until::Silence(&|| Ok(dir.exit()?.map_or(LOST, RawExit::code))))?)
 }
 
 /// Copies a descriptor of the reaper. `place` is the position of the descriptor's number in the reaper's arguments.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{CWD, Mode, OFlags, StatVfsMountFlags, fstatvfs, open};
@@ -60,9 +60,8 @@ pub(super) fn add(target: &Path, wanted: MountAttrFlags, is_whole: bool) -> io::
     if !is_whole {
         return Ok(());
     }
-    let (top, table) = (fs::canonicalize(target)?, fs::read_to_string("/proc/thread-self/mountinfo")?);
-    let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(plain);
-    for point in points.filter(|point| *point != top && point.starts_with(&top)) {
+    let top = fs::canonicalize(target)?;
+    for point in crate::proc::mount_points()?.into_iter().filter(|point| *point != top && point.starts_with(&top)) {
         match remount(&point, wanted) {
             // Another mount covers this one, so no path leads to it.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::INVAL) => {}
@@ -91,22 +90,11 @@ fn remount(point: &Path, wanted: MountAttrFlags) -> rustix::io::Result<()> {
     mount_remount(point, needed.fold(MountFlags::BIND, |all, (.., flag)| all | flag), "")
 }
 
-/// Decodes a path in the kernel's mount table, where white space and backslashes are octal numbers.
-fn plain(escaped: &str) -> PathBuf {
-    let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    codes.iter().fold(escaped.to_owned(), |path, (code, plain)| path.replace(code, plain)).into()
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::fd::AsRawFd;
 
     use super::*;
-
-    #[test]
-    fn mount_points_with_blanks_are_read() {
-        assert_eq!(plain(r"/a\040b\134c"), Path::new(r"/a b\c"));
-    }
 
     #[test]
     fn a_detached_mount_is_executable_and_read_only_on_every_kernel() {

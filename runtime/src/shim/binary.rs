@@ -98,7 +98,7 @@ fn run(mut command: Command, dir: &StateDir, verb: &str) -> Result<(), Failure> 
 
 /// Returns the last message in a log of JSON lines.
 pub(super) fn last_message(log: &Path) -> io::Result<String> {
-    let text = fs::read_to_string(log)?;
+    let text = crate::proc::text(log)?;
     let last = text.lines().last().ok_or(io::ErrorKind::UnexpectedEof)?;
     let line: serde_json::Value = serde_json::from_str(last)?;
     Ok(line["msg"].as_str().unwrap_or(last).to_owned())

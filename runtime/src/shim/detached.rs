@@ -1,7 +1,7 @@
 //! Mounts that are not attached to any path yet. They can be attached later, in the mount namespace that this process
 //! is in at that time.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -164,9 +164,10 @@ pub(super) fn own_dev(plan: &ContainerPlan, sources: &[Source]) -> Result<Vec<(S
 
 /// Returns whether new mounts below this mount also appear elsewhere.
 pub(super) fn is_shared(mount_point: &Path) -> io::Result<bool> {
-    let table = fs::read_to_string("/proc/self/mountinfo")?;
+    let table = crate::proc::text("/proc/self/mountinfo")?;
     let fields = table.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    let mut found = fields.filter(|fields| fields.get(4).is_some_and(|point| Path::new(point) == mount_point));
+    let mut found = fields
+        .filter(|fields| fields.get(4).is_some_and(|point| crate::proc::unescape(point.as_bytes()) == mount_point));
     Ok(found.next_back().is_some_and(|fields| {
         fields.iter().skip(6).take_while(|field| **field != "-").any(|field| field.starts_with("shared:"))
     }))

@@ -64,7 +64,7 @@ fn serve(dir: &StateDir, line: &mut Line) -> Result<(), Failure> {
         EnterOrder::Connect { port } => {
             let streams = port::connect(dir, port)?;
             line.tell(&Outward::Started { tty: false })?;
-            Ok(pump(line, streams, Until::Silence(&|| 0))?)
+            Ok(pump(line, streams, Until::Silence(&|| Ok(0)))?)
         }
     }
 }

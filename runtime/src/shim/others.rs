@@ -60,7 +60,8 @@ fn namespace(pid: u32, kind: &str) -> PathBuf {
 /// Returns the first process of another container. All containers have their state folders side by side.
 fn first_process(dir: &StateDir, container: &str) -> Result<u32, Failure> {
     let other = dir.0.parent().map(|all| StateDir(all.join(container)));
-    let process = other.and_then(|other| other.process("init").ok()?);
-    let running = process.filter(|process| process.open().is_ok_and(|process| process.is_some()));
-    running.map(|process| process.pid).ok_or_else(|| Failure::other(format!("container {container} is not running")))
+    match other.map(|other| other.process("init")).transpose()?.flatten() {
+        Some(process) if process.open()?.is_some() => Ok(process.pid),
+        _ => Err(Failure::other(format!("container {container} is not running"))),
+    }
 }

@@ -84,7 +84,7 @@ pub(super) enum Until<'a> {
     /// When this child process has exited.
     Child(Pid),
     /// When there is no more output. The function then returns the exit code.
-    Silence(&'a dyn Fn() -> i32),
+    Silence(&'a dyn Fn() -> io::Result<i32>),
 }
 
 /// Waits until a child process has exited.
@@ -110,7 +110,7 @@ pub(super) fn pump(line: &mut Line, streams: Streams, until: Until<'_>) -> io::R
     let mut pump =
         Pump { line, streams, child, pending: Vec::new(), has_input_ended: false, is_left: false, gone_at: None };
     let exit = pump.run()?;
-    let code = code.filter(|_| !pump.line.is_over).map_or(exit, |code| code());
+    let code = code.filter(|_| !pump.line.is_over).map_or(Ok(exit), |code| code())?;
     line.say(&Answer::Outward(Outward::Ended(code)));
     while line.has_waiting() {
         poll(&mut [PollFd::new(&*line, PollFlags::OUT)], None)?;

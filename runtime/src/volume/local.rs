@@ -209,29 +209,8 @@ impl MountCall {
 ///
 /// This does not access the mounted file systems, because an unreachable file server would block it.
 pub(super) fn mounts_below(folder: &Path) -> Result<Vec<PathBuf>, MountError> {
-    let table = fs::read("/proc/self/mountinfo").map_err(MountError::Table)?;
-    let points = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
-    Ok(points.map(unescape).filter(|point| point.starts_with(folder)).collect())
-}
-
-/// Decodes a path of the table, where white space and backslashes are written as `\` and three octal digits.
-fn unescape(text: &[u8]) -> PathBuf {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((first, more)) = rest.split_first() {
-        let code = more.get(..3).and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        match code {
-            Some(code) if *first == b'\\' => {
-                bytes.push(code);
-                rest = &more[3..];
-            }
-            _ => {
-                bytes.push(*first);
-                rest = more;
-            }
-        }
-    }
-    PathBuf::from(std::ffi::OsStr::from_bytes(&bytes))
+    let points = crate::proc::mount_points().map_err(MountError::Table)?;
+    Ok(points.into_iter().filter(|point| point.starts_with(folder)).collect())
 }
 
 /// Unmounts everything that is mounted on a volume's folder. Containers that still use the mounts keep them.

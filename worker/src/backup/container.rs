@@ -4,12 +4,12 @@
 //! such a process has its environment only in the run folder, as secrets are, and ends with the daemon.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rswarm_image::{ImageConfig, ImageStore};
+use rswarm_metrics::host_file;
 use rswarm_runtime::{
     ContainerState, EnterOrder, ExecOrder, MountSource, NetNs, NodePaths, Outward, PlannedMount, Runtime, Sandbox,
     blocking, container_plan,
@@ -72,7 +72,6 @@ impl Containers {
         spec.task.container.image = name.to_owned();
         let cmd = vec!["sleep".to_owned(), i32::MAX.to_string()];
         let config = ImageConfig { cmd, env: image.config.env.clone(), ..ImageConfig::default() };
-        let host_file = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let sandbox = Sandbox {
             netns: NetNs::Host,
             // restic takes a lock for stale if it has the same host name and an unknown process id. Each container has

@@ -1,9 +1,9 @@
 //! Prepares the network of a container: its namespace, names and files.
 
-use std::fs;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use rswarm_metrics::host_file;
 use rswarm_overlay::desired::{Isolation, isolation};
 use rswarm_runtime::{NetNs, Sandbox};
 use rswarm_types::assignment::{AssignedTask, Assignments};
@@ -66,7 +66,6 @@ impl RealHost {
 
     async fn own_sandbox(&self, task: &AssignedTask, kind: Isolation) -> Sandbox {
         let spec = &task.spec.task.container;
-        let host_file = |path: &str| fs::read_to_string(path).unwrap_or_default();
         if kind == Isolation::Host {
             let own = host_file("/proc/sys/kernel/hostname").trim().to_owned();
             return Sandbox {

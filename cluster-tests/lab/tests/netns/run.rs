@@ -306,3 +306,23 @@ fn host_none_and_a_shared_network_need_no_manager() {
     // The node reports its released addresses as soon as a manager is available again.
     cluster.until("the network can go", || rswarm(cluster.host("m1"), "network rm back").is_success());
 }
+
+#[test]
+fn names_that_are_not_utf_8_disturb_no_command() {
+    let cluster = Cluster::new(1, 0);
+    let host = cluster.host("m1");
+    let mount = r#"d=/run/$(printf 'donn\351es'); mkdir "$d" && mount -n -t tmpfs tmpfs "$d""#;
+    host.exec(&["sh", "-c", mount]).unwrap().text().unwrap();
+    let script = r"printf 'a\320' > /proc/$$/comm; trap 'echo saved; exit' TERM; echo up; while :; do sleep 0.1; done";
+    host.rswarm(&["run", "--detach", "--stop-signal=TERM", "--name=box", BUSYBOX, "sh", "-c", script])
+        .unwrap()
+        .text()
+        .unwrap();
+    cluster.until("the process has its name", || must(host, "logs box") == "up\n");
+    host.sigkill_daemon().unwrap();
+    rswarm_lab::cluster::start(host).unwrap();
+    assert_eq!(must(host, "exec box echo inside"), "inside\n");
+    assert!(must(host, "top box").contains("saved"));
+    must(host, "stop box");
+    assert_eq!(must(host, "logs box"), "up\nsaved\n");
+}

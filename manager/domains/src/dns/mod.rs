@@ -95,7 +95,7 @@ impl Provider {
 
 /// Returns the resolvers of this host.
 pub async fn host_resolvers() -> Vec<SocketAddr> {
-    alias::resolvers(&tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default())
+    alias::resolvers(&String::from_utf8_lossy(&tokio::fs::read("/etc/resolv.conf").await.unwrap_or_default()))
 }
 
 async fn call_hook(http: &dyn Http, mut url: Url, name: &str, value: &str, is_set: bool) -> Result<(), AcmeError> {
