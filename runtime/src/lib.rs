@@ -22,6 +22,7 @@ mod capability;
 mod cdi;
 mod cgroup;
 mod device;
+mod host_path;
 mod oci;
 mod proc;
 mod seccomp;

@@ -27,8 +27,9 @@ use serde_json::{Value, json};
 
 use rswarm_types::TaskId;
 
-use crate::proc;
+use crate::host_path::{DeployerFolders, Pinned};
 use crate::plan::ContainerPlan;
+use crate::proc;
 use crate::volume::anonymous_name;
 
 /// Name of the file that marks a restart in progress; see the module's documentation.
@@ -81,6 +82,11 @@ impl StateDir {
     pub fn etc_files(&self, id: &str) -> PathBuf {
         let id = id.parse().map_or_else(|_| id.to_owned(), TaskId::container_id);
         self.join("files/docker/containers").join(id)
+    }
+
+    /// Opens the source of a bind mount; see [`DeployerFolders::pin`].
+    pub fn pin(&self, source: &Path, creates: bool) -> io::Result<Option<Pinned>> {
+        DeployerFolders::read(self.0.parent().unwrap_or(&self.0))?.pin(source, creates)
     }
 
     pub fn rootfs(&self) -> PathBuf {

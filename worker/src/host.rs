@@ -197,6 +197,14 @@ pub trait Host: Send + Sync + 'static {
     /// work, which the result then shows.
     async fn converge(&self, assignments: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String>;
 
+    /// Records folders that deployers can write, so that no mount follows a link below them.
+    ///
+    /// # Errors
+    /// If the list cannot be stored.
+    fn add_deployer_folders(&self, _folders: &[String]) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Takes the edge's table from orders that a manager has just sent. The ledger's orders have none.
     fn set_edge_table(&self, _table: &Arc<EdgeTable>) {}
 

@@ -153,6 +153,8 @@ pub struct NodeOrders {
     pub cluster: ClusterId,
     /// Feature level of the cluster, or 0 if it is below 3.
     pub level: u32,
+    /// Folders that deployers may mount for writing. Older nodes ignore them.
+    pub deployer_folders: Vec<String>,
 }
 
 /// Complete desired state of a node at one log position.

@@ -33,7 +33,14 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         encrypted_port: state.cluster().map_or(0, |c| c.spec.encrypted_port),
         cluster: state.cluster().map_or_else(Default::default, |c| c.id),
         level: if state.level() >= level::FAST_PATH_LEVEL { state.level() } else { 0 },
+        deployer_folders: deployer_folders(state),
     }
+}
+
+/// Returns the folders of the hosts that the deployers of any stack can write.
+pub fn deployer_folders(state: &State) -> Vec<String> {
+    let allowed = state.allowances().flat_map(|allowance| &allowance.allowed);
+    allowed.filter_map(|allowed| allowed.writable_folder()).map(str::to_owned).collect()
 }
 
 /// Returns a task if `node` should know it. Finished tasks are included until their records are removed, so that the

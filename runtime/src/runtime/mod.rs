@@ -32,6 +32,7 @@ use tokio_util::task::TaskTracker;
 use crate::callers::{Callers, has_sockets};
 use crate::cgroup::{Hierarchies, Usage, interfaces, parent_path};
 use crate::enter::EnterOrder;
+use crate::host_path::DeployerFolders;
 use crate::logs::{self, LogLine, LogNews, LogQuery, LogSource};
 use crate::plan::{ContainerPlan, MountSource, PlannedResources};
 use crate::spec::Defaults;
@@ -274,7 +275,8 @@ impl Runtime {
 
     /// Returns running containers whose data folder no longer exists. This runtime cannot manage them.
     pub fn strays(&self) -> Vec<&str> {
-        let runs = |id: &&str| !self.inner.hierarchies.processes(&self.inner.cgroup(id)).is_ok_and(|all| all.is_empty());
+        let runs =
+            |id: &&str| !self.inner.hierarchies.processes(&self.inner.cgroup(id)).is_ok_and(|all| all.is_empty());
         self.inner.strays.iter().map(String::as_str).filter(runs).collect()
     }
 
@@ -337,6 +339,21 @@ impl Runtime {
     /// Returns an error if the record cannot be read.
     pub fn started_at_ns(&self, id: &str) -> Result<Option<u64>, OperateError> {
         self.inner.dir(id).started_at_ns().map_err(|source| OperateError::Io { id: id.to_owned(), source })
+    }
+
+    /// Records that deployers can write these folders. From then on, no mount follows a link below them.
+    ///
+    /// # Errors
+    /// Returns an error if the list cannot be stored.
+    pub fn add_deployer_folders(&self, folders: &[String]) -> std::io::Result<()> {
+        // Two writers would lose each other's folders.
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _turn = WRITING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        DeployerFolders::add(&self.inner.config.containers_dir, folders)
+    }
+
+    pub(crate) fn deployer_folders(&self) -> std::io::Result<DeployerFolders> {
+        DeployerFolders::read(&self.inner.config.containers_dir)
     }
 
     /// Subscribes to future exits of containers. A listener that falls behind must call [`observe`](Runtime::observe)

@@ -15,6 +15,7 @@ use super::detached::Detached;
 use super::exec::init_of;
 use super::line::Line;
 use super::prepare;
+use super::prepare::{pinned, put_pinned};
 use super::remap::Remap;
 use crate::enter::{FRAME_BYTES_MAX, Inward, Outward, WriteOrder};
 use crate::plan::MountSource;
@@ -101,6 +102,8 @@ impl Files {
         rustix::mount::mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
             .map_err(|e| Failure::of("cannot make the mounts private", &e))?;
         let rootfs = dir.rootfs();
+        // A start that has failed early has not created these folders again.
+        [&rootfs, &dir.join("work"), &dir.join("files")].into_iter().try_for_each(std::fs::create_dir_all)?;
         mount_rootfs(&order.plan.layers, &dir.join("upper"), &dir.join("work"), &rootfs, false)
             .map_err(|e| Failure::of("cannot mount the root file system", &e))?;
         if dir.join(LAID_OUT).exists() {
@@ -114,12 +117,15 @@ impl Files {
 
 /// Mounts everything else that the container has mounted, except for tmpfs, whose content no longer exists.
 fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Failure> {
-    let own =
-        ["hosts", "hostname", "resolv.conf"].map(|name| (format!("/etc/{name}"), dir.join("files").join(name), false));
-    let of_user = order.plan.mounts.iter().filter_map(|mount| {
+    let own = ["hosts", "hostname", "resolv.conf"]
+        .map(|name| (format!("/etc/{name}"), Ok(dir.join("files").join(name)), false));
+    let of_user = order.plan.mounts.iter().enumerate().filter_map(|(number, mount)| {
         let source = match &mount.source {
-            MountSource::Bind { path, .. } => path.clone(),
-            MountSource::Volume { path, subpath, .. } => path.join(subpath),
+            MountSource::Bind { path, .. } => dir
+                .pin(path, false)
+                .and_then(|found| found.map_or(Ok(path.clone()), |found| put_pinned(dir, &found, number))),
+            MountSource::Volume { path, subpath, .. } if subpath.is_empty() => Ok(path.clone()),
+            MountSource::Volume { path, subpath, .. } => pinned(dir, path, subpath, number),
             MountSource::Tmpfs { .. } | MountSource::Layers { .. } => return None,
         };
         Some((mount.target.clone(), source, mount.read_only))
@@ -127,6 +133,10 @@ fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Fail
     let root = Root::open(rootfs)?;
     for (target, source, is_read_only) in own.into_iter().chain(of_user) {
         let failed = |e: io::Error| Failure::of(&format!("mount {target}"), &e);
+        let source = match source {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            source => source.map_err(failed)?,
+        };
         // The source was removed after the container exited, or another mount covers the target.
         let (true, Ok(place)) = (source.exists(), root.open_in(&target, OFlags::PATH)) else { continue };
         Detached::apart(&source, is_read_only).and_then(|mount| mount.put_over(&place)).map_err(failed)?;

@@ -15,6 +15,7 @@ use super::bundle::Config;
 use super::detached::{self, Detached};
 use super::others::Others;
 use super::remap::{Remap, give_to_root};
+use crate::host_path::Pinned;
 use crate::oci::{self, Resolved, Source};
 use crate::plan::{ContainerPlan, MountSource, NetNs, PlannedMount, is_at_or_below};
 use crate::state::{Backend, Order, StateDir};
@@ -48,7 +49,7 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
         return Err(Failure::other("userns-remap needs the embedded runtime"));
     }
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).map_err(io::Error::from)?;
-    let shared = shared_sources(plan)?;
+    let shared = shared_sources(dir, plan)?;
     // Unmounts on the host must also take effect here, but new mounts here must not appear on the host.
     rustix::mount::mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
         .map_err(|e| Failure::of("cannot make the mounts private", &e))?;
@@ -141,12 +142,12 @@ pub(super) fn named_user(root: &Root, name: &str, groups: &[String]) -> Result<U
 
 /// Clones the bind mounts for which new mounts must appear both on the host and in the container. Returns them by their
 /// index in the plan. Call this while this process still shares its mounts with the host.
-fn shared_sources(plan: &ContainerPlan) -> Result<BTreeMap<usize, Detached>, Failure> {
+fn shared_sources(dir: &StateDir, plan: &ContainerPlan) -> Result<BTreeMap<usize, Detached>, Failure> {
     let mut all = BTreeMap::new();
     for (number, mount) in plan.mounts.iter().enumerate() {
         if let MountSource::Bind { path, recursive, create, is_shared: true, .. } = &mount.source {
-            made(plan, path, *create)
-                .and_then(|()| Detached::of_host(path, *recursive))
+            bind_source(dir, plan, path, *create)
+                .and_then(|pinned| Detached::of_host(&pinned.as_ref().map_or(path.clone(), Pinned::path), *recursive))
                 .map(|detached| all.insert(number, detached))
                 .map_err(|e| Failure::of(&format!("mount {}: {}", mount.target, path.display()), &e))?;
         }
@@ -154,9 +155,26 @@ fn shared_sources(plan: &ContainerPlan) -> Result<BTreeMap<usize, Detached>, Fai
     Ok(all)
 }
 
-/// Creates the folder of a bind mount if it is missing and `create` is set.
-fn made(plan: &ContainerPlan, path: &Path, create: bool) -> io::Result<()> {
-    if create && !path.exists() { fs::create_dir_all(path).and_then(|()| give_to_root(plan, path)) } else { Ok(()) }
+/// Checks the source of a bind mount, and creates a missing one if `create` is set. Returns it pinned if deployers
+/// could replace it.
+fn bind_source(dir: &StateDir, plan: &ContainerPlan, path: &Path, create: bool) -> io::Result<Option<Pinned>> {
+    let missing = || io::Error::other(format!("bind source path does not exist on this node: {}", path.display()));
+    let pinned = dir.pin(path, create).map_err(|e| if e.kind() == io::ErrorKind::NotFound { missing() } else { e })?;
+    match &pinned {
+        Some(pinned) if pinned.is_created => give_to_root(plan, &pinned.path().join("."))?,
+        Some(_) => {}
+        None if path.exists() => {}
+        None if create => fs::create_dir_all(path).and_then(|()| give_to_root(plan, path))?,
+        None => return Err(missing()),
+    }
+    Ok(pinned)
+}
+
+/// Mounts a pinned source at a path in the state folder, which another process can use too.
+pub(super) fn put_pinned(dir: &StateDir, pinned: &Pinned, number: usize) -> io::Result<PathBuf> {
+    let place = mount_point(dir, "bind", number, &pinned.path())?;
+    rustix::mount::mount_bind_recursive(pinned.path(), &place)?;
+    Ok(place)
 }
 
 /// Returns the source of each mount. Creates and fills the sources if the plan requires it.
@@ -176,18 +194,13 @@ fn sources(
                 Source::Memory { mode: mode_below(root, plan.mounts.iter().zip(&all), &mount.target) }
             }
             MountSource::Bind { path, create, .. } => {
-                made(plan, path, *create).map_err(|e| context(&e))?;
-                if !path.exists() {
-                    return Err(Failure::other(format!(
-                        "mount {}: bind source path does not exist on this node: {}",
-                        mount.target,
-                        path.display()
-                    )));
-                }
-                match shared.get(&number) {
-                    Some(detached) => Source::Host(put_shared(dir, detached, path, number).map_err(|e| context(&e))?),
-                    None => Source::Host(path.clone()),
-                }
+                let pinned = bind_source(dir, plan, path, *create).map_err(|e| context(&e))?;
+                let place = match (shared.get(&number), pinned) {
+                    (Some(detached), _) => put_shared(dir, detached, path, number),
+                    (None, Some(pinned)) => put_pinned(dir, &pinned, number),
+                    (None, None) => Ok(path.clone()),
+                };
+                Source::Host(place.map_err(|e| context(&e))?)
             }
             MountSource::Layers { layers, path } => {
                 Source::Host(of_layers(dir, layers, path, number, writes(plan), remap).map_err(|e| context(&e))?)
@@ -262,7 +275,7 @@ pub(super) fn mount_point(dir: &StateDir, kind: &str, number: usize, like: &Path
 
 /// Mounts a part of a volume at a path in the state folder. Because the source is a descriptor, other users of the
 /// volume cannot redirect the mount with a symlink.
-fn pinned(dir: &StateDir, volume: &Path, subpath: &str, number: usize) -> io::Result<PathBuf> {
+pub(super) fn pinned(dir: &StateDir, volume: &Path, subpath: &str, number: usize) -> io::Result<PathBuf> {
     let fd = Root::open(volume)?.open_in(subpath, OFlags::PATH).map_err(|e| {
         // Docker's clients look for "cannot access path".
         let path = volume.join(subpath);

@@ -1,11 +1,11 @@
 //! Mounts volumes of the local driver that have options, with the same arguments of mount(2) as Docker.
 
+use crate::host_path::Pinned;
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs;
 use std::io::{self, Read as _};
 use std::net::{IpAddr, ToSocketAddrs as _};
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use rswarm_types::sort::SortExt;
@@ -148,10 +148,16 @@ pub(super) fn mount_call(
 
 impl MountCall {
     /// Mounts the volume over a folder. Blocks while a file server does not respond.
-    pub fn mount_at(&self, place: &Path) -> Result<(), MountError> {
+    pub fn mount_at(&self, place: &Path, runtime: &crate::Runtime) -> Result<(), MountError> {
+        let pinned = match self.flags.contains(MountFlags::BIND) {
+            true => runtime.deployer_folders().and_then(|folders| folders.pin(Path::new(&self.device), false)),
+            false => Ok(None),
+        };
+        let pinned = pinned.map_err(|error| self.failed(error))?;
+        let device = pinned.as_ref().map_or_else(|| PathBuf::from(&self.device), Pinned::path);
         let data = CString::new(self.options.as_str()).unwrap_or_default();
         let kernel = |error: Errno| self.explain(error);
-        mount(self.device.as_str(), place, self.kind.as_str(), self.flags, data.as_c_str()).map_err(kernel)?;
+        mount(device, place, self.kind.as_str(), self.flags, data.as_c_str()).map_err(kernel)?;
         let done = (|| {
             if !self.propagation.is_empty() {
                 mount_change(place, self.propagation)?;
@@ -179,7 +185,7 @@ impl MountCall {
         }
     }
 
-    fn failed(&self, error: Errno) -> MountError {
+    fn failed(&self, error: impl Into<io::Error>) -> MountError {
         MountError::Kernel { kind: self.kind.clone(), device: self.device.clone(), source: error.into() }
     }
 
@@ -307,7 +313,7 @@ mod tests {
 
     #[test]
     fn paths_in_the_mount_table_are_unescaped() {
-        assert_eq!(unescape(br"/a\040b\134c/\04"), Path::new(r"/a b\c/\04"));
+        assert_eq!(crate::proc::unescape(br"/a\040b\134c/\04"), Path::new(r"/a b\c/\04"));
         assert!(mounts_below(Path::new("/proc")).unwrap().contains(&PathBuf::from("/proc")));
     }
 }

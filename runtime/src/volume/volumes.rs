@@ -399,7 +399,7 @@ impl Volumes {
         let holds: Vec<Hold> =
             lock(&self.inner.holds).iter().filter(|(name, _)| *name == volume.name).cloned().collect();
         let is_shared = holds.iter().any(|(_, other)| other != container && self.is_needed(other));
-        let (options, place) = (options.clone(), volume.data.clone());
+        let (options, place, runtime) = (options.clone(), volume.data.clone(), self.inner.runtime.clone());
         let mounted = blocking(move || {
             if !is_shared {
                 // No other container needs this volume now, so remove the mounts that exited containers have left.
@@ -407,7 +407,7 @@ impl Volumes {
             } else if local::mounts_below(&place)?.contains(&place) {
                 return Ok(());
             }
-            local::mount_call(&options, local::resolve)?.map_or(Ok(()), |call| call.mount_at(&place))
+            local::mount_call(&options, local::resolve)?.map_or(Ok(()), |call| call.mount_at(&place, &runtime))
         });
         mounted.await?.map_err(|source: MountError| VolumeError::Mount { name: volume.name.clone(), source })?;
         Ok(None)

@@ -35,6 +35,11 @@ impl Agent {
         }
         self.shared.seen.send_replace(orders.log_id);
         self.trust = Orders::Fresh;
+        let folders = &orders.node.deployer_folders;
+        let is_known = was_fresh && self.orders.as_ref().is_some_and(|known| known.node.deployer_folders == *folders);
+        if !is_known && let Err(error) = self.host.add_deployer_folders(folders) {
+            tracing::warn!(%error, "cannot record the deployers' folders; containers with mounts cannot start");
+        }
         self.host.set_edge_table(&orders.edge);
         self.adopt(orders, was_fresh);
         self.hold_tasks();

@@ -236,6 +236,13 @@ impl Host for RealHost {
     }
 
     async fn start(&self, task: &AssignedTask, assignments: &Assignments) -> Result<(), StartFailure> {
+        if !task.spec.task.container.mounts.is_empty() {
+            // The attempt at the arrival of the orders may have failed.
+            self.add_deployer_folders(&assignments.node.deployer_folders).map_err(|error| StartFailure {
+                text: format!("cannot record the deployers' folders: {error}"),
+                exit_code: None,
+            })?;
+        }
         let held = lock(&self.held).remove(&task.id);
         let failed = |text: String| StartFailure { text, exit_code: None };
         let expanded = self.expanded(task).map_err(failed)?;
@@ -413,6 +420,10 @@ impl Host for RealHost {
 
     async fn converge(&self, assignments: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String> {
         self.converge_networks(assignments, sandboxes).await
+    }
+
+    fn add_deployer_folders(&self, folders: &[String]) -> io::Result<()> {
+        if folders.is_empty() { Ok(()) } else { self.runtime.add_deployer_folders(folders) }
     }
 
     fn set_edge_table(&self, table: &Arc<EdgeTable>) {

@@ -247,6 +247,19 @@ impl Allowed {
         danger.map(|danger| format!("{self} {danger}"))
     }
 
+    /// Returns the host's folder in which this lets deployers create links. The system's top folders do not count: they give
+    /// root anyway, and are full of links that mounts need, such as `/var/run`.
+    #[must_use]
+    pub fn writable_folder(&self) -> Option<&str> {
+        let path = match self {
+            Self::Bind { path, is_read_only: false } => path,
+            Self::Volume { options, .. } => options.get("device")?,
+            _ => return None,
+        };
+        let has_system = SYSTEM_FOLDERS.iter().any(|folder| is_within(folder, path));
+        (path.starts_with('/') && !path.starts_with("//") && !has_system).then_some(path)
+    }
+
     /// Returns whether this allows the nodes' own copies of an image.
     pub fn covers_image(&self, reference: &str) -> bool {
         let (Self::Image(allowed), name) = (self, repository(reference)) else { return false };

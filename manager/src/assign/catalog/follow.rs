@@ -58,7 +58,8 @@ impl Catalog {
             self.edge = Arc::clone(self.snapshot.edge());
             self.edge_changes = Default::default();
         }
-        let is_urgent = changed.cluster || managers != self.managers;
+        let has_new_folders = changed.access && rows::deployer_folders(old) != rows::deployer_folders(new);
+        let is_urgent = changed.cluster || has_new_folders || managers != self.managers;
         if is_urgent || has_new_edge {
             for id in self.everybody() {
                 self.mark(id, if is_urgent { Urgency::Now } else { Urgency::Paced }, before);

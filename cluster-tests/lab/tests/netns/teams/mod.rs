@@ -5,6 +5,7 @@
 mod commands;
 mod docker;
 mod grpc;
+mod scopes;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
