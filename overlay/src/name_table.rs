@@ -112,6 +112,7 @@ fn sandbox(assignments: &Assignments, task: &AssignedTask, (netns, number): (Pat
         names,
         addresses: task.chosen_attachments().flat_map(|a| a.addresses.iter()).collect(),
         links: links(task),
+        stack: task.spec.stack().unwrap_or_default().to_owned(),
     }
 }
 
@@ -160,7 +161,7 @@ pub fn service(
         return None;
     }
     let (name, aliases) = (service.name.clone(), aliases.unwrap_or_default());
-    Some(ServiceNames { id: service.id, name, aliases, vips, tasks })
+    Some(ServiceNames { id: service.id, name, aliases, vips, tasks, stack: service.stack.clone() })
 }
 
 #[cfg(test)]

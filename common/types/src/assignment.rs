@@ -97,6 +97,8 @@ pub struct AssignedService {
     pub ports: Vec<PortConfig>,
     /// Clients can also look up each task by its slot number.
     pub is_stateful: bool,
+    /// The service's stack; empty = none, or the cluster is below feature level 5.
+    pub stack: String,
 }
 
 /// Endpoint of a task in the cluster that is starting, running or draining.

@@ -130,6 +130,9 @@ pub const BASIS_LEVEL: u32 = 4;
 /// Level from which services can scale automatically.
 pub const AUTOSCALE_LEVEL: u32 = 4;
 
+/// Level from which nodes know the stack of each service, and tasks prefer the names of their own stack.
+pub const STACK_NAMES_LEVEL: u32 = 5;
+
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];

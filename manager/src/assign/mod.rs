@@ -47,7 +47,7 @@ pub fn whole_orders(snapshot: &Snapshot, node: &Node) -> Assignments {
         managers: state.nodes().filter_map(|peer| rows::manager(peer)).collect(),
     };
     let near = rows::near(&orders.networks);
-    orders.services.extend(state.services().filter_map(|service| rows::service(service, &near)));
+    orders.services.extend(state.services().filter_map(|service| rows::service(state, service, &near)));
     let mut shares = BTreeMap::new();
     for task in state.tasks() {
         let share = *shares.entry(task.service).or_insert_with(|| share_of(state, task.service, node, &near));

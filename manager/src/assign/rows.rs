@@ -189,7 +189,7 @@ pub fn networks_of_service(service: &Service) -> Vec<NetworkId> {
 
 /// Returns a service if this node needs it: if both share a network, or if the service publishes ports in ingress mode,
 /// which every node serves.
-pub fn service(service: &Service, near: &[NetworkId]) -> Option<AssignedService> {
+pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<AssignedService> {
     let joined = service.spec.task.networks.iter().filter_map(|n| {
         let id: NetworkId = n.target.parse().ok()?;
         is_near(near, id).then(|| (id, n.aliases.clone()))
@@ -207,6 +207,7 @@ pub fn service(service: &Service, near: &[NetworkId]) -> Option<AssignedService>
         aliases: joined.collect(),
         ports: ports.copied().collect(),
         is_stateful: service.spec.is_stateful,
+        stack: service.spec.stack().filter(|_| state.level() >= level::STACK_NAMES_LEVEL).unwrap_or_default().to_owned(),
     };
     (is_published(service) || !assigned.aliases.is_empty()).then_some(assigned)
 }

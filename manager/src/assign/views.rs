@@ -228,7 +228,7 @@ impl View {
     }
 
     fn follow_service(&mut self, state: &State, source: &Source, journal: &mut Journal) {
-        let row = state.service(self.source).and_then(|service| rows::service(service, &self.near));
+        let row = state.service(self.source).and_then(|service| rows::service(state, service, &self.near));
         self.has_service = row.is_some();
         self.share = self.shard.map(|shard| source.spread.share(shard));
         self.sheet.set(RowId::Service(self.source), row.as_ref().map(service_row), journal);

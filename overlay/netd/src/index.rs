@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rswarm_types::ServiceId;
 use rswarm_types::table::Row;
 
-use super::names::{CurrentIndex, NetworkIndex};
+use super::names::{CurrentIndex, NetworkIndex, in_stack};
 use super::protocol::{NetworkNames, ServiceNames};
 
 /// Addresses by name, or names by address. Each service has its own entries, so that one service can change alone.
@@ -105,6 +105,16 @@ fn said(service: &ServiceNames, network: &str) -> (Addresses, Addresses, BTreeMa
             hostnames.entry(task.hostname.to_ascii_lowercase()).or_default().extend_from_slice(addresses);
         }
     }
+    if !service.stack.is_empty() {
+        // The names and ids of tasks are unique in the cluster, so they need no second entry.
+        let chosen = || std::iter::once(&service.name).chain(&service.aliases);
+        let of_slots = service.tasks.iter().flat_map(|task| &task.of_slot);
+        for name in chosen().chain(of_slots).cloned().chain(chosen().map(|name| format!("tasks.{name}"))) {
+            let name = name.to_ascii_lowercase();
+            forward.insert(in_stack(&service.stack, &name), forward[&name].clone());
+        }
+        hostnames.extend(hostnames.clone().into_iter().map(|(name, found)| (in_stack(&service.stack, &name), found)));
+    }
     (forward, hostnames, reverse)
 }
 
@@ -171,6 +181,7 @@ mod tests {
         prop::collection::btree_map(0..5u128, service, 0..5).prop_map(|services| {
             let service =
                 |(id, (name, alias, vip, tasks)): (u128, (String, Option<String>, Option<u8>, _))| ServiceNames {
+                    stack: "shop".into(),
                     id: ServiceId(id),
                     name,
                     aliases: alias.into_iter().collect(),
@@ -184,6 +195,7 @@ mod tests {
     #[test]
     fn a_hostname_resolves_to_its_task_unless_a_service_has_that_name() {
         let web = |hostname: &str, others: &[&str]| ServiceNames {
+            stack: String::new(),
             id: ServiceId(1),
             name: "web".into(),
             aliases: vec![],
@@ -197,7 +209,14 @@ mod tests {
                 of_slot: vec![],
             }],
         };
-        let db = ServiceNames { id: ServiceId(2), name: "db".into(), aliases: vec![], vips: vec![], tasks: vec![] };
+        let db = ServiceNames {
+            stack: String::new(),
+            id: ServiceId(2),
+            name: "db".into(),
+            aliases: vec![],
+            vips: vec![],
+            tasks: vec![],
+        };
         let mut indexer = Indexer::default();
         let mut index = |services: &[&ServiceNames]| {
             let services = services.iter().map(|service| (*service).clone()).collect();

@@ -29,6 +29,7 @@ pub type CurrentIndex = Arc<ArcSwap<NetworkIndex>>;
 #[derive(Debug, Default)]
 pub struct Names {
     networks: Vec<CurrentIndex>,
+    stack: String,
     own_names: HashSet<String>,
     own_addresses: Vec<IpAddr>,
     /// Docker's links: aliases that work only in this sandbox, each with the real name.
@@ -116,6 +117,7 @@ impl Names {
         Self {
             networks,
             own_names: sandbox.names.iter().map(|n| n.to_ascii_lowercase()).collect(),
+            stack: sandbox.stack.clone(),
             own_addresses: sandbox.addresses.clone(),
             links: sandbox
                 .links
@@ -165,7 +167,17 @@ impl Known<'_> {
     /// Returns the addresses of a name. Links of the sandbox take precedence, unless their target has no addresses.
     fn addresses(&self, name: &str, wanted: Wanted) -> Option<&[IpAddr]> {
         let linked = self.names.links.get(name).and_then(|known| self.known_to_all(known, wanted));
-        linked.filter(|found| !found.is_empty()).or_else(|| self.known_to_all(name, wanted)).or(linked)
+        linked.filter(|found| !found.is_empty()).or_else(|| self.nearest(name, wanted)).or(linked)
+    }
+
+    /// Prefers a name of the sandbox's stack, even one without addresses. Otherwise, a task would send its password to
+    /// another stack's database whenever its own is down.
+    fn nearest(&self, name: &str, wanted: Wanted) -> Option<&[IpAddr]> {
+        let stack = Some(&self.names.stack).filter(|stack| !stack.is_empty());
+        match stack.and_then(|stack| self.known_to_all(&in_stack(stack, name), wanted)) {
+            Some([]) if self.names.own_names.contains(name) => Some(&self.names.own_addresses),
+            found => found.or_else(|| self.known_to_all(name, wanted)),
+        }
     }
 
     /// Returns the first match that has addresses (IPv6 addresses if the question asks for them).
@@ -226,6 +238,12 @@ impl Known<'_> {
         let mut subnets = self.networks.iter().flat_map(|network| &network.subnets);
         subnets.any(|subnet| subnet.contains(&address))
     }
+}
+
+/// Returns the key under which an index has a name for the tasks of one stack. Names are in lower case, so none of them
+/// can be such a key.
+pub fn in_stack(stack: &str, name: &str) -> String {
+    ["S", stack, "/S", name].concat()
 }
 
 fn addresses_of(known: &[IpAddr], wanted: Wanted, turn: u64) -> Answer {
@@ -313,6 +331,7 @@ mod tests {
             aliases: vec![format!("{name}-alias")],
             vips: vip.map(address).into_iter().collect(),
             tasks,
+            stack: String::new(),
         }
     }
 

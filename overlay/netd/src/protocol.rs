@@ -113,6 +113,9 @@ pub struct SandboxDns {
     /// Networks in the order of the attachments. The first one that knows a name answers the query.
     #[serde(with = "text::list")]
     pub networks: Vec<NetworkId>,
+    /// The task's stack, whose names win over those of other stacks; empty = none.
+    #[serde(default)]
+    pub stack: String,
     /// Answer unknown names with NXDOMAIN instead of forwarding the query.
     #[serde(default)]
     pub internal_only: bool,
@@ -174,6 +177,9 @@ pub struct ServiceNames {
     pub vips: Vec<IpAddr>,
     #[serde(default)]
     pub tasks: Vec<TaskNames>,
+    /// The service's stack; empty = none.
+    #[serde(default)]
+    pub stack: String,
 }
 
 impl Row for ServiceNames {

@@ -104,9 +104,9 @@ fn middlewares(context: &Context<'_>, service: &Service, domain: &Domain) -> Res
     let mut all = Vec::new();
     for name in &domain.rules {
         let missing = || Err(format!("rule \"{name}\" not found; create it with: rswarm edge rule create {name} …"));
-        all.extend(context.named_rule(name, service).unwrap_or_else(missing)?);
+        all.extend(context.named_rule(name).unwrap_or_else(missing)?);
     }
-    all.extend(context.rule(&domain.own, service)?);
+    all.extend(context.rule(&domain.own, Some(service))?);
     if !domain.redirect_to.is_empty() {
         all.push(Middleware::RedirectToHost { host: domain.redirect_to.clone(), is_permanent: true });
     }
@@ -118,15 +118,15 @@ fn middlewares(context: &Context<'_>, service: &Service, domain: &Domain) -> Res
 
 impl Context<'_> {
     /// Returns the steps of one of the cluster's rules. `None` if it does not exist.
-    pub(super) fn named_rule(&self, name: &str, user: &Service) -> Option<Result<Vec<Middleware>, String>> {
+    pub(super) fn named_rule(&self, name: &str) -> Option<Result<Vec<Middleware>, String>> {
         let rules = &self.settings.rules;
         let any_case = || rules.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, text)| text);
         let rule = Rule::parse(rules.get(name).or_else(any_case)?).map_err(|error| error.problem);
-        Some(rule.and_then(|rule| self.rule(&rule, user)).map_err(|why| format!("rule \"{name}\": {why}")))
+        Some(rule.and_then(|rule| self.rule(&rule, None)).map_err(|why| format!("rule \"{name}\": {why}")))
     }
 
     /// Returns the steps of a rule. Limits come before logins, so that they also apply to wrong passwords.
-    fn rule(&self, rule: &Rule, user: &Service) -> Result<Vec<Middleware>, String> {
+    fn rule(&self, rule: &Rule, author: Option<&Service>) -> Result<Vec<Middleware>, String> {
         let mut all = Vec::new();
         if !rule.allow.is_empty() {
             all.push(Middleware::AllowClients(rule.allow.clone()));
@@ -139,7 +139,7 @@ impl Context<'_> {
         if !rule.forward_auth.is_empty() {
             all.push(Middleware::ForwardAuth(ForwardAuth {
                 address: rule.forward_auth.clone(),
-                service: self.service_of_url(&rule.forward_auth, user)?,
+                service: self.service_of_url(&rule.forward_auth, author)?,
                 request_headers: Vec::new(),
                 response_headers: rule.forward_auth_headers.clone(),
             }));
@@ -153,12 +153,15 @@ impl Context<'_> {
         Ok(all)
     }
 
-    /// Returns the service that a URL names, by its full name or by its name in the stack of `user`. `None` = the URL
-    /// names a host outside the cluster.
-    pub(super) fn service_of_url(&self, url: &str, user: &Service) -> Result<Option<ServiceId>, String> {
+    /// Returns the service that a URL names, by its full name or by its name in the stack of `author`, whose labels
+    /// contain the URL. A rule of the cluster has no such author. Returns `None` for a host outside the cluster.
+    pub(super) fn service_of_url(&self, url: &str, author: Option<&Service>) -> Result<Option<ServiceId>, String> {
         let host = url_host(url).unwrap_or_default();
         let named = |name: &str| self.state.find_service(name).ok().filter(|service| service.spec.name == name);
-        let in_stack = user.spec.labels.get(STACK_LABEL).and_then(|stack| named(&format!("{stack}_{host}")));
+        let in_stack = author.and_then(|author| author.spec.labels.get(STACK_LABEL)).and_then(|stack| {
+            named(&format!("{stack}_{host}"))
+                .filter(|found| found.spec.labels.get(STACK_LABEL).is_none_or(|its| its == stack))
+        });
         match in_stack.or_else(|| named(host)) {
             Some(service) if has_routes(&service.spec, self.settings) => Ok(Some(service.id)),
             Some(service) => Err(format!(

@@ -93,7 +93,7 @@ fn forward_auth(context: &Context<'_>, owner: &Service, options: &mut Options<'_
     options.number::<i64>("maxbodysize")?;
     let auth = ForwardAuth {
         address: address.into(),
-        service: context.service_of_url(address, owner)?,
+        service: context.service_of_url(address, Some(owner))?,
         request_headers: header_names(options, "authrequestheaders")?,
         response_headers: header_names(options, "authresponseheaders")?,
     };

@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
     fn read_router(&self, router: &str, mut options: Options<'_>, entry: &mut Entry) -> Result<(), String> {
         let rule = options.text("rule").ok_or("the router has no rule")?;
         let mut budget = MIDDLEWARES_MAX;
-        let middlewares = self.middlewares(&options.list("middlewares"), &mut budget, &mut entry.notes);
+        let middlewares = self.middlewares(self.own.service, &options.list("middlewares"), &mut budget, &mut entry.notes);
         let mut tls = options.below("tls");
         let has_options = !tls.is_empty();
         let has_tls = tls.flag("").map(|flag| flag.unwrap_or(has_options));
@@ -156,15 +156,20 @@ impl<'a> Reader<'a> {
     /// Returns the definition of a service or middleware. The router's own service takes precedence.
     fn find(
         &self,
+        author: &Service,
         name: &str,
         kind: impl Fn(&'a Labelled<'a>) -> &'a BTreeMap<String, Options<'a>>,
     ) -> Result<Option<(&'a Service, Options<'a>)>, String> {
         let name = name.strip_suffix("@docker").or_else(|| name.strip_suffix("@swarm")).unwrap_or(name);
         let defined = |labelled: &'a Labelled<'a>| Some((labelled.service, kind(labelled).get(name)?.clone()));
-        if let Some(own) = defined(self.own) {
+        if let Some(own) = defined(self.own).filter(|(service, _)| service.id == author.id) {
             return Ok(Some(own));
         }
-        let mut all = self.all.iter().filter(|labelled| labelled.is_enabled).filter_map(defined);
+        // Only the nearest definitions count: the author's own, then those of its stack, then all others.
+        let distance = |other: &Service| (other.id != author.id, !is_same_stack(other, author));
+        let found = || self.all.iter().filter(|labelled| labelled.is_enabled).filter_map(defined);
+        let nearest = found().map(|(service, _)| distance(service)).min();
+        let mut all = found().filter(|(service, _)| Some(distance(service)) == nearest);
         let Some(first) = all.next() else { return Ok(None) };
         match all.find(|(_, other)| *other != first.1) {
             Some((other, _)) => Err(format!(
@@ -179,7 +184,7 @@ impl<'a> Reader<'a> {
         let (service, mut all) = match name.map(str::to_ascii_lowercase).as_deref() {
             Some("noop@internal") => return Ok(None),
             Some(name) if name.ends_with("@internal") => return Err(format!("{name} is a part of Traefik itself")),
-            Some(name) => self.find(name, |labelled| &labelled.services)?.ok_or_else(|| {
+            Some(name) => self.find(self.own.service, name, |labelled| &labelled.services)?.ok_or_else(|| {
                 format!("no label traefik.http.services.{name}.loadbalancer.server.port defines the router's service")
             })?,
             None if self.own.services.len() > 1 => return Err("the router must name one of several services".into()),
@@ -204,6 +209,7 @@ impl<'a> Reader<'a> {
 
     fn middlewares(
         &self,
+        author: &Service,
         names: &[&str],
         budget: &mut usize,
         notes: &mut Vec<String>,
@@ -212,7 +218,10 @@ impl<'a> Reader<'a> {
         for name in names.iter().map(|name| name.to_ascii_lowercase()) {
             *budget = budget.checked_sub(1).ok_or(format!("the router has more than {MIDDLEWARES_MAX} middlewares"))?;
             let plain = name.split('@').next().unwrap_or_default();
-            if let Some((owner, mut options)) = self.find(&name, |labelled| &labelled.middlewares)? {
+            let rule = self.context.named_rule(plain);
+            let found = self.find(author, &name, |labelled| &labelled.middlewares)?;
+            // Another stack's label must not replace a rule of the cluster.
+            if let Some((owner, mut options)) = found.filter(|(owner, _)| rule.is_none() || is_same_stack(owner, author)) {
                 // The owner is often Traefik itself, which the user is about to remove.
                 if owner.id != self.own.service.id {
                     notes.push(format!(
@@ -222,12 +231,12 @@ impl<'a> Reader<'a> {
                 }
                 let chain = options.list("chain.middlewares");
                 steps.extend(match options.is_empty() {
-                    true => self.middlewares(&chain, budget, notes)?,
+                    true => self.middlewares(owner, &chain, budget, notes)?,
                     false if !chain.is_empty() => return Err(format!("middleware \"{plain}\" has several types")),
                     false => middleware::convert(self.context, owner, options, notes)
                         .map_err(|why| format!("middleware \"{plain}\": {why}"))?,
                 });
-            } else if let Some(rule) = self.context.named_rule(plain, self.own.service) {
+            } else if let Some(rule) = rule {
                 steps.extend(rule?);
             } else if is_redirect(plain) {
                 steps.push(Middleware::RedirectToHttps { is_permanent: true });
@@ -237,6 +246,10 @@ impl<'a> Reader<'a> {
         }
         Ok(steps)
     }
+}
+
+fn is_same_stack(a: &Service, b: &Service) -> bool {
+    a.spec.stack() == b.spec.stack()
 }
 
 /// Returns whether the name of an unknown middleware says that it redirects to HTTPS, and nothing else.
