@@ -212,6 +212,9 @@ fn kernel(differences: &[KernelDifference], name: &str) -> Vec<Finding> {
         let (code, advice) = match refused {
             "" => kernel_words(kind),
             _ if lacks_vxlan_port(refused) => PORT_TAKEN,
+            _ if refused.contains("owns the table") => {
+                (REFUSED.0, "let the firewall forward the packets of the interfaces rswarm_*")
+            }
             _ => REFUSED,
         };
         let refused = if refused.is_empty() { String::new() } else { format!("; it cannot be repaired: {refused}") };

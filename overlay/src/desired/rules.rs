@@ -15,6 +15,7 @@ use crate::gateway::Gateway;
 use crate::model::ruleset::{Chain, ChainKind, Elements, Hook, Rule, Set, SetShape, Table, Value};
 use crate::model::{ChainPosition, Mac, Version, names, octets};
 use crate::nfnl::expression::{Expressions, Front};
+use crate::nfnl::foreign_rule::Sides;
 
 /// Upper 16 bits of our packet marks. The lower 16 bits are the number of a node.
 pub const MARK: u32 = 0x1_0000;
@@ -475,11 +476,10 @@ fn forward(closed: &BTreeSet<Version>) -> Chain {
 }
 
 /// Returns the rules that let our packets pass another program's chain. Accepting packets in our own chain does not
-/// have this effect.
-pub fn accepts(place: ChainPosition) -> Vec<Rule> {
-    let to_us = rule().input_begins(names::FORWARD_PREFIX).count().accept().rule();
-    match place {
-        ChainPosition::Arrival => vec![to_us],
-        ChainPosition::Forward => vec![to_us, rule().output_begins(names::FORWARD_PREFIX).count().accept().rule()],
-    }
+/// have this effect. In the directions of `listed`, the administrator's rules decide alone.
+pub fn accepts(place: ChainPosition, listed: Sides) -> Vec<Rule> {
+    let from_us = (!listed.input).then(|| rule().input_begins(names::FORWARD_PREFIX));
+    let to_us =
+        (place == ChainPosition::Forward && !listed.output).then(|| rule().output_begins(names::FORWARD_PREFIX));
+    from_us.into_iter().chain(to_us).map(|matched| matched.count().accept().rule()).collect()
 }

@@ -218,8 +218,10 @@ pub enum RulesetChange {
         set: String,
         elements: Elements,
     },
-    /// Inserts rules at the beginning of another program's chain.
+    /// Inserts rules into another program's chain.
     InsertRules {
+        /// Handle of the rule that they follow; `None` = they come first.
+        after: Option<u64>,
         table: TableName,
         chain: String,
         rules: Vec<Rule>,

@@ -253,17 +253,19 @@ impl Kernel {
             Change::DeleteTunnelPeer { key: of } => self.wireguard_socket(key)?.delete_peer(*of).map_err(first),
             Change::Ruleset { changes, .. } => self.commit(key, changes),
             Change::OpenChain(chain) => {
-                let rules = rules::accepts(chain.place);
-                let mut changes = self.close_chain(key, chain)?;
+                let found = self.foreign_chains(key)?;
+                let opening = found.openings.get(chain).copied().unwrap_or_default();
+                let mut changes = close_chain(&found, chain);
                 changes.push(RulesetChange::InsertRules {
                     table: chain.table.clone(),
                     chain: chain.chain.clone(),
-                    rules,
+                    rules: rules::accepts(chain.place, opening.listed),
+                    after: opening.after,
                 });
                 self.commit(key, &changes.into())
             }
             Change::CloseChain(chain) => {
-                let changes = self.close_chain(key, chain)?;
+                let changes = close_chain(&self.foreign_chains(key)?, chain);
                 if changes.is_empty() { Ok(()) } else { self.commit(key, &changes.into()) }
             }
             Change::FlushBackends(gone) => {
@@ -302,15 +304,11 @@ impl Kernel {
         Ok(())
     }
 
-    fn close_chain(&mut self, key: NamespaceKey, of: &ForeignChain) -> Result<Vec<RulesetChange>, KernelError> {
-        let found = foreign::foreign_chains(&mut self.opened(key)?.netfilter, &names::tables(key))?;
-        let ours = found.opened.get(of).into_iter().flatten();
-        let handles: Vec<_> = ours.map(|(handle, _)| *handle).collect();
-        if handles.is_empty() {
-            return Ok(Vec::new());
-        }
-        let (table, chain) = (of.table.clone(), of.chain.clone());
-        Ok(vec![RulesetChange::DeleteRules { table, chain, handles }])
+    pub(super) fn foreign_chains(&mut self, key: NamespaceKey) -> Result<foreign::ForeignChains, KernelError> {
+        let open = self.opened(key)?;
+        let ours = open.indexes.iter().filter(|(name, _)| name.starts_with(names::FORWARD_PREFIX));
+        let links: Vec<u32> = ours.map(|(_, index)| *index).collect();
+        Ok(foreign::foreign_chains(&mut open.netfilter, &names::tables(key), &links)?)
     }
 
     fn commit(&mut self, key: NamespaceKey, changes: &Arc<Vec<RulesetChange>>) -> Result<(), KernelError> {
@@ -336,6 +334,13 @@ impl Kernel {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Returns the changes that remove our rules from another program's chain.
+fn close_chain(found: &foreign::ForeignChains, of: &ForeignChain) -> Vec<RulesetChange> {
+    let Some(ours) = found.opened.get(of) else { return Vec::new() };
+    let handles = ours.iter().map(|(handle, _)| *handle).collect();
+    vec![RulesetChange::DeleteRules { table: of.table.clone(), chain: of.chain.clone(), handles }]
 }
 
 /// The kernel does not normally return this error to programs, so `libc` does not define it.

@@ -16,7 +16,7 @@ use super::{namespaces, readings, routing, thresholds};
 use crate::desired::rules;
 use crate::model::ruleset::{Table, TableName};
 use crate::model::{BEHIND_TAP, ForeignChain, Link, LinkKind, Mac, Namespace, NamespaceKey, names, setup};
-use crate::nfnl::foreign::{ForeignChains, foreign_chains};
+use crate::nfnl::foreign::ForeignChains;
 use crate::nfnl::{dump, transaction};
 
 /// Maximum number of attempts to read a ruleset while other programs change it.
@@ -207,15 +207,16 @@ impl Kernel {
 
     fn read_ruleset(&mut self, key: NamespaceKey, reading: &mut Reading) -> Result<(), KernelError> {
         let ours = names::tables(key);
-        let open = self.opened(key)?;
         for _ in 0..READ_ATTEMPTS {
+            let open = self.opened(key)?;
             let before = transaction::generation(&mut open.netfilter)?;
             let tables = dump::tables(&mut open.netfilter, &ours)?;
             let mut foreign = match key {
-                NamespaceKey::Host => foreign_chains(&mut open.netfilter, &ours)?,
+                NamespaceKey::Host => self.foreign_chains(key)?,
                 _ => ForeignChains::default(),
             };
             foreign.forwarded.name(&reading.names);
+            let open = self.opened(key)?;
             if transaction::generation(&mut open.netfilter)? == before {
                 open.generation = Some(before);
                 reading.namespace.opened = opened(&foreign);
@@ -267,11 +268,13 @@ fn normal(name: &str, link: &Link) -> Link {
 /// Returns the chains that contain each of our rules exactly once.
 fn opened(foreign: &ForeignChains) -> BTreeSet<ForeignChain> {
     let is_open = |(chain, rules): &(&ForeignChain, &Vec<(u64, u64)>)| {
-        let mut wanted: Vec<_> = rules::accepts(chain.place).iter().map(|r| r.fingerprint()).collect();
+        let opening = foreign.openings.get(*chain).copied().unwrap_or_default();
+        let mut wanted: Vec<_> = rules::accepts(chain.place, opening.listed).iter().map(|r| r.fingerprint()).collect();
         let mut is: Vec<_> = rules.iter().map(|(_, fingerprint)| *fingerprint).collect();
         wanted.order();
         is.order();
-        is == wanted
+        // A chain that needs none of our rules counts as open while it has any, so that they are removed.
+        is == wanted && !opening.is_overriding || !foreign.dropping.contains(*chain)
     };
     foreign.opened.iter().filter(is_open).map(|(chain, _)| chain.clone()).collect()
 }

@@ -2,13 +2,15 @@
 //! forwards.
 //!
 //! Rules are analysed only as far as necessary: which packets they match and what happens to them. Rules that drop
-//! packets by address, port or invalid state are considered intentional.
+//! packets by address, port or invalid state are considered intentional, and so are rules that name our interfaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::dump::{VERDICT_GOTO, hook, is_in, number, rest, table_name, text, trimmed};
+use super::foreign_rule::{Interface, ReadRule, Scope, Sides, Verdict, is_our_interface, read};
+use crate::desired::rules::accepts;
+use super::dump::{hook, is_in, number, rest, table_name, text};
 use super::nftables;
-use super::transaction::{GET_CHAIN, GET_RULE, fingerprint_in};
+use super::transaction::{GET_CHAIN, GET_ELEMENTS, GET_RULE, GET_TABLE,};
 use crate::model::Version;
 use crate::model::ruleset::{ChainKind, Family, Hook, TableName};
 use crate::netlink::{Attributes, NetlinkError, Socket, Writer, attribute};
@@ -16,21 +18,8 @@ use crate::netlink::{Attributes, NetlinkError, Socket, Writer, attribute};
 const HOOK_PREROUTING: u32 = 0;
 const HOOK_FORWARD: u32 = 2;
 const POLICY_DROP: u32 = 0;
-
-const VERDICT_DROP: u32 = 0;
-const VERDICT_ACCEPT: u32 = 1;
-const VERDICT_JUMP: u32 = -3i32 as u32;
-const VERDICT_RETURN: u32 = -5i32 as u32;
-
-/// `meta` keys that match many packets: the index, name and type of the input and output interface, and the protocol.
-const META_OF_MANY: [u32; 8] = [4, 5, 6, 7, 8, 9, 15, 16];
-/// Those of the keys above that stand for the index of an interface. The next constant contains those for its name.
-const META_BY_INDEX: [u32; 2] = [4, 5];
-const META_BY_NAME: [u32; 2] = [6, 7];
-const CT_STATE: u32 = 0;
-const STATE_NEW: u32 = 8;
-const FIB_OF_SOURCE: u32 = 1;
-const FIB_INTERFACE: [u32; 2] = [1, 2];
+/// Flag of a table that only the process that created it can change.
+const TABLE_OWNER: u32 = 2;
 
 /// Position of a chain that affects our packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +49,17 @@ pub struct ForeignChain {
     pub place: ChainPosition,
 }
 
+/// How our rules fit among the rules that an administrator wrote for our interfaces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Opening {
+    /// Handle of the last such rule. Ours come after it.
+    pub after: Option<u64>,
+    /// Directions in which the administrator lists what may pass, and lets the chain drop the rest.
+    pub listed: Sides,
+    /// Whether one of our rules stands before such a rule.
+    pub is_overriding: bool,
+}
+
 /// Relevant chains of other programs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForeignChains {
@@ -67,6 +67,10 @@ pub struct ForeignChains {
     pub dropping: BTreeSet<ForeignChain>,
     /// Chains that contain our rules, with the handle and fingerprint of each.
     pub opened: BTreeMap<ForeignChain, Vec<(u64, u64)>>,
+    /// The place for our rules in each chain.
+    pub openings: BTreeMap<ForeignChain, Opening>,
+    /// Chains that drop forwarded packets and do not know our interfaces, in tables that only their owner can change.
+    pub locked: BTreeSet<ForeignChain>,
     /// Rules about forwarding for other machines.
     pub forwarded: Forwarded,
 }
@@ -78,26 +82,6 @@ pub struct Forwarded {
     by_exception: BTreeSet<Version>,
     /// Interfaces in the rules that accept packets.
     accepted: BTreeSet<(Version, Vec<Interface>)>,
-}
-
-/// An interface in a rule.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Interface {
-    Index(u32),
-    Name(String),
-    Prefix(String),
-}
-
-impl Interface {
-    /// Parses the value in a comparison: an index, or a name. The name is complete if it ends with a zero byte.
-    fn read(key: u32, value: &[u8]) -> Self {
-        let index = <[u8; 4]>::try_from(value).ok().filter(|_| META_BY_INDEX.contains(&key));
-        match (index, value.ends_with(&[0])) {
-            (Some(index), _) => Self::Index(u32::from_ne_bytes(index)),
-            (None, true) => Self::Name(trimmed(value)),
-            (None, false) => Self::Prefix(trimmed(value)),
-        }
-    }
 }
 
 impl Forwarded {
@@ -130,19 +114,19 @@ impl Forwarded {
     }
 }
 
-/// Reads the chains of other tables.
+/// Reads the chains of other tables. `links` has the indexes of our interfaces.
 ///
 /// # Errors
 ///
 /// If the kernel refuses a dump.
-pub fn foreign_chains(socket: &mut Socket, ours: &[TableName]) -> Result<ForeignChains, NetlinkError> {
+pub fn foreign_chains(socket: &mut Socket, ours: &[TableName], links: &[u32]) -> Result<ForeignChains, NetlinkError> {
     let mut found = ForeignChains::default();
     for family in [Family::Ip, Family::Ip6, Family::Inet] {
         for body in socket.dump(&nftables(GET_CHAIN, 0, family.number(), &[]))? {
             let (Some(table), Some(chain)) = (table_name(&body, 1), text(&body, 3)) else { continue };
             let place = hook(&body).as_ref().and_then(ChainPosition::of);
             let Some(place) = place.filter(|_| !ours.contains(&table) && table.family == family) else { continue };
-            let mut reader = Reader { socket: &mut *socket, table: &table, fates: BTreeMap::new() };
+            let mut reader = Reader { socket: &mut *socket, table: &table, links, fates: BTreeMap::new() };
             let rules = reader.rules(&chain)?;
             let handles: Vec<_> = rules.iter().filter_map(|rule| rule.ours).collect();
             let drops = match place {
@@ -159,10 +143,15 @@ pub fn foreign_chains(socket: &mut Socket, ours: &[TableName]) -> Result<Foreign
                 }
                 ChainPosition::Arrival => reader.checks_way_back(&rules, &mut BTreeSet::new())?,
             };
+            let (opening, knows_us) = reader.opening(&rules)?;
+            let is_locked = drops && reader.is_owned()?;
             let which = ForeignChain { table, chain, place };
-            if drops {
+            if is_locked {
+                found.locked.extend((place == ChainPosition::Forward && !knows_us).then(|| which.clone()));
+            } else if drops && !accepts(place, opening.listed).is_empty() {
                 found.dropping.insert(which.clone());
             }
+            found.openings.insert(which.clone(), opening);
             if !handles.is_empty() {
                 found.opened.insert(which, handles);
             }
@@ -179,39 +168,6 @@ enum Fate {
     Dropped,
 }
 
-/// Packets that a rule matches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Scope {
-    /// Only some packets of an interface, protocol or state.
-    Few,
-    /// All packets of an interface, protocol or state, which may include ours.
-    Many,
-    All,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Verdict {
-    None,
-    Accept,
-    Drop,
-    Return,
-    Jump(String),
-    GoTo(String),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct ReadRule {
-    /// Handle and fingerprint, if it is our rule.
-    ours: Option<(u64, u64)>,
-    scope: Scope,
-    verdict: Verdict,
-    /// Whether the rule checks the route back to the sender.
-    looks_back: bool,
-    /// Whether the rule only matches established connections.
-    is_for_known: bool,
-    interfaces: Vec<Interface>,
-}
-
 fn versions(family: Family) -> &'static [Version] {
     match family {
         Family::Ip => &[Version::V4],
@@ -223,6 +179,7 @@ fn versions(family: Family) -> &'static [Version] {
 struct Reader<'a> {
     socket: &'a mut Socket,
     table: &'a TableName,
+    links: &'a [u32],
     fates: BTreeMap<String, Fate>,
 }
 
@@ -232,7 +189,84 @@ impl Reader<'_> {
         which.text(1, &self.table.name).text(2, chain);
         let bodies = self.socket.dump(&nftables(GET_RULE, 0, self.table.family.number(), &which.0))?;
         let here = bodies.iter().filter(|body| is_in(body, self.table) && text(body, 2).as_deref() == Some(chain));
-        Ok(here.map(|body| read(rest(body))).collect())
+        let mut rules: Vec<ReadRule> = here.map(|body| read(rest(body), self.links)).collect();
+        for rule in &mut rules {
+            for (sides, set) in &rule.sets {
+                if self.has_our_interface(set)? {
+                    rule.named = rule.named.and(*sides);
+                }
+            }
+        }
+        Ok(rules)
+    }
+
+    fn has_our_interface(&mut self, set: &str) -> Result<bool, NetlinkError> {
+        let mut which = Writer::default();
+        which.text(1, &self.table.name).text(2, set);
+        let bodies = match self.socket.dump(&nftables(GET_ELEMENTS, 0, self.table.family.number(), &which.0)) {
+            // The ruleset has just changed, so the caller reads it again.
+            Err(error) if error.errno() == Some(libc::ENOENT) => return Ok(false),
+            bodies => bodies?,
+        };
+        let elements = bodies.iter().flat_map(|body| Attributes(attribute(rest(body), 3).unwrap_or_default()));
+        let mut keys = elements.filter_map(|(_, element)| attribute(attribute(element, 1)?, 1));
+        Ok(keys.any(|key| is_our_interface(key, self.links)))
+    }
+
+    fn is_owned(&mut self) -> Result<bool, NetlinkError> {
+        let tables = self.socket.dump(&nftables(GET_TABLE, 0, self.table.family.number(), &[]))?;
+        let mut flags = tables.iter().filter(|body| is_in(body, self.table)).filter_map(|body| number(rest(body), 2));
+        Ok(flags.any(|flags| flags & TABLE_OWNER != 0))
+    }
+
+    /// Finds the place for our rules in a base chain. Also returns whether any other rule names our interfaces.
+    fn opening(&mut self, rules: &[ReadRule]) -> Result<(Opening, bool), NetlinkError> {
+        let (mut opening, mut knows_us, mut has_ours) = (Opening::default(), false, false);
+        for rule in rules {
+            if rule.ours.is_some() {
+                has_ours = true;
+                continue;
+            }
+            let mut about_us = Vec::new();
+            self.about_us(rule.clone(), &mut BTreeSet::new(), &mut about_us)?;
+            knows_us |= !about_us.is_empty();
+            for inner in about_us {
+                let is_narrow = inner.scope == Scope::Few || inner.is_for_protocol;
+                let is_accept = inner.verdict == Verdict::Accept;
+                let lists = is_accept && is_narrow && !inner.is_for_known;
+                // An earlier rule of ours takes nothing away from a rule that accepts everything.
+                if lists || !is_accept {
+                    (opening.after, opening.is_overriding) = (rule.handle, has_ours);
+                }
+                // Rules that accept before one that drops are only exceptions to it.
+                if inner.verdict == Verdict::Drop || is_accept && !inner.is_for_known {
+                    let Sides { input, output } = &mut opening.listed;
+                    *input = if inner.named.input { lists } else { *input };
+                    *output = if inner.named.output { lists } else { *output };
+                }
+            }
+        }
+        Ok((opening, knows_us))
+    }
+
+    /// Collects the rules that `rule` leads to and that are meant for our interfaces, with the conditions of their callers.
+    fn about_us(
+        &mut self,
+        rule: ReadRule,
+        seen: &mut BTreeSet<(String, bool, bool)>,
+        found: &mut Vec<ReadRule>,
+    ) -> Result<(), NetlinkError> {
+        let (Verdict::Jump(next) | Verdict::GoTo(next)) = &rule.verdict else {
+            found.extend(rule.named.any().then_some(rule));
+            return Ok(());
+        };
+        if seen.insert((next.clone(), rule.named.input, rule.named.output)) {
+            for inner in self.rules(next)? {
+                let (named, scope) = (inner.named.and(rule.named), inner.scope.min(rule.scope));
+                self.about_us(ReadRule { named, scope, ..inner }, seen, found)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the result of a chain. The recursion ends, because the kernel does not allow loops between chains.
@@ -295,7 +329,7 @@ fn judge(
     rules: &[ReadRule],
     mut fate_of: impl FnMut(&str) -> Result<Fate, NetlinkError>,
 ) -> Result<Fate, NetlinkError> {
-    for rule in rules.iter().filter(|rule| rule.scope > Scope::Few) {
+    for rule in rules.iter().filter(|rule| rule.scope > Scope::Few && !rule.named.any()) {
         let (fate, is_end) = match &rule.verdict {
             Verdict::None => continue,
             Verdict::Accept => (Fate::Accepted, true),
@@ -311,149 +345,16 @@ fn judge(
     Ok(Fate::Undecided)
 }
 
-/// Parses the attributes of a rule.
-fn read(attributes: &[u8]) -> ReadRule {
-    let fingerprint = attribute(attributes, 7).and_then(fingerprint_in);
-    let handle = attribute(attributes, 3).and_then(|handle| handle.try_into().ok()).map(u64::from_be_bytes);
-    let rule = ReadRule {
-        ours: handle.zip(fingerprint),
-        scope: Scope::All,
-        verdict: Verdict::None,
-        looks_back: false,
-        is_for_known: false,
-        interfaces: Vec::new(),
-    };
-    let mut parser = Parser { rule, loads_state: false, loaded_interface: None };
-    for (_, expression) in Attributes(attribute(attributes, 4).unwrap_or_default()) {
-        let name = attribute(expression, 1).map(trimmed).unwrap_or_default();
-        parser.take(&name, attribute(expression, 2).unwrap_or_default());
-    }
-    parser.rule
-}
-
-/// A rule whose expressions are being parsed.
-struct Parser {
-    rule: ReadRule,
-    /// Set if the next expressions check the state of the connection.
-    loads_state: bool,
-    /// Key of the interface that the last expression has loaded.
-    loaded_interface: Option<u32>,
-}
-
-impl Parser {
-    /// Parses the next expression.
-    fn take(&mut self, name: &str, data: &[u8]) {
-        if let Some(key) = self.loaded_interface.take().filter(|_| name == "cmp") {
-            let value = attribute(data, 3).and_then(|data| attribute(data, 1)).unwrap_or_default();
-            self.rule.interfaces.push(Interface::read(key, value));
-        }
-        let scope = self.scope(name, data);
-        self.rule.scope = self.rule.scope.min(scope);
-    }
-
-    /// Returns which packets an expression matches, and notes what else it says about the rule.
-    fn scope(&mut self, name: &str, data: &[u8]) -> Scope {
-        match name {
-            "counter" | "log" | "notrack" | "cmp" => Scope::All,
-            // The expression that loaded the value has already determined the scope. Lookups of connection states are
-            // assumed to match established connections.
-            "lookup" if !self.loads_state => Scope::All,
-            "lookup" => {
-                self.rule.is_for_known = true;
-                Scope::Few
-            }
-            "immediate" => {
-                if let Some(of) = attribute(data, 2).and_then(|data| attribute(data, 2)) {
-                    self.rule.verdict = verdict(of);
-                }
-                Scope::All
-            }
-            "reject" => {
-                self.rule.verdict = Verdict::Drop;
-                Scope::All
-            }
-            // This is a target of iptables.
-            "target" => {
-                if attribute(data, 1).map(trimmed).as_deref() == Some("REJECT") {
-                    self.rule.verdict = Verdict::Drop;
-                }
-                Scope::All
-            }
-            "match" => self.scope_of_iptables_match(data),
-            // With a source register, the expression sets a value instead of loading it.
-            "meta" if attribute(data, 3).is_some() => Scope::All,
-            "meta" if number(data, 2).is_some_and(|key| META_OF_MANY.contains(&key)) => {
-                let is_interface = |key: &u32| META_BY_INDEX.contains(key) || META_BY_NAME.contains(key);
-                self.loaded_interface = number(data, 2).filter(is_interface);
-                Scope::Many
-            }
-            "ct" => {
-                self.loads_state = number(data, 2) == Some(CT_STATE);
-                if self.loads_state { Scope::Many } else { Scope::Few }
-            }
-            "bitwise" if !self.loads_state => Scope::All,
-            "bitwise" => {
-                let mask = attribute(data, 4).and_then(|d| attribute(d, 1)).and_then(|mask| mask.try_into().ok());
-                let is_new = mask.is_some_and(|mask| u32::from_ne_bytes(mask) & STATE_NEW != 0);
-                self.rule.is_for_known |= !is_new;
-                if is_new { Scope::Many } else { Scope::Few }
-            }
-            "fib" => {
-                let is_way_back = number(data, 3).is_some_and(|flags| flags & FIB_OF_SOURCE != 0)
-                    && number(data, 2).is_some_and(|result| FIB_INTERFACE.contains(&result));
-                self.rule.looks_back |= is_way_back;
-                Scope::Few
-            }
-            _ => Scope::Few,
-        }
-    }
-
-    fn scope_of_iptables_match(&mut self, data: &[u8]) -> Scope {
-        let of = attribute(data, 1).map(trimmed).unwrap_or_default();
-        self.rule.looks_back |= of == "rpfilter";
-        let is_new = of == "conntrack" && is_for_new(attribute(data, 3).unwrap_or_default());
-        self.rule.is_for_known |= of == "conntrack" && !is_new;
-        match of.as_str() {
-            "comment" => Scope::All,
-            _ if is_new => Scope::Many,
-            _ => Scope::Few,
-        }
-    }
-}
-
-fn verdict(of: &[u8]) -> Verdict {
-    let chain = || attribute(of, 2).map(trimmed).unwrap_or_default();
-    match number(of, 1) {
-        Some(VERDICT_DROP) => Verdict::Drop,
-        Some(VERDICT_ACCEPT) => Verdict::Accept,
-        Some(VERDICT_RETURN) => Verdict::Return,
-        Some(VERDICT_JUMP) => Verdict::Jump(chain()),
-        Some(VERDICT_GOTO) => Verdict::GoTo(chain()),
-        _ => Verdict::None,
-    }
-}
-
-/// Returns whether a conntrack match of iptables (`struct xt_conntrack_mtinfo3`) checks the state and includes new
-/// connections.
-fn is_for_new(info: &[u8]) -> bool {
-    const BY_STATE: u16 = 1;
-    let word = |at: usize| info.get(at..at + 2).and_then(|b| b.try_into().ok()).map_or(0, u16::from_ne_bytes);
-    let (by, inverted, states) = (word(146), word(148), word(150));
-    let is_named = u32::from(states) & STATE_NEW != 0;
-    by == BY_STATE && is_named != (inverted & BY_STATE != 0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::desired::rules;
     use crate::nfnl::expression::Expressions;
 
     /// Returns a rule in the format of a kernel dump.
     fn rule(expressions: Expressions) -> ReadRule {
         let mut attributes = Writer::default();
         attributes.nest(4, |list| list.0.extend(expressions.rule().bytes));
-        read(&attributes.0)
+        read(&attributes.0, &[])
     }
 
     #[test]
@@ -492,12 +393,12 @@ mod tests {
 
     #[test]
     fn a_chain_that_we_opened_still_drops() {
-        let mut rules: Vec<_> = rules::accepts(ChainPosition::Forward)
+        let mut rules: Vec<_> = accepts(ChainPosition::Forward, Sides::default())
             .into_iter()
             .map(|ours| {
                 let mut attributes = Writer::default();
                 attributes.nest(4, |list| list.0.extend(ours.bytes));
-                read(&attributes.0)
+                read(&attributes.0, &[])
             })
             .collect();
         rules.push(rule(Expressions::new().reject()));

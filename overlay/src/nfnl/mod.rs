@@ -6,6 +6,7 @@ pub mod conntrack;
 pub mod dump;
 pub mod expression;
 pub mod foreign;
+pub mod foreign_rule;
 pub mod transaction;
 
 use crate::netlink::Message;

@@ -157,10 +157,11 @@ fn encode(change: &RulesetChange, to: &mut Vec<Message>) {
         RulesetChange::DeleteElements { table, set, elements } => {
             put_elements(DELETE_ELEMENTS, table, set, elements, to);
         }
-        RulesetChange::InsertRules { table, chain, rules } => {
-            // Insert the rules in reverse order, because each one is placed at the beginning.
+        RulesetChange::InsertRules { table, chain, rules, after } => {
+            let flags = if after.is_some() { NLM_F_CREATE | NLM_F_APPEND } else { NLM_F_CREATE };
+            // Insert the rules in reverse order, because each one takes the same place.
             for rule in rules.iter().rev() {
-                to.push(rule_message(table, chain, &rule.bytes, rule.fingerprint(), NLM_F_CREATE));
+                to.push(rule_message(table, chain, &rule.bytes, rule.fingerprint(), flags, *after));
             }
         }
         RulesetChange::DeleteRules { table, chain, handles } => {
@@ -234,11 +235,18 @@ fn add_chain(table: &TableName, name: &str, chain: &Chain, to: &mut Vec<Message>
 fn add_rules(table: &TableName, name: &str, chain: &Chain, to: &mut Vec<Message>) {
     for rule in &chain.rules {
         let flags = NLM_F_CREATE | NLM_F_APPEND;
-        to.push(rule_message(table, name, &rule.bytes, rule.fingerprint(), flags));
+        to.push(rule_message(table, name, &rule.bytes, rule.fingerprint(), flags, None));
     }
 }
 
-fn rule_message(table: &TableName, chain: &str, expressions: &[u8], fingerprint: u64, flags: u16) -> Message {
+fn rule_message(
+    table: &TableName,
+    chain: &str,
+    expressions: &[u8],
+    fingerprint: u64,
+    flags: u16,
+    after: Option<u64>,
+) -> Message {
     let mut comment = format!("{COMMENT_PREFIX}{fingerprint:016x}").into_bytes();
     comment.push(0);
     let mut userdata = vec![USERDATA_COMMENT, u8::try_from(comment.len()).unwrap_or(u8::MAX)];
@@ -247,6 +255,9 @@ fn rule_message(table: &TableName, chain: &str, expressions: &[u8], fingerprint:
         w.text(1, &table.name).text(2, chain);
         w.nest(4, |list| list.0.extend_from_slice(expressions));
         w.bytes(7, &userdata);
+        if let Some(handle) = after {
+            w.bytes(6, &handle.to_be_bytes());
+        }
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod changes;
 mod facts;
+mod firewalld;
 mod haste;
 mod reading;
 mod sealing;
@@ -69,6 +70,7 @@ pub struct Shell {
     /// Whether another program runs containers or virtual machines on this host.
     has_guests: bool,
     foreign_drops: BTreeSet<crate::model::ForeignChain>,
+    locked: firewalld::Locked,
     /// Decisions of other programs about forwarding packets.
     forwarded: Forwarded,
     /// See [`HostFacts::met`].
@@ -125,6 +127,7 @@ impl Shell {
             uplinks: BTreeMap::new(),
             has_guests: false,
             foreign_drops: BTreeSet::new(),
+            locked: firewalld::Locked::default(),
             forwarded: Forwarded::default(),
             facts: None,
             last_gateway_address: Ipv4Addr::UNSPECIFIED,
@@ -256,7 +259,7 @@ impl Shell {
         let ops = self.haste.due(steps(&desired, &self.mirror));
         let refused = |op: &Op| self.refused.get(&op.namespace).cloned().unwrap_or_default();
         let told = |op| examine::difference(op).map(|told| KernelDifference { refused: refused(op), ..told });
-        let kernel = ops.iter().filter_map(told).take(DIFFERENCES_MAX).collect();
+        let kernel = self.locked.differences().chain(ops.iter().filter_map(told)).take(DIFFERENCES_MAX).collect();
         let has_foreign_drop = self.kernel.enter(NamespaceKey::Host, || Ok(namespaces::drops_by_old_iptables()))?;
         self.kernel.rest();
         let ingress = desired.world.host().links.get(names::INGRESS).map_or(0, |link| link.mtu);

@@ -118,7 +118,9 @@ impl Shell {
             if let Some(foreign) = reading.foreign {
                 is_news |= self.foreign_drops != foreign.dropping || self.forwarded != foreign.forwarded;
                 (self.foreign_drops, self.forwarded) = (foreign.dropping, foreign.forwarded);
+                self.locked.chains = foreign.locked;
             }
+            self.ask_firewalld();
         }
         // Keep an unchanged namespace, because later plans share it.
         if self.mirror.namespaces.get(&key).is_none_or(|known| **known != namespace) {

@@ -50,12 +50,76 @@ fn works(hosts: &[Host], cluster: &Cluster) {
     assert_eq!(get(Some(&sandbox), &format!("[{CLIENT_V6}]:81")), format!("outside {}", hosts[0].address_v6()));
 }
 
-/// Replaces a folder with a private copy for this test.
-fn of_our_own(folder: &str) {
-    let copy = format!("/run/own{}", folder.replace('/', "-"));
-    if !Path::new(&copy).exists() {
-        sh(&format!("mkdir -p {copy} {folder} && cp -a {folder}/. {copy} && mount --bind {copy} {folder}"));
+/// Returns a folder that `cargo xtask tools` has unpacked.
+fn unpacked(name: &str) -> String {
+    let folder = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("unpacked").join(name);
+    assert!(folder.exists(), "{name} is not unpacked: cargo xtask tools");
+    folder.display().to_string()
+}
+
+/// Makes the firewalls of a Debian release available in this test. Each host has its own bus, because abstract sockets
+/// belong to a network namespace.
+fn install_firewalls(release: &str) {
+    const SCRIPT: &str = r#"
+        mkdir /run/root /run/upper /run/work
+        mount -t overlay -o "lowerdir=$lower,upperdir=/run/upper,workdir=/run/work" overlay /run/root
+        cd /run/root
+        mount --rbind /proc proc; mount --rbind /dev dev
+        mkdir -p run/firewalld run/lock; cp /etc/passwd /etc/group etc; cp usr/share/ufw/iptables/*.rules usr/share/ufw/ufw.conf etc/ufw
+        for name in iptables ip6tables iptables-restore ip6tables-restore; do ln -s xtables-nft-multi usr/sbin/$name; done
+        mount -t tmpfs tmpfs /usr/local/bin
+        for name in ufw firewalld firewall-cmd; do
+            printf '#!/bin/sh\nDBUS_SYSTEM_BUS_ADDRESS=unix:abstract=bus exec chroot /run/root %s "$@"\n' $name > /usr/local/bin/$name
+            chmod +x /usr/local/bin/$name
+        done"#;
+    if !Path::new("/run/root").exists() {
+        sh(&format!("set -e; lower='{}'{SCRIPT}", unpacked(&format!("firewalls-{release}"))));
     }
+}
+
+/// Starts firewalld with its default settings, and returns its rules.
+fn start_firewalld(host: &Host, release: &str) -> String {
+    install_firewalls(release);
+    let run = |command: &str| sh_in(&host.namespace, command);
+    run("dbus-daemon --session --address=unix:abstract=bus --fork");
+    run("firewalld --nofork --nopid > /dev/null 2>&1 &");
+    eventually("firewalld runs", || run("firewall-cmd --state 2>&1 || true").trim() == "running");
+    run("firewall-cmd --add-port=4789/udp");
+    if host.index == 0 {
+        run("firewall-cmd --zone=public --add-interface=eth0");
+    }
+    run("chroot /run/root nft list table inet firewalld")
+}
+
+#[test]
+fn rules_that_name_our_interfaces_are_never_overridden() {
+    alone("firewalls::rules_that_name_our_interfaces_are_never_overridden", || {
+        let (hosts, mut cluster) = hosts(1);
+        web(&mut cluster, &[0]);
+        converge_all(&hosts, &cluster);
+        let (host, sandbox) = (&hosts[0], hosts[0].sandbox(cluster.tasks[0].task.id));
+        let _servers = [81, 82].map(|port| Server::start("/proc/self/ns/net".as_ref(), "outside", port));
+        let nft = |script: &str| sh_in(&host.namespace, &format!("nft '{script}'"));
+        let passes = |port: u16| get(Some(&sandbox), &format!("{CLIENT}:{port}")).starts_with("outside");
+        for (policy, rules) in [
+            ("accept", r#"iifname "rswarm_gw*" tcp dport 81 accept; iifname "rswarm_gw*" ct state new reject"#),
+            ("drop", r#"iifname "rswarm_gw*" tcp dport 82 reject"#),
+            ("drop", r#"iifname { "docker0", "rswarm_gw" } tcp dport 82 reject"#),
+            ("drop", "iif rswarm_gw tcp dport 82 reject"),
+            ("drop", "jump user"),
+            ("drop", r#"iifname "rswarm_gw*" tcp dport 81 accept; reject"#),
+        ] {
+            nft(&format!("table inet f {{ chain c {{ type filter hook forward priority 5; policy {policy}; }}; }}"));
+            nft(r#"table inet f { chain user { iifname "rswarm_gw*" tcp dport 82 reject; }; }"#);
+            host.repair();
+            assert!(passes(82), "without rules");
+            nft(&format!("table inet f {{ chain c {{ {rules}; }}; }}"));
+            host.repair();
+            assert_eq!([passes(81), passes(82)], [true, false], "{}", nft("list table inet f"));
+            assert!(!host.repair(), "{rules}: the host is never done");
+            nft("delete table inet f");
+        }
+    });
 }
 
 #[test]
@@ -108,7 +172,7 @@ fn traffic_passes_beside_a_vpn_whose_rules_come_first() {
 #[test]
 fn traffic_passes_beside_ufw() {
     beside("firewalls::traffic_passes_beside_ufw", |host| {
-        of_our_own("/etc/ufw");
+        install_firewalls("bookworm");
         sh_in(
             &host.namespace,
             "ufw --force disable; ufw --force reset; ufw allow proto udp to any port 4789; ufw --force enable",
@@ -121,34 +185,36 @@ fn traffic_passes_beside_ufw() {
 #[test]
 fn traffic_passes_beside_firewalld_with_and_without_a_zone() {
     beside("firewalls::traffic_passes_beside_firewalld_with_and_without_a_zone", |host| {
-        of_our_own("/etc/firewalld");
-        of_our_own("/var/log");
-        let bus = format!("unix:path=/run/bus{}", host.index);
-        sh(&format!("mkdir -p /run/firewalld && dbus-daemon --session --address={bus} --fork"));
-        let on_bus = |command: &str| sh_in(&host.namespace, &format!("DBUS_SYSTEM_BUS_ADDRESS={bus} {command}"));
-        on_bus("firewalld --nofork --nopid > /dev/null 2>&1 &");
-        eventually("firewalld runs", || on_bus("firewall-cmd --state 2>&1 || true").trim() == "running");
-        on_bus("firewall-cmd --add-port=4789/udp");
-        if host.index == 0 {
-            on_bus("firewall-cmd --zone=public --add-interface=eth0");
-        }
-        let rules = sh_in(&host.namespace, "nft list table inet firewalld");
+        let rules = start_firewalld(host, "bookworm");
         assert!(rules.contains("fib saddr . mark . iif oif missing drop"), "it is set up otherwise: {rules}");
+    });
+}
+
+#[test]
+fn traffic_passes_beside_a_firewalld_that_owns_its_table() {
+    beside("firewalls::traffic_passes_beside_a_firewalld_that_owns_its_table", |host| {
+        let rules = start_firewalld(host, "trixie");
+        // firewalld asks for ownership only on kernels that can keep such a table after its owner has ended.
+        let can_own = "chroot /run/root nft --check 'table inet t { flags owner, persist; }' && echo yes || true";
+        assert_eq!(rules.contains("flags owner"), sh(can_own).contains("yes"), "{rules}");
     });
 }
 
 #[test]
 fn traffic_passes_beside_docker() {
     beside("firewalls::traffic_passes_beside_docker", |host| {
-        let run = format!("/run/docker{}", host.index);
+        let (run, usr) = (format!("/run/docker{}", host.index), unpacked("docker/usr"));
         let start = format!(
-            "mkdir -p {run} && dockerd --data-root {run}/data --exec-root {run}/exec --pidfile {run}/pid \
+            "mkdir -p {run} && PATH={usr}/bin:{usr}/sbin:$PATH dockerd --data-root {run}/data --exec-root {run}/exec --pidfile {run}/pid \
              --host unix://{run}/sock --storage-driver vfs > {run}/log 2>&1 &"
         );
         sh_in(&host.namespace, &start);
         eventually("Docker has its rules", || {
-            sh_in(&host.namespace, &format!("docker --host unix://{run}/sock info > /dev/null 2>&1 && echo up || true"))
-                .contains("up")
+            sh_in(
+                &host.namespace,
+                &format!("{usr}/bin/docker --host unix://{run}/sock info > /dev/null 2>&1 && echo up || true"),
+            )
+            .contains("up")
         });
         assert!(sh_in(&host.namespace, "iptables -S FORWARD").contains("DOCKER-USER"));
     });
