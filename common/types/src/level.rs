@@ -133,6 +133,9 @@ pub const AUTOSCALE_LEVEL: u32 = 4;
 /// Level from which nodes know the stack of each service, and tasks prefer the names of their own stack.
 pub const STACK_NAMES_LEVEL: u32 = 5;
 
+/// Level from which the cluster records where each volume is, and restores name their snapshot.
+pub const DATA_LEVEL: u32 = 5;
+
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];
@@ -217,8 +220,9 @@ impl Body {
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::PromoteService { .. } => CANARY_LEVEL,
-            Self::Volume(_) => VOLUMES_LEVEL,
+            Self::Volume(change) => change.needs_level(),
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
+            Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(v) if v.needs_level() == DATA_LEVEL)) => DATA_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Scale { .. })) => AUTOSCALE_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(_))) => VOLUMES_LEVEL,
             Self::Reconcile(changes)

@@ -107,3 +107,11 @@ pub enum Step {
         removes_data: bool,
     },
 }
+
+impl VolumeChange {
+    /// Returns the lowest feature level at which every manager applies this change correctly.
+    #[must_use]
+    pub fn needs_level(&self) -> u32 {
+        crate::level::VOLUMES_LEVEL
+    }
+}
