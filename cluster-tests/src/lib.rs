@@ -3,4 +3,5 @@
 pub mod invariants;
 pub mod prove;
 pub mod scale;
+pub mod sequences;
 pub mod sim;

@@ -32,6 +32,8 @@ mod volumes;
 
 pub use assign::{Catalog, ReaderId, whole_orders};
 pub use consensus::machine::{Machine, Snapshot};
+pub use consensus::peers::NodeCalls;
+pub use control::ControlService;
 pub use core::Core;
 pub use environment::Environment;
 pub use manager::{InitRequest, Manager, ManagerConfig, ManagerError};

@@ -13,6 +13,7 @@ mod crash;
 mod damage;
 mod fuzz;
 mod histories;
+mod sequences;
 mod simulator;
 
 use std::collections::BTreeMap;
@@ -34,11 +35,13 @@ use rswarm_lab::{self as lab, Host};
 pub const PARTS: &[Part] = &[
     // Parts that need no rights.
     simulator::PART,
+    sequences::SIMULATED,
     fuzz::PART,
     bugs::PART,
     // Parts with real hosts.
     crash::PART,
     crash::BACKUPS_PART,
+    sequences::REAL,
     damage::PART,
     histories::PART,
     histories::UPGRADES,

@@ -24,8 +24,8 @@ use crate::invariants::Violation;
 use crate::invariants::i12_convergence::{self, Actual, World, unmet};
 use crate::invariants::i22_updates;
 
-const MANAGERS: u8 = 3;
-const WORKERS: u8 = 5;
+pub const MANAGERS: u8 = 3;
+pub const WORKERS: u8 = 5;
 pub const HOSTS: u8 = MANAGERS + WORKERS;
 /// Maximum time for creating the cluster. Without faults, it takes a second or two.
 const FORM_WITHIN: Duration = Duration::from_secs(20);
@@ -48,10 +48,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(dice: Dice, trace: Trace) -> Self {
+    pub fn new((managers, workers): (u8, u8), dice: Dice, trace: Trace) -> Self {
         let witness = Witness::new(trace.clone());
         let network = Network::new(dice.fork(), trace);
-        let roles = (0..HOSTS).map(|n| if n < MANAGERS { Role::Manager } else { Role::Worker });
+        let roles = (0..managers + workers).map(|n| if n < managers { Role::Manager } else { Role::Worker });
         let first = vec![HostId(0).address()];
         let hosts =
             (0..).zip(roles).map(|(n, role)| Host::new(HostId(n), role, first.clone(), &network, &witness, &dice));
@@ -71,15 +71,20 @@ impl Cluster {
 
     /// Creates the cluster: the first manager starts it, and the others join and get their roles.
     pub async fn form(&self) {
+        self.form_of(self.hosts.len()).await;
+    }
+
+    /// Like [`Self::form`], with only the first hosts.
+    pub async fn form_of(&self, count: usize) {
         let formed = timeout(FORM_WITHIN, async {
             self.hosts[0].start().await;
             while !self.witness.has_cluster() {
                 sleep(LOOK).await;
             }
-            for host in &self.hosts[1..] {
+            for host in &self.hosts[1..count] {
                 host.start().await;
             }
-            while !self.is_formed() {
+            while !self.is_formed(count) {
                 sleep(LOOK).await;
             }
         });
@@ -88,13 +93,13 @@ impl Cluster {
         }
     }
 
-    fn is_formed(&self) -> bool {
+    fn is_formed(&self, count: usize) -> bool {
         let Some(leader) = self.leader() else { return false };
         let state = leader.core.consensus.local().state;
         let is_settled = |n: &Arc<Node>| {
             n.status.state == NodeState::Ready && (n.spec.role == Role::Worker || n.membership.is_voter)
         };
-        state.nodes().count() == self.hosts.len() && state.nodes().all(is_settled)
+        state.nodes().count() == count && state.nodes().all(is_settled)
     }
 
     /// Ends all faults.

@@ -350,17 +350,30 @@ impl Host {
 
     /// Stops the daemon properly, as for a restart.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.end_in_order())
+        Box::pin(self.end_in_order(false))
     }
 
-    async fn end_in_order(&self) {
+    /// Shuts the host down, as `poweroff` does.
+    pub async fn shut_down(&self) {
+        let worker = self.daemon().and_then(|daemon| lock(&daemon.roles).worker.clone());
+        if let Some(worker) = worker.filter(|worker| worker.connected().is_some())
+            && let Err(left) = worker.move_out(std::time::Duration::from_secs(60)).await
+        {
+            self.network.trace().note(format!("{} shuts down although {left}", self.name));
+        }
+        self.end_in_order(true).await;
+        self.disk().boots += 1;
+        self.kernel.cut_power();
+    }
+
+    async fn end_in_order(&self, host_stops: bool) {
         let _gate = self.gate.lock().await;
         let Some(daemon) = self.daemon() else { return };
         self.network.trace().note(format!("{} stops", self.name));
         self.network.trace().count(Event::StoppedInOrder);
         self.note_manager(&daemon.process);
         let has_running_containers = !self.kernel.actual().running.is_empty();
-        let stopping = LifeEvent::Stopping { host_stops: false, has_running_containers };
+        let stopping = LifeEvent::Stopping { host_stops, has_running_containers };
         // The daemon may die before it has stopped. The channels are closed then.
         let _ = daemon.inbox.send(Message::Event(stopping)).await;
         let mut state = daemon.state.clone();

@@ -67,6 +67,8 @@ struct State {
     ordered: u64,
     /// Some operations fail randomly.
     is_troubled: bool,
+    /// Additional time that containers need to stop.
+    lingers: Duration,
 }
 
 struct Unit {
@@ -75,6 +77,8 @@ struct Unit {
     ports: Vec<(u16, Protocol)>,
     /// The container ignores the stop signal.
     is_deaf: bool,
+    /// Content of the first secret or config.
+    secret: Vec<u8>,
 }
 
 /// Returns the current wall time of the simulation.
@@ -117,6 +121,18 @@ impl Kernel {
             .filter(|(_, unit)| unit.container.is_running() && mounts(unit))
             .map(|(id, _)| *id)
             .collect()
+    }
+
+    /// Returns the tasks whose containers run, each with its secret.
+    pub fn running(&self) -> Vec<(AssignedTask, Vec<u8>)> {
+        let state = self.lock();
+        let running = state.containers.values().filter(|unit| unit.container.is_running());
+        running.map(|unit| (unit.task.clone(), unit.secret.clone())).collect()
+    }
+
+    /// Lets containers run for this much longer after their stop signal.
+    pub fn linger(&self, time: Duration) {
+        self.lock().lingers = time;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -212,7 +228,7 @@ impl Kernel {
         });
     }
 
-    fn begin(&self, task: &AssignedTask) {
+    fn begin(&self, task: &AssignedTask, secret: Vec<u8>) {
         let ports: Vec<(u16, Protocol)> = task
             .ports
             .iter()
@@ -229,7 +245,7 @@ impl Kernel {
         let second_writer = i21_one_writer::check(&self.inner.name, task, running);
         state.next_pid += 1;
         let container = Container::Running { pid: state.next_pid, started_at_ms };
-        state.containers.insert(task.id, Unit { task: task.clone(), container, ports, is_deaf });
+        state.containers.insert(task.id, Unit { task: task.clone(), container, ports, is_deaf, secret });
         let all = state.containers.iter().flat_map(|(id, unit)| unit.ports.iter().map(|(port, p)| (*port, *p, *id)));
         let all: Vec<_> = all.collect();
         drop(state);
@@ -287,15 +303,17 @@ impl Host for Handle {
         Ok(0)
     }
 
-    async fn start(&self, task: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {
+    async fn start(&self, task: &AssignedTask, orders: &Assignments) -> Result<(), StartFailure> {
         self.take_time(5, 50).await;
         if self.kernel.goes_wrong(3) {
             return Err(StartFailure { text: "the shim did not come up".to_owned(), exit_code: None });
         }
-        if let Some(storage) = self.kernel.inner.storage.get().filter(|_| task.spec.writes_data()) {
-            storage.mount(self.process.host).map_err(|text| StartFailure { text, exit_code: None })?;
+        if let Some(storage) = self.kernel.inner.storage.get() {
+ let volumes = task.spec.volume_names(task.service, task.slot);
+            storage.mount(self.process.host, &volumes).map_err(|text| StartFailure { text, exit_code: None })?;
         }
-        self.kernel.begin(task);
+        let file = task.spec.task.container.files.first().and_then(|file| orders.payloads.get((file.id, file.version)));
+        self.kernel.begin(task, file.map(|file| file.content.bytes.to_vec()).unwrap_or_default());
         // The daemon may die after the container has started but before it reports this.
         self.take_time(1, 30).await;
         Ok(())
@@ -320,7 +338,8 @@ impl Host for Handle {
         match signal {
             StopSignal::Stop | StopSignal::Number(_) if is_deaf => {}
             StopSignal::Stop | StopSignal::Number(_) => {
-                self.kernel.end_later(id, 143, self.kernel.inner.dice.millis(5, 200))
+                let lingers = self.kernel.lock().lingers;
+self.kernel.end_later(id, 143, lingers + self.kernel.inner.dice.millis(5, 200))
             }
             StopSignal::Kill => self.kernel.end_later(id, 137, self.kernel.inner.dice.millis(1, 10)),
         }

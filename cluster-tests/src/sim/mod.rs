@@ -6,7 +6,7 @@
 //! cluster must converge.
 
 mod run;
-pub use run::{Outcome, Story, absence, command, failover, recovery, run, scaling, volumes};
+pub use run::{Outcome, Story, absence, command, failover, recovery, run, scaling, sequence, volumes};
 pub use trace::{Event, Events};
 pub use volumes::Act;
 
@@ -27,6 +27,7 @@ mod network;
 mod owner;
 mod recovery;
 mod scaling;
+mod sequences;
 mod user;
 mod volumes;
 mod witness;

@@ -11,13 +11,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::clients::Client;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, MANAGERS, WORKERS};
 use super::dice::Dice;
 use super::faults;
 use super::trace::{Events, Trace, hash};
 use super::volumes::{Act, play};
 use super::witness::Counts;
 use crate::invariants::Violation;
+use crate::sequences::{Played, Script};
 
 /// How long clients and faults are active, in virtual time.
 const HURT_FOR: Duration = Duration::from_secs(20);
@@ -139,7 +140,23 @@ pub fn volumes(seed: u64, acts: &[Act], without: Option<Invariant>) -> Outcome {
     outcome
 }
 
+/// Plays an administrator's script. The seed decides only the timing.
+///
+/// # Panics
+/// Panics if the tokio runtime cannot be created.
+pub fn sequence(seed: u64, script: &Script) -> Played {
+    let mut played = Played { steps: script.steps.len(), ..Played::default() };
+    let size = (script.managers, script.workers + 1);
+    let outcome = block_on_hosts(seed, size, async |cluster| played = super::sequences::run(cluster, script).await);
+    Played { violation: outcome.violation.or(played.violation), ..played }
+}
+
 fn block_on(seed: u64, story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {
+    block_on_hosts(seed, (MANAGERS, WORKERS), story)
+}
+
+/// `size` has the numbers of managers and workers.
+fn block_on_hosts(seed: u64, size: (u8, u8), story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -148,12 +165,12 @@ fn block_on(seed: u64, story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
         .expect("a runtime without threads or sockets");
-    runtime.block_on(seeded(seed, simulate(seed, story)))
+    runtime.block_on(seeded(seed, simulate(seed, size, story)))
 }
 
-async fn simulate(seed: u64, story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {
+async fn simulate(seed: u64, size: (u8, u8), story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {
     let trace = Trace::default();
-    let cluster = Arc::new(Cluster::new(Dice::new(seed), trace.clone()));
+    let cluster = Arc::new(Cluster::new(size, Dice::new(seed), trace.clone()));
     let witness = cluster.witness.clone();
     tokio::select! {
         biased;

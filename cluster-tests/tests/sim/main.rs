@@ -1,4 +1,5 @@
 //! Tests of whole clusters in the simulator.
 
 mod seeds;
+mod sequences;
 mod volumes;

@@ -68,6 +68,8 @@ impl Lane {
 /// Connections to the other managers. Clones share them.
 #[derive(Clone)]
 pub struct GrpcPeers {
+    /// Set in the simulator, whose nodes have no gRPC.
+    pub nodes: Option<Arc<dyn super::peers::NodeCalls>>,
     credentials: Credentials,
     channels: Arc<Mutex<BTreeMap<(SocketAddr, Lane), Channel>>>,
     lines: Arc<Mutex<Lines>>,
@@ -85,7 +87,7 @@ struct Lines {
 
 impl GrpcPeers {
     pub fn new(credentials: Credentials) -> Self {
-        Self { credentials, channels: Arc::default(), lines: Arc::default(), lost: Arc::default() }
+        Self { credentials, channels: Arc::default(), lines: Arc::default(), lost: Arc::default(), nodes: None }
     }
 
     fn lines(&self) -> MutexGuard<'_, Lines> {

@@ -77,3 +77,14 @@ pub trait Peers: Send + Sync + 'static {
     /// `false`.
     fn is_gone(&self, to: SocketAddr) -> BoxFuture<'static, bool>;
 }
+
+/// Orders from the control API to nodes, for a manager that runs without its network servers.
+#[async_trait::async_trait]
+pub trait NodeCalls: Send + Sync {
+    /// Returns the node's output, or why the order has failed.
+    async fn order(
+        &self,
+        node: rswarm_types::NodeId,
+        what: rswarm_api::pb::enter_order::What,
+    ) -> Result<Vec<u8>, String>;
+}

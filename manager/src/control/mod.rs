@@ -72,8 +72,15 @@ pub struct ControlService {
 }
 
 impl ControlService {
-    pub fn new(core: Core, peers: GrpcPeers, node: NodeId) -> Self {
+    pub(crate) fn new(core: Core, peers: GrpcPeers, node: NodeId) -> Self {
         Self { core, peers, notes: notes::Notes::default(), threads: compute::Threads::default(), node }
+    }
+
+    /// Returns the service of a manager that reaches its nodes through `nodes`.
+    pub fn simulated(core: Core, credentials: rswarm_api::tls::Credentials, node: NodeId, nodes: std::sync::Arc<dyn crate::NodeCalls>) -> Self {
+        let mut peers = GrpcPeers::new(credentials);
+        peers.nodes = Some(nodes);
+        Self::new(core, peers, node)
     }
 
     /// Returns the latest state.

@@ -225,6 +225,9 @@ pub async fn newest_for_node(
 
 /// Sends an order that names no container to a node, and returns the node's output or the reason for the failure.
 pub async fn order_node(core: &Core, peers: &GrpcPeers, node: NodeId, what: What) -> Result<Vec<u8>, String> {
+    if let Some(nodes) = &peers.nodes {
+        return nodes.order(node, what).await;
+    }
     let lost = || "the connection was lost".to_owned();
     let mut entry = call(core, peers, node).await?;
     let order = Message::Order(pb::EnterOrder { container: String::new(), what: Some(what) });

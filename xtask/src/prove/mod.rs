@@ -9,7 +9,7 @@ use crate::rights::Rights;
 use crate::{Result, fuzz, images, install, lab, sh};
 
 /// Parts that run without hosts.
-const WITHOUT_HOSTS: &[&str] = &["simulator", "bugs", "fuzz"];
+const WITHOUT_HOSTS: &[&str] = &["simulator", "sequences", "bugs", "fuzz"];
 
 /// Runs the parts that `args` names, or all of them.
 pub fn run(args: &[&str]) -> Result<ExitCode> {

@@ -124,16 +124,16 @@ impl Stage<'_> {
             group.iter().for_each(|group| disks.history.note_record(group));
             let Some(host) = writers.first() else { continue };
             let is_owner = group.is_some_and(|group| group.owner == Some(host.node()));
-            let mut volume = disks.of(host.id).folders.volume.take().unwrap_or_default();
+            let mut volume = disks.of(host.id).folders.volumes.remove(VOLUME).unwrap_or_default();
             let violation = disks.history.write(&host.name, &mut volume, wall(&self.storage.trace), is_owner);
-            disks.of(host.id).folders.volume = Some(volume);
+            disks.of(host.id).folders.volumes.insert(VOLUME.to_owned(), volume);
             violation.into_iter().for_each(|violation| self.cluster.witness.accuse(violation));
         }
     }
 
     /// Returns the host of each container that can write.
     fn writers(&self) -> Vec<&Arc<Host>> {
-        let thawed = self.cluster.hosts.iter().filter(|host| !self.storage.is_frozen(host.id));
+        let thawed = self.cluster.hosts.iter().filter(|host| !self.storage.is_frozen(host.id, VOLUME));
         thawed.flat_map(|host| std::iter::repeat_n(host, host.kernel.users(VOLUME).len())).collect()
     }
 
@@ -186,7 +186,8 @@ impl Stage<'_> {
             Act::LostDisk => self.replace_disk(owner, Folders::default()).await,
             Act::RolledBack => {
                 let old = self.storage.disks().of(owner.id).folders.clone();
-                let sent = old.mark.as_ref().map(|mark| mark.sent).unwrap_or_default();
+                let sent =
+                    old.groups.values().find_map(|group| group.mark.as_ref()).map(|mark| mark.sent).unwrap_or_default();
                 self.until("the owner sends no further copy", |group| group.sent > sent).await?;
                 self.replace_disk(owner, old).await
             }
@@ -212,7 +213,7 @@ impl Stage<'_> {
     async fn repeat_copy(&self, standby: &Host) -> Done {
         let older = || {
             let mut disks = self.storage.disks();
-            let own = disks.of(standby.id).folders.copy.as_ref()?.0.id;
+            let own = disks.of(standby.id).folders.groups.values().find_map(|group| group.copy.as_ref())?.0.id;
             let older = disks.sent.iter().rfind(|(to, parcel)| *to == standby.id && parcel.label.id < own);
             older.map(|(_, parcel)| parcel.clone())
         };
@@ -293,7 +294,7 @@ impl Stage<'_> {
         for host in &self.cluster.hosts {
             let node = state.node(host.node()).ok_or("a host is no node")?;
             if needed_volumes(&state, node, vec![VOLUME.to_owned()]).is_empty() {
-                self.storage.change(host.id, |folders| folders.volume = None);
+                self.storage.change(host.id, |folders| folders.volumes.clear());
             }
         }
         self.create_service().await

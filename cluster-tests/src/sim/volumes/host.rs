@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use rswarm_types::service::RegistryAuth;
+use rswarm_types::volume::MarkRole;
 use rswarm_types::volume::{
     BackupResult, BackupSettings, CopyId, KeptCopy, Mark, Progress, Restore, RestoreSource, VolumeOrders,
 };
@@ -14,8 +15,7 @@ use rswarm_worker::volumes::{Holding, Leftover, Offer, Source, Transfer, Transfe
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::VOLUME;
-use super::storage::{Delivery, Folders, Parcel, Storage};
+use super::storage::{Contents, Delivery, Folders, Parcel, Storage};
 use crate::invariants::Violation;
 use crate::sim::kernel::{Kernel, wall};
 use crate::sim::network::{Network, Process};
@@ -50,7 +50,7 @@ impl Storage {
         let (sender, offers) = mpsc::channel(OFFERS_QUEUE);
         let mut disks = self.disks();
         let machine = disks.of(process.host);
-        (machine.daemon, machine.allows_starts) = (Some((node, sender)), false);
+        (machine.daemon, machine.open) = (Some((node, sender)), Default::default());
         let disk = Disk { storage: self.clone(), process };
         Arc::new(Access { disk, node, kernel, network, offers: Mutex::new(offers) })
     }
@@ -83,20 +83,26 @@ impl Access {
         self.disk.storage.trace.note(format!("disk {} {text}", self.disk.process.host.0));
     }
 
-    fn check_unused(&self) -> Result<(), String> {
-        if self.kernel.users(VOLUME).is_empty() { Ok(()) } else { Err("a container still uses the volume".into()) }
+    fn check_unused(&self, mark: &Mark) -> Result<(), String> {
+        if self.users(&mark.volumes).is_empty() { Ok(()) } else { Err("a container still uses the volume".into()) }
     }
 
-    fn kept_copy(&self, reason: &str) -> KeptCopy {
-        let storage = &self.disk.storage;
-        let (id, volumes) = (KeptId(storage.dice.wide()), vec![VOLUME.to_owned()]);
-        KeptCopy { id, volumes, wall: wall(&storage.trace), reason: reason.to_owned(), ..KeptCopy::default() }
+    fn set_aside(&self, folders: &mut Folders, mark: &Mark, reason: &str) {
+        let (storage, old): (_, Contents) = (&self.disk.storage, folders.take(&mark.volumes));
+        if !old.is_empty() {
+            let (id, volumes) = (KeptId(storage.dice.wide()), old.keys().cloned().collect());
+            let kept =
+                KeptCopy { id, volumes, wall: wall(&storage.trace), reason: reason.to_owned(), ..KeptCopy::default() };
+            folders.of(mark.group).kept.push((kept, old));
+        }
     }
 }
 
 fn put_mark(folders: &mut Folders, mark: &Mark) {
-    (folders.group, folders.mark) = (Some(mark.group), Some(mark.clone()));
-    folders.has_existed = folders.is_in_place() && folders.volume.is_some();
+    let is_placed = |name: &&String| mark.role != MarkRole::Standby && folders.volumes.contains_key(*name);
+    let existing = mark.volumes.iter().filter(is_placed).cloned().collect();
+    let group = folders.of(mark.group);
+    (group.mark, group.existing) = (Some(mark.clone()), existing);
 }
 
 #[async_trait]
@@ -107,26 +113,31 @@ impl VolumeHost for Access {
 
     async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String> {
         self.disk.take_time(1, 5).await;
-        let holding = self.disk.read(|folders| {
-            let is_gone = folders.volume.is_none() && folders.has_existed;
-            let holding = Holding {
-                mark: folders.mark.clone().filter(|_| !is_gone),
-                copy: folders.copy.as_ref().map(|copy| copy.0),
-                restored: folders.restored.as_ref().map(|restored| restored.0),
-                kept: folders.kept.iter().map(|kept| kept.0.clone()).collect(),
-                invalid_mark: folders.mark.as_ref().filter(|_| is_gone).map(|mark| mark.entry),
-                stuck: None,
-            };
-            folders.group.zip(Some(holding).filter(|holding| *holding != Holding::default()))
+        let mut holdings = BTreeMap::new();
+        self.disk.read(|folders| {
+            for (id, group) in &folders.groups {
+                let is_gone = group.existing.iter().any(|name| !folders.volumes.contains_key(name));
+                let holding = Holding {
+                    mark: group.mark.clone().filter(|_| !is_gone),
+                    copy: group.copy.as_ref().map(|copy| copy.0),
+                    restored: group.restored.as_ref().map(|restored| restored.0),
+                    kept: group.kept.iter().map(|kept| kept.0.clone()).collect(),
+                    invalid_mark: group.mark.as_ref().filter(|_| is_gone).map(|mark| mark.entry),
+                    stuck: None,
+                };
+                holdings.extend((holding != Holding::default()).then_some((*id, holding)));
+            }
         });
         // The answer may be outdated when it arrives.
         self.disk.take_time(1, 5).await;
-        Ok(holding.into_iter().collect())
+        Ok(holdings)
     }
 
-    async fn size(&self, _: &[String]) -> Result<Bytes, String> {
+    async fn size(&self, names: &[String]) -> Result<Bytes, String> {
         self.disk.take_time(1, 50).await;
-        Ok(self.disk.read(|folders| Bytes(folders.volume.as_ref().map_or(0, Vec::len) as u64)))
+        Ok(self
+            .disk
+            .read(|folders| Bytes(names.iter().filter_map(|name| folders.volumes.get(name)).flatten().count() as u64)))
     }
 
     async fn write_mark(&self, mark: &Mark) -> Result<(), String> {
@@ -141,13 +152,14 @@ impl VolumeHost for Access {
     async fn take_over(&self, mark: &Mark, source: Source) -> Result<(), String> {
         self.note(&format!("takes over {source:?}"));
         let change = |folders: &mut Folders| {
-            self.check_unused()?;
+            self.check_unused(mark)?;
             let new = match source {
-                Source::Copy => folders.copy.take().map(|copy| copy.1),
-                Source::Restored(_) => folders.restored.take().map(|restored| restored.1),
+                Source::Copy => folders.of(mark.group).copy.take().map(|copy| copy.1),
+                Source::Restored(_) => folders.of(mark.group).restored.take().map(|restored| restored.1),
             };
-            let old = folders.volume.replace(new.ok_or("there is nothing to put in place")?);
-            folders.kept.extend(old.map(|old| (self.kept_copy("replaced"), old)));
+            let new = new.ok_or("there is nothing to put in place")?;
+            self.set_aside(folders, mark, "replaced");
+            folders.volumes.extend(new.into_iter().filter(|(name, _)| mark.volumes.contains(name)));
             put_mark(folders, mark);
             Ok(())
         };
@@ -157,11 +169,10 @@ impl VolumeHost for Access {
     async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String> {
         self.note(&format!("steps down to {leftover:?}"));
         let change = |folders: &mut Folders| {
-            self.check_unused()?;
-            match (folders.volume.take(), &leftover) {
-                (Some(volume), Leftover::Copy(label)) => folders.copy = Some((*label, volume)),
-                (Some(volume), Leftover::Kept(reason)) => folders.kept.push((self.kept_copy(reason), volume)),
-                (None, _) => {}
+            self.check_unused(mark)?;
+            match &leftover {
+                Leftover::Copy(label) => folders.of(mark.group).copy = Some((*label, folders.take(&mark.volumes))),
+                Leftover::Kept(reason) => self.set_aside(folders, mark, reason),
             }
             put_mark(folders, mark);
             Ok(())
@@ -169,37 +180,37 @@ impl VolumeHost for Access {
         self.disk.change(change).await
     }
 
-    async fn remove_copy(&self, _: GroupId) -> Result<(), String> {
+    async fn remove_copy(&self, group: GroupId) -> Result<(), String> {
         let change = |folders: &mut Folders| {
-            folders.copy = None;
+            folders.of(group).copy = None;
             Ok(())
         };
         self.disk.change(change).await
     }
 
-    async fn remove_restore(&self, _: GroupId) -> Result<(), String> {
+    async fn remove_restore(&self, group: GroupId) -> Result<(), String> {
         let change = |folders: &mut Folders| {
-            folders.restored = None;
+            folders.of(group).restored = None;
             Ok(())
         };
         self.disk.change(change).await
     }
 
-    async fn release(&self, _: GroupId, removes_data: bool) -> Result<(), String> {
+    async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String> {
         self.note("releases");
         let change = |folders: &mut Folders| {
-            if removes_data && folders.is_in_place() {
-                folders.volume = None;
-            }
-            (folders.mark, folders.copy, folders.has_existed) = (None, None, false);
+            let own = folders.of(group);
+            (own.mark, own.copy) = (None, None);
+            let placed = std::mem::take(&mut own.existing);
+            folders.volumes.retain(|name, _| !(removes_data && placed.contains(name)));
             Ok(())
         };
         self.disk.change(change).await
     }
 
-    async fn remove_kept(&self, _: GroupId, id: KeptId) -> Result<(), String> {
+    async fn remove_kept(&self, group: GroupId, id: KeptId) -> Result<(), String> {
         let change = |folders: &mut Folders| {
-            folders.kept.retain(|kept| kept.0.id != id);
+            folders.of(group).kept.retain(|kept| kept.0.id != id);
             Ok(())
         };
         self.disk.change(change).await
@@ -209,15 +220,23 @@ impl VolumeHost for Access {
         volumes.iter().flat_map(|name| self.kernel.users(name)).collect()
     }
 
-    fn allow_starts(&self, _: GroupId, is_allowed: bool) {
+    fn allow_starts(&self, group: GroupId, is_allowed: bool) {
         if !self.disk.process.is_dead() {
-            self.disk.storage.disks().of(self.disk.process.host).allows_starts = is_allowed;
+            let mut disks = self.disk.storage.disks();
+            let open = &mut disks.of(self.disk.process.host).open;
+            open.remove(&group);
+            open.extend(is_allowed.then_some(group));
         }
     }
 
-    async fn set_lease(&self, _: GroupId, until: Option<Duration>) -> Result<bool, String> {
+    async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String> {
         self.disk.take_time(1, 10).await;
-        self.disk.storage.disks().of(self.disk.process.host).lease = until;
+        let mut disks = self.disk.storage.disks();
+        let machine = disks.of(self.disk.process.host);
+        for name in machine.folders.of(group).mark.iter().flat_map(|mark| &mark.volumes) {
+            machine.leases.remove(name);
+            machine.leases.extend(until.map(|until| (name.clone(), until)));
+        }
         Ok(true)
     }
 
@@ -237,7 +256,7 @@ impl VolumeHost for Access {
         let is_draft = transfer.kind == TransferKind::Draft;
         progress.send_modify(|progress| progress.pass = 1);
         self.disk.take_time(20, if is_draft { 1_200 } else { 150 }).await;
-        let writes = (!is_draft).then(|| self.disk.read(|folders| folders.volume.clone().unwrap_or_default()));
+        let writes = (!is_draft).then(|| self.disk.read(|folders| folders.clone().take(&transfer.volumes)));
         let parcel = Parcel { group: transfer.group, from: self.node, label: transfer.label, writes };
         let there = storage.disks().host_of(transfer.to).ok_or_else(|| broken("the receiver is unknown"))?;
         if !self.network.travel(here, there).await {
@@ -279,7 +298,7 @@ impl VolumeHost for Access {
 
     async fn restore(
         &self,
-        _: Arc<VolumeOrders>,
+        orders: Arc<VolumeOrders>,
         restore: Restore,
         _: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
@@ -287,12 +306,18 @@ impl VolumeHost for Access {
         let RestoreSource::Kept { id, .. } = restore.source else {
             return Err(TransferError::Failed("the simulator has no backups".into()));
         };
-        let kept =
-            self.disk.read(|folders| folders.kept.iter().find(|kept| kept.0.id == id).map(|kept| kept.1.clone()));
+        let kept = self.disk.read(|folders| {
+            folders
+                .groups
+                .values()
+                .flat_map(|group| &group.kept)
+                .find(|kept| kept.0.id == id)
+                .map(|kept| kept.1.clone())
+        });
         let writes = kept.ok_or_else(|| TransferError::Failed("the kept copy is gone".into()))?;
-        self.disk.storage.disks().history.note_restore(writes.clone());
+        writes.values().for_each(|volume| self.disk.storage.disks().history.note_restore(volume.clone()));
         let change = |folders: &mut Folders| {
-            folders.restored = Some((restore.began, writes));
+            folders.of(orders.group.id).restored = Some((restore.began, writes));
             Ok(())
         };
         self.disk.change(change).await.map_err(TransferError::Failed)
@@ -314,15 +339,17 @@ impl Offer for Incoming {
     }
 
     async fn accept(self: Box<Self>) -> Result<(), TransferError> {
-        let Self { disk, delivery: (Parcel { label, writes, .. }, reply) } = *self;
+        let Self { disk, delivery: (Parcel { group, label, writes, .. }, reply) } = *self;
         disk.take_time(5, 100).await;
         if let Some(writes) = writes {
-            let newer = disk.read(|folders| folders.copy.as_ref().map(|copy| copy.0.id).filter(|id| *id > label.id));
+            let newer = disk.read(|folders| {
+                folders.groups.get(&group)?.copy.as_ref().map(|copy| copy.0.id).filter(|id| *id > label.id)
+            });
             if let Some(newer) = newer {
                 let text = format!("host {} replaces copy {newer:?} with {:?}", disk.process.host.0, label.id);
                 disk.storage.witness.accuse(Violation::new("older copy", text));
             }
-            disk.storage.change(disk.process.host, |folders| folders.copy = Some((label, writes)));
+            disk.storage.change(disk.process.host, |folders| folders.of(group).copy = Some((label, writes)));
         }
         disk.take_time(1, 20).await;
         // The sender may have given up.

@@ -1,6 +1,6 @@
 //! The volumes, marks and copies on all simulated hosts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ pub(super) struct Machine {
     /// The speed of the host's clock, in percent.
     pub speed: u32,
     /// Uptime at which the watchdog freezes the containers.
-    pub lease: Option<Duration>,
-    pub allows_starts: bool,
+    pub leases: BTreeMap<String, Duration>,
+    pub open: BTreeSet<GroupId>,
     /// The node of the last daemon, and its queue of offers.
     pub daemon: Option<(NodeId, mpsc::Sender<Delivery>)>,
 }
@@ -48,14 +48,22 @@ pub(super) struct Machine {
 /// The content of a disk.
 #[derive(Clone, Default)]
 pub(super) struct Folders {
-    pub group: Option<GroupId>,
+    pub volumes: Contents,
+    pub groups: BTreeMap<GroupId, GroupFolder>,
+}
+
+/// Volumes by their names.
+pub(super) type Contents = BTreeMap<String, Writes>;
+
+/// What a disk has of a group, beside the volumes that are in place.
+#[derive(Clone, Default)]
+pub(super) struct GroupFolder {
     pub mark: Option<Mark>,
-    pub volume: Option<Writes>,
-    /// The volume has had a folder under the owner's mark.
-    pub has_existed: bool,
-    pub copy: Option<(CopyLabel, Writes)>,
-    pub restored: Option<(EntryId, Writes)>,
-    pub kept: Vec<(KeptCopy, Writes)>,
+    /// Volumes that have existed under this mark. Without one of them, the mark is invalid.
+    pub existing: BTreeSet<String>,
+    pub copy: Option<(CopyLabel, Contents)>,
+    pub restored: Option<(EntryId, Contents)>,
+    pub kept: Vec<(KeptCopy, Contents)>,
 }
 
 /// One transfer.
@@ -65,7 +73,7 @@ pub(super) struct Parcel {
     pub from: NodeId,
     pub label: CopyLabel,
     /// `None` = a draft.
-    pub writes: Option<Writes>,
+    pub writes: Option<Contents>,
 }
 
 /// A parcel, and the channel for the receiver's answer.
@@ -73,13 +81,25 @@ pub(super) type Delivery = (Parcel, oneshot::Sender<Result<(), String>>);
 
 impl Folders {
     pub fn contents(&self) -> impl Iterator<Item = &Writes> {
-        let (copy, restored) = (self.copy.iter().map(|copy| &copy.1), self.restored.iter().map(|restored| &restored.1));
-        self.volume.iter().chain(copy).chain(restored).chain(self.kept.iter().map(|kept| &kept.1))
+        let aside = self.groups.values().flat_map(|group| {
+            let (copy, restored) =
+                (group.copy.iter().map(|copy| &copy.1), group.restored.iter().map(|restored| &restored.1));
+            copy.chain(restored).chain(group.kept.iter().map(|kept| &kept.1))
+        });
+        aside.chain([&self.volumes]).flat_map(BTreeMap::values)
     }
 
-    /// Returns whether the disk has an owner's or a sealed mark.
     pub fn is_in_place(&self) -> bool {
-        self.mark.as_ref().is_some_and(|mark| mark.role != MarkRole::Standby)
+        self.groups.values().flat_map(|group| &group.mark).any(|mark| mark.role != MarkRole::Standby)
+    }
+
+    pub fn of(&mut self, group: GroupId) -> &mut GroupFolder {
+        self.groups.entry(group).or_default()
+    }
+
+    /// Takes those of these volumes that exist out of their place.
+    pub fn take(&mut self, names: &[String]) -> Contents {
+        names.iter().filter_map(|name| self.volumes.remove_entry(name)).collect()
     }
 }
 
@@ -107,7 +127,7 @@ impl Disks {
 
 impl Storage {
     /// Creates empty disks, and clocks that are up to a tenth too slow or too fast.
-    pub(super) fn new(hosts: impl Iterator<Item = HostId>, dice: Dice, witness: Witness, trace: Trace) -> Self {
+    pub fn new(hosts: impl Iterator<Item = HostId>, dice: Dice, witness: Witness, trace: Trace) -> Self {
         let machine = |host| (host, Machine { speed: dice.between(90, 111) as u32, ..Machine::default() });
         let disks = Disks { hosts: hosts.map(machine).collect(), ..Disks::default() };
         Self { disks: Arc::new(Mutex::new(disks)), witness, trace, dice }
@@ -121,24 +141,43 @@ impl Storage {
         self.trace.elapsed() * self.disks().of(host).speed / 100
     }
 
-    pub(super) fn is_frozen(&self, host: HostId) -> bool {
+    pub fn is_frozen(&self, host: HostId, volume: &str) -> bool {
         let uptime = self.uptime(host);
-        self.disks().of(host).lease.is_some_and(|until| until <= uptime)
+        self.disks().of(host).leases.get(volume).is_some_and(|until| *until <= uptime)
     }
 
     /// Lets a container start with the volume, and creates the volume if the host has none.
     ///
     /// # Errors
     /// Returns an error if the host has a mark, and its keeper has not allowed starts.
-    pub fn mount(&self, host: HostId) -> Result<(), String> {
+    pub fn mount(&self, host: HostId, volumes: &[String]) -> Result<(), String> {
         let mut disks = self.disks();
-        let Machine { folders, allows_starts, .. } = disks.of(host);
-        if folders.mark.as_ref().is_some_and(|mark| mark.role != MarkRole::Owner || !*allows_starts) {
-            return Err("the volume is closed on this node".into());
+        let Machine { folders, open, .. } = disks.of(host);
+        for name in volumes {
+            let marks =
+                folders.groups.values().flat_map(|group| &group.mark).filter(|mark| mark.volumes.contains(name));
+            let is_open = |mark: &Mark| mark.role == MarkRole::Owner && open.contains(&mark.group);
+            match marks.map(|mark| (is_open(mark), mark.group)).max() {
+                Some((false, _)) => return Err("the volume is closed on this node".into()),
+                Some((true, group)) => drop(folders.of(group).existing.insert(name.clone())),
+                None => {}
+            }
+            folders.volumes.entry(name.clone()).or_default();
         }
-        folders.volume.get_or_insert_default();
-        folders.has_existed = folders.mark.is_some();
         Ok(())
+    }
+
+    /// Returns the names of a host's volumes.
+    pub fn names(&self, host: HostId) -> Vec<String> {
+        self.disks().of(host).folders.volumes.keys().filter(|name| !name.starts_with('/')).cloned().collect()
+    }
+
+    /// Writes a numbered row to a volume or to a folder of the host, and returns all its rows.
+    pub fn append(&self, host: HostId, source: &str, row: u64) -> BTreeSet<u64> {
+        let mut disks = self.disks();
+        let writes = disks.of(host).folders.volumes.entry(source.to_owned()).or_default();
+        writes.push(rswarm_types::units::TimestampMs(row));
+        writes.iter().map(|write| write.0).collect()
     }
 
     /// Changes a disk as rswarm asks, and checks that this destroys no write.

@@ -1,0 +1,58 @@
+//! What the administrator types, or does to a host.
+
+use super::{File, STACK};
+
+/// One command. Hosts and services have their full names.
+#[derive(Clone, Debug)]
+pub enum Command {
+    Deploy(File),
+    RemoveStack,
+    RollBackStack,
+    Scale(String, u64),
+    Promote,
+    RollBackWeb,
+    Rotate(u64),
+    /// A request that wakes the web server.
+    Visit,
+    Drain(String),
+    Activate(String),
+    RemoveNode(String),
+    Move(String),
+    FailOver,
+    BackUp,
+    Restore,
+    Join(String),
+    ShutDown(String),
+    PowerOff(String),
+    PowerOn(String),
+}
+
+impl Command {
+    /// Returns the command for a shell on a manager. Work on a host is a comment.
+    pub fn line(&self, is_deployer: bool) -> String {
+        let rswarm = if is_deployer { "RSWARM_TOKEN=$CI rswarm" } else { "rswarm" };
+        match self {
+            Self::Deploy(file) => {
+                format!("echo '{}' | {rswarm} stack deploy -d --prune --resolve-image never -c - {STACK}", file.text())
+            }
+            Self::RemoveStack => format!("{rswarm} stack rm {STACK}"),
+            Self::RollBackStack => format!("{rswarm} stack rollback -d {STACK}"),
+            Self::Scale(service, count) => format!("{rswarm} service scale -d {service}={count}"),
+            Self::Promote => format!("{rswarm} service promote -d {STACK}_web"),
+            Self::RollBackWeb => format!("{rswarm} service rollback -d {STACK}_web"),
+            Self::Rotate(secret) => format!("printf {secret} | {rswarm} secret update -d {STACK}_key -"),
+            Self::Visit => "curl -sm 10 http://shop.localhost/".into(),
+            Self::Drain(host) => format!("{rswarm} node update --availability drain {host}"),
+            Self::Activate(host) => format!("{rswarm} node update --availability active {host}"),
+            Self::RemoveNode(host) => format!("{rswarm} node rm --force {host}"),
+            Self::Move(host) => format!("{rswarm} volume move -d {STACK}_data {host}"),
+            Self::FailOver => format!("{rswarm} volume failover --owner-is-off {STACK}_data"),
+            Self::BackUp => format!("{rswarm} volume backup {STACK}_data"),
+            Self::Restore => format!("{rswarm} volume restore {STACK}_data"),
+            Self::Join(host) => format!("# {host} joins as a worker"),
+            Self::ShutDown(host) => format!("# {host} shuts down"),
+            Self::PowerOff(host) => format!("# {host} loses power"),
+            Self::PowerOn(host) => format!("# {host} boots"),
+        }
+    }
+}

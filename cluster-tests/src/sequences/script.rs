@@ -1,0 +1,131 @@
+//! Draws the administrator's steps from a seed, and shortens a list that fails.
+
+use super::Protection;
+use crate::sim::dice::Dice;
+
+const STEPS: usize = 10;
+
+/// Something that the administrator wants. Each action makes sense after any other, so that a script can lose steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    // These edit the file and deploy it. Those without a value toggle their setting.
+    Deploy,
+    UpdateDatabase,
+    UpdateWeb,
+    BreakWeb,
+    Rename,
+    Share,
+    AddVolume,
+    AddFolder,
+    Protect(Protection),
+    /// Pins the database to its present host.
+    Pin,
+    Autoscale,
+    Sleep,
+    Canary,
+
+    /// `stack rm` and `stack deploy`.
+    Redeploy,
+    RemoveStack,
+    Scale(u64),
+    Promote,
+    RollBackWeb,
+    RollBackStack,
+    Rotate,
+    Join,
+    Activate,
+    Move,
+    BackUp,
+    Restore,
+
+    // These concern the database's host.
+    Drain,
+    Reboot,
+    CutPower,
+    FailOver,
+    RemoveNode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub action: Action,
+    /// Whether a deployer types the command, if deployers may.
+    pub is_deployer: bool,
+    /// Whether the next step waits until the cluster is at rest.
+    pub waits: bool,
+}
+
+/// A cluster, and what happens in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Script {
+    pub managers: u8,
+    /// Number of workers at the start. One more can join.
+    pub workers: u8,
+    pub steps: Vec<Step>,
+}
+
+impl Script {
+    /// Returns the script of a seed. Only real hosts have backups and an edge.
+    pub fn of(seed: u64, is_real: bool) -> Self {
+        use Action::*;
+        let dice = Dice::new(seed);
+        let (managers, workers) = [(1, 0), (1, 1), (1, 2), (3, 0)][dice.below(4) as usize];
+        let copies = Protect(if managers == 3 { Protection::Failover } else { Protection::Standby });
+        let mut themes = vec![
+            vec![Rename, Redeploy, RemoveStack, Deploy, UpdateDatabase, Join],
+            vec![Share, AddVolume, AddFolder, UpdateDatabase, Protect(Protection::Managed), Protect(Protection::None)],
+            vec![Scale(0), Scale(1), Scale(2), Autoscale, Pin, RollBackStack],
+            vec![Canary, UpdateWeb, UpdateWeb, BreakWeb, Promote, RollBackWeb, RollBackStack, Rotate],
+            vec![Drain, Activate, Move, Join, Reboot, RemoveNode],
+            vec![copies, copies, Pin, Reboot, CutPower, FailOver],
+        ];
+        if is_real {
+            themes.push(vec![Protect(Protection::Backup), BackUp, BackUp, Restore, Restore, AddVolume]);
+            themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
+        }
+        // Faults lie between two features, and need several commands of each.
+        dice.shuffle(&mut themes);
+        let (actions, deployer_percent) = (themes[..2].concat(), dice.below(2) * 40);
+        let step = |number| Step {
+            action: if number == 0 && dice.chance(70) {
+                Deploy
+            } else {
+                actions[dice.below(actions.len() as u64) as usize]
+            },
+            is_deployer: dice.chance(deployer_percent),
+            waits: dice.chance(55),
+        };
+        Self { managers, workers, steps: (0..STEPS).map(step).collect() }
+    }
+
+    /// Removes steps for as long as the script `still_fails` without them.
+    #[must_use]
+    pub fn shrink(mut self, mut still_fails: impl FnMut(&Self) -> bool) -> Self {
+        loop {
+            let before = self.steps.len();
+            for at in (0..before).rev() {
+                let mut shorter = self.clone();
+                shorter.steps.remove(at);
+                if still_fails(&shorter) {
+                    self = shorter;
+                }
+            }
+            if self.steps.len() == before {
+                return self;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_shrinks_to_the_steps_that_matter() {
+        let mut script = Script::of(1, false);
+        (script.steps[2].action, script.steps[7].action) = (Action::BackUp, Action::Restore);
+        let needed = [script.steps[2], script.steps[7]];
+        assert_eq!(script.shrink(|shorter| needed.iter().all(|step| shorter.steps.contains(step))).steps, needed);
+    }
+}

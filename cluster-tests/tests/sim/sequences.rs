@@ -1,0 +1,23 @@
+//! A few of the sequences of `cargo xtask prove sequences`. `RSWARM_SEEDS=100..200` plays others.
+
+use rswarm_cluster_tests::sequences::Script;
+use rswarm_cluster_tests::sim;
+
+#[test]
+fn no_sequence_of_commands_loses_a_row_or_hides_a_failure() {
+    let seeds = std::env::var("RSWARM_SEEDS").unwrap_or_else(|_| "0..24".into());
+    let (first, end) = seeds.split_once("..").unwrap();
+    let mut failed = Vec::new();
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        let script = Script::of(seed, false);
+        let played = sim::sequence(seed, &script);
+        if let Some(violation) = played.violation {
+            let actions: Vec<_> = script.steps[..played.steps].iter().map(|step| step.action).collect();
+            eprintln!("{}\nseed {seed}: {actions:?} violates {violation}\n", played.transcript.join("\n"));
+            failed.push(seed);
+        } else {
+            assert!(played.accepted > 0, "seed {seed}: {:?}", played.transcript);
+        }
+    }
+    assert!(failed.is_empty(), "seeds {failed:?}");
+}
