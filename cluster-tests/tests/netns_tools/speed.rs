@@ -1,11 +1,169 @@
 //! Guards against slower code. These tests count work, and never measure time.
+//!
+//! `costs.txt` has the counts of the debug build. If a change is worth its cost, or lowers one, copy the line that the
+//! test prints to that file.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
+use rswarm_copier::{Kind, Order, Pause, Volume};
+use rswarm_lab::cluster::{self, BUSYBOX, Cluster};
+use rswarm_lab::{Host, Lab, built, shown};
+
+use crate::meter;
+
+const COSTS: &str = include_str!("costs.txt");
+/// Background work only adds to a count, so the smallest of several batches is the cost of the work itself.
+const BATCHES: usize = 5;
+const SERVICES: u64 = 200;
+
+/// Counts that differ from the recorded ones.
+#[derive(Default)]
+struct Changes(Vec<String>);
+
+impl Changes {
+    /// Compares a count with the recorded one. It may be higher by `margin_percent`, or lower by twice that.
+    fn note(&mut self, name: &str, total: u64, operations: u64, margin_percent: f64) {
+        let count = total as f64 / operations as f64;
+        let line = format!("{name}: {count:.2}");
+        eprintln!("{line}");
+        let recorded = COSTS.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse::<f64>().ok());
+        let percent = (count / recorded.unwrap_or(0.0) - 1.0) * 100.0;
+        if !(-2.0 * margin_percent..=margin_percent).contains(&percent) {
+            self.0.push(format!("{line} ({percent:+.0} %)"));
+        }
+    }
+
+    /// Counts what a process does for each of the `operations` in `work`.
+    fn measure(&mut self, name: &str, pid: u32, operations: u64, work: &dyn Fn()) {
+        let batches: Vec<[u64; 2]> = (0..BATCHES).map(|_| meter::allocations(pid, work)).collect();
+        for (at, kind) in ["allocations", "bytes"].into_iter().enumerate() {
+            self.note(
+                &format!("{name}, {kind}"),
+                batches.iter().map(|batch| batch[at]).min().unwrap(),
+                operations,
+                5.0,
+            );
+        }
+        let calls = (0..BATCHES).map(|_| meter::calls(pid, work)).min().unwrap();
+        self.note(&format!("{name}, system calls"), calls, operations, 15.0);
+    }
+
+    fn assert_none(self) {
+        assert!(self.0.is_empty(), "these counts differ from costs.txt:\n{}", self.0.join("\n"));
+    }
+}
+
+/// Gives all later children one processor and no huge pages, so that they have the same threads and memory everywhere.
+fn level_the_machine() {
+    let (allowed, mut one) = (sched_getaffinity(Pid::from_raw(0)).unwrap(), CpuSet::new());
+    one.set((0..CpuSet::count()).find(|cpu| allowed.is_set(*cpu).unwrap()).unwrap()).unwrap();
+    sched_setaffinity(Pid::from_raw(0), &one).unwrap();
+    nix::sys::prctl::set_thp_disable(true).unwrap();
+}
+
+/// Sends the same request several times over one connection.
+fn curl(host: &Host, url: &str, times: u64, more: &[&str]) {
+    let url = format!("{url}#[1-{times}]");
+    host.exec(&[&["curl", "-fsSk", "--fail-early", "-o", "/dev/null", &url], more].concat()).unwrap().text().unwrap();
+}
+
+#[test]
+fn writes_lists_requests_and_an_idle_daemon_cost_what_is_recorded() {
+    let cluster = Cluster::on_disks(Lab::builder().hosts(["m1"]).build().unwrap());
+    let (host, mut changes) = (cluster.host("m1"), Changes::default());
+    level_the_machine();
+    meter::count_allocations(host);
+    cluster::start(host).unwrap();
+    cluster.run("init");
+    cluster.until("the node is ready", || cluster.is_ready("m1"));
+    let daemon = host.daemon_pid().unwrap();
+    changes.note("idle daemon, private kB", meter::private_kb(daemon), 1, 15.0);
+
+    let docker = ["--unix-socket", "/run/rswarm/docker.sock"];
+    let service =
+        r#"{"TaskTemplate": {"ContainerSpec": {"Image": "a@sha256:DIGEST"}}, "Mode": {"Replicated": {"Replicas": 0}}}"#;
+    let (service, each) = (service.replace("DIGEST", &"0".repeat(64)), SERVICES / (2 * BATCHES as u64));
+    let create = [&docker[..], &["--json", &service]].concat();
+    changes.measure("write", daemon, each, &|| curl(host, "http://docker/services/create", each, &create));
+    changes.measure("list", daemon, 10, &|| curl(host, "http://docker/services", 10, &docker));
+
+    cluster::load(host, "busybox").unwrap();
+    let backend = shown(&built("backend").unwrap().unwrap());
+    let mounts = ["/usr", "/lib", "/lib64"].map(|path| format!("--mount type=bind,src={path},dst={path},ro")).join(" ");
+    cluster.create(&format!(
+        "--name web --domain web.localhost:80 {mounts} --mount type=bind,src={backend},dst=/web {BUSYBOX} /web"
+    ));
+    let url = "https://web.localhost/";
+    cluster.until("the domain is served", || host.exec(&["curl", "-fsk", url]).unwrap().is_success());
+    let edge = host.exec(&["pgrep", "--ns", &daemon.to_string(), "--nslist", "uts", "-f", "^[^ ]* edge "]);
+    let edge = edge.unwrap().text().unwrap().trim().parse().unwrap();
+    for (name, flag) in [("HTTP/1.1 request", "--http1.1"), ("HTTP/2 request", "--http2")] {
+        changes.measure(name, edge, 300, &|| curl(host, url, 300, &[flag]));
+    }
+    changes.assert_none();
+}
+
+struct NoWriters;
+
+impl Pause for NoWriters {
+    async fn freeze(&mut self, _: Duration) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn thaw(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn before_last_pass(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn after_last_pass(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn label(&mut self) -> Vec<u8> {
+        b"copy".to_vec()
+    }
+}
+
+#[tokio::test]
+async fn an_unchanged_file_costs_a_standby_copy_what_is_recorded() {
+    const FILES: u64 = 2_000;
+    let root = tempfile::tempdir_in("/var/lib").unwrap();
+    let [folder, state, copy, summary] = ["data", "state", "copy", "calls"].map(|name| root.path().join(name));
+    std::fs::create_dir(&folder).unwrap();
+    (0..FILES).for_each(|number| std::fs::write(folder.join(number.to_string()), "text").unwrap());
+    let volumes = vec![Volume { name: "data".into(), folder, metadata: b"{}".to_vec() }];
+    let kind = Kind::Paused { max_pause: Duration::from_secs(120) };
+    let order = Order { volumes, state, kind, limit_bytes_per_s: None, is_compressed: true };
+    let (program, mut least) = (built("copier").unwrap().unwrap(), u64::MAX);
+    for _ in 0..BATCHES {
+        let ((near, far), mut sender, writers) = (tokio::io::duplex(1 << 16), meter::strace(&summary), &mut NoWriters);
+        sender.arg("-D").arg(&program);
+        std::fs::write(&summary, "").unwrap();
+        let sending = rswarm_copier::send(sender.into(), &order, near, writers, |_| {});
+        let (sent, _) =
+            tokio::try_join!(sending, rswarm_copier::receive(Command::new(&program).into(), &copy, far)).unwrap();
+        let has_ended = || std::fs::read_to_string(&summary).unwrap().ends_with("total\n");
+        rswarm_lab::until("strace has ended", Duration::from_secs(60), has_ended).unwrap();
+        // A busy machine sends further drafts. Scale to one draft, the last pass and the walk that checks for space.
+        least = least.min(meter::total(&summary) * 3 / u64::from(sent.passes + 1));
+    }
+    let mut changes = Changes::default();
+    changes.note("unchanged file, system calls", least, FILES, 10.0);
+    changes.assert_none();
+}
 
 #[test]
 fn a_container_needs_few_system_calls() {
     /// The goal is 1,500. A debug build also checks each descriptor before it closes it.
     const CALLS_MAX: f64 = 1_800.0;
-    let output =
-        std::process::Command::new(env!("CARGO_BIN_EXE_bench")).args(["containers", "rswarm"]).output().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_bench")).args(["containers", "rswarm"]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let results = String::from_utf8(output.stdout).unwrap();
     let calls = results.lines().find_map(|line| line.strip_prefix("result\tcontainer-calls\trswarm\tcalls\t"));
