@@ -71,6 +71,7 @@ pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -
         is_leaving: false,
         manager_trouble: String::new(),
         volume_plugins: Vec::new(),
+        volumes: None,
         images: Vec::new(),
         generic_resources: settings.generic_resources.clone(),
         devices: Vec::new(),

@@ -126,6 +126,16 @@ pub trait Host: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the names of this node's named volumes, or `None` if they cannot be read.
+    fn volume_names(&self) -> Option<Vec<String>> {
+        None
+    }
+
+    /// Returns the folders for which an image asks for volumes; none if this node lacks the image.
+    fn image_volumes(&self, _image: &str) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the names of this node's devices, sorted, and those that a task can reserve for itself.
     fn devices(&self) -> (Vec<String>, Vec<GenericResource>) {
         Default::default()

@@ -1,14 +1,22 @@
 //! Tells a manager which volumes this node has, with their sizes and standalone containers.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use rswarm_api::pb;
 use rswarm_runtime::volume::{Volumes, disk_usage};
+use rswarm_types::assignment::Assignments;
 use rswarm_types::errors::chain;
+use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::spec::ANONYMOUS_LABEL;
+use rswarm_types::spec::Mount;
+use rswarm_types::task_state::DesiredState;
+use rswarm_types::volume::{HELD_VOLUMES_MAX, HeldVolume};
 
 use crate::enter::Caller;
+use crate::host::Host;
 use crate::local::volumes::used_by;
 use crate::worker::Worker;
 
@@ -26,6 +34,40 @@ impl Worker {
         }
         caller.send(&pb::NodeVolumes { volumes }.encode_to_vec()[..]).await;
     }
+}
+
+/// Returns the names of the volumes in a folder, except the 64 digits of anonymous ones. It opens none of them.
+pub(crate) fn names(folder: &Path) -> std::io::Result<Vec<String>> {
+    let entries = std::fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = entries.collect::<std::io::Result<Vec<String>>>()?;
+    let is_anonymous = |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    names.retain(|name| name.starts_with(char::is_alphanumeric) && !is_anonymous(name));
+    Ok(names)
+}
+
+/// Returns the node's report about its volumes, if the cluster records them.
+pub(crate) fn held(host: &dyn Host, orders: &Assignments) -> Option<Vec<HeldVolume>> {
+    let names = (orders.node.level >= DATA_LEVEL).then(|| host.volume_names())??;
+    let mut all: BTreeMap<String, BTreeSet<String>> = names.into_iter().map(|name| (name, BTreeSet::new())).collect();
+    let live = orders.tasks.iter().filter(|task| task.desired == DesiredState::Running);
+    for task in live.filter(|task| task.spec.writes_data()) {
+        let container = &task.spec.task.container;
+        for path in host.image_volumes(&container.image) {
+            let above = container.mounts.iter().filter(|mount| Path::new(&path).starts_with(&mount.target));
+            let is_covered = |mount: &&Mount| {
+                mount.is_named_volume() && !mount.read_only && Path::new(&mount.target) != Path::new(&path)
+            };
+            let mount = above.max_by_key(|mount| mount.target.len()).filter(is_covered);
+            if let Some(covered) =
+                mount.and_then(|mount| all.get_mut(&task.spec.volume_name(mount, task.service, task.slot)?))
+            {
+                covered.insert(path);
+            }
+        }
+    }
+    let held =
+        |(name, covered): (String, BTreeSet<String>)| HeldVolume { name, covered: covered.into_iter().collect() };
+    (all.len() <= HELD_VOLUMES_MAX).then(|| all.into_iter().map(held).collect())
 }
 
 /// Returns the named volumes that are plain folders.

@@ -68,6 +68,9 @@ pub struct Update {
 /// Flags that change the settings of a volume.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingFlags {
+    /// Number of containers that may write at once: one (a second is refused) or many (no warning)
+    #[arg(long, value_name = "NUMBER")]
+    pub writers: Option<String>,
     /// What a drain does with the volume's tasks: move (with the data), wait, or leave (without the data)
     #[arg(long = "drain", value_name = "POLICY")]
     pub drain_policy: Option<String>,

@@ -35,6 +35,7 @@ mod cluster_volume;
 mod container;
 mod context;
 mod copy;
+mod data_checks;
 mod df;
 mod docker_settings;
 mod doctor;

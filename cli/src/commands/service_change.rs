@@ -12,6 +12,7 @@ use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::parse::parse_network;
 use rswarm_types::spec::{PublishMode, ServiceSpec};
 
+use super::data_checks::{confirm_writers, warn_of_covered};
 use super::image::credentials;
 use super::{check_level, edge, networks, resolve, service_named};
 use crate::args::service::{Create, Scale};
@@ -41,7 +42,9 @@ async fn wait(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flag
     if flags.detach {
         return Ok(());
     }
-    edge::converge(client, services, specs, flags).await
+    let converged = edge::converge(client, services, specs, flags).await;
+    warn_of_covered(client, specs).await;
+    converged
 }
 
 pub async fn create(client: &Client, mut args: Create) -> Result<()> {
@@ -53,6 +56,7 @@ pub async fn create(client: &Client, mut args: Create) -> Result<()> {
         Err(error) => return Err(with_unknown_networks(client, error, &args.network).await),
     };
     check_level(client, std::iter::once(&spec)).await?;
+    confirm_writers(client, std::slice::from_ref(&spec), &[]).await?;
     let image = spec.task.container.image.clone();
     if !args.flags.no_resolve_image {
         resolve::pin(client, &mut spec).await?;
@@ -144,6 +148,7 @@ async fn with_unknown_networks(client: &Client, error: Error, networks: &[String
 /// Sends a spec that replaces the version in `view`. Returns the new version of the service.
 async fn send(client: &Client, view: &ServiceView, spec: &ServiceSpec, auth: Option<String>) -> Result<u64> {
     check_level(client, std::iter::once(spec)).await?;
+    confirm_writers(client, std::slice::from_ref(spec), &[]).await?;
     let request = pb::UpdateServiceRequest {
         name: view.service.id.to_string(),
         version: view.service.meta.version,
@@ -211,6 +216,7 @@ async fn act(client: &Client, service: &str, action: Action) -> Result<(ServiceI
     retry_stale(async || {
         let view = service_named(client, service).await?;
         let request = action.request(&view.service).map_err(Error::Usage)?;
+        confirm_writers(client, Option::<ServiceSpec>::from_pb(request.spec.clone())?.as_slice(), &[]).await?;
         let answer = client.change(request, async |mut c, r| c.update_service(r).await).await?;
         warn(&answer.warnings);
         Ok((view.service.id, answer.version))

@@ -19,6 +19,7 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 use tonic::Status;
 
+use super::data_checks::{confirm_writers, warn_of_covered};
 use super::image::credentials;
 use super::stack_build::{self, Building};
 use super::stack_history::{self, Watch};
@@ -172,6 +173,7 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
     }
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
     let specs: Vec<ServiceSpec> = Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?;
+    confirm_writers(client, &specs, &change.volumes).await?;
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let awaited = tell(&answer)?;
@@ -185,10 +187,12 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
     if args.wait.detach {
         return Ok(());
     }
-    match watch {
+    let converged = match watch {
         Some(watch) => watch.follow(client, answer.version, &awaited, &specs, &args.wait).await,
         None => edge::converge(client, &awaited, &specs, &args.wait).await,
-    }
+    };
+    warn_of_covered(client, &specs).await;
+    converged
 }
 
 fn id_of(named: &Named) -> Result<String> {

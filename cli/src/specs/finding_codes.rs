@@ -17,8 +17,8 @@ const CODES: &[&str] = &[
     "standby-missing", "standby-outdated", "subnet-clash",
     "task-given-up", "task-not-replaced", "task-unplaced", "tasks-failing", "tasks-missing", "tunnel-blocked",
     "unseen", "update-incomplete", "update-paused", "update-rolled-back", "update-stalled", "version-skew",
-    "volume-error", "volume-releasing", "volume-unavailable", "volume-unmanageable", "vxlan-blocked", "vxlan-one-way",
-    "vxlan-port-taken",
+    "volume-covered", "volume-error", "volume-releasing", "volume-split", "volume-unavailable", "volume-unmanageable",
+    "volume-writers", "vxlan-blocked", "vxlan-one-way", "vxlan-port-taken",
 ];
 
 /// Checks that a finding has this code.

@@ -14,6 +14,7 @@ use crate::errors::Result;
 /// Returns all problems with the flags and the resulting settings.
 pub fn change_volume(flags: &SettingFlags, settings: &mut VolumeSettings) -> Result<()> {
     let mut problems = Problems::default();
+    settings.writers = problems.read("--writers", flags.writers.as_ref(), choice).or(settings.writers);
     settings.drain = problems.read("--drain", flags.drain_policy.as_ref(), choice).or(settings.drain);
     settings.max_pause = problems.read("--max-pause", flags.max_pause.as_ref(), parse_duration).or(settings.max_pause);
 

@@ -119,7 +119,7 @@ impl Cluster {
             Record::Cluster(_) => 0,
             Record::Node(_) => 1,
             Record::Network(_) | Record::Payload(_) | Record::Certificate(_) | Record::EdgeKeys(_) => 2,
-            Record::VolumeGroup(_) | Record::VolumePolicy(_) | Record::BackupTarget(_) => 2,
+            Record::VolumeGroup(_) | Record::VolumePolicy(_) | Record::VolumeLocation(_) | Record::BackupTarget(_) => 2,
             Record::Subject(_) | Record::Token(_) | Record::Allowance(_) | Record::Audit(_) => 2,
             Record::Service(_) | Record::Deploy(_) => 3,
             Record::Task(_) => 4,

@@ -309,7 +309,7 @@ impl Host for Handle {
             return Err(StartFailure { text: "the shim did not come up".to_owned(), exit_code: None });
         }
         if let Some(storage) = self.kernel.inner.storage.get() {
- let volumes = task.spec.volume_names(task.service, task.slot);
+            let volumes = task.spec.volume_names(task.service, task.slot);
             storage.mount(self.process.host, &volumes).map_err(|text| StartFailure { text, exit_code: None })?;
         }
         let file = task.spec.task.container.files.first().and_then(|file| orders.payloads.get((file.id, file.version)));
@@ -339,7 +339,7 @@ impl Host for Handle {
             StopSignal::Stop | StopSignal::Number(_) if is_deaf => {}
             StopSignal::Stop | StopSignal::Number(_) => {
                 let lingers = self.kernel.lock().lingers;
-self.kernel.end_later(id, 143, lingers + self.kernel.inner.dice.millis(5, 200))
+                self.kernel.end_later(id, 143, lingers + self.kernel.inner.dice.millis(5, 200))
             }
             StopSignal::Kill => self.kernel.end_later(id, 137, self.kernel.inner.dice.millis(1, 10)),
         }
@@ -356,6 +356,10 @@ self.kernel.end_later(id, 143, lingers + self.kernel.inner.dice.millis(5, 200))
         drop(state);
         self.kernel.note("remove", id);
         Ok(())
+    }
+
+    fn volume_names(&self) -> Option<Vec<String>> {
+        Some(self.kernel.inner.storage.get()?.names(self.process.host))
     }
 
     fn containers(&self) -> Containers {

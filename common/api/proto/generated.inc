@@ -1055,6 +1055,8 @@ pub struct VolumeSettings {
     pub standby: ::core::option::Option<StandbySettings>,
     #[prost(message, optional, tag = "5")]
     pub failover: ::core::option::Option<FailoverSettings>,
+    #[prost(enumeration = "Writers", optional, tag = "6")]
+    pub writers: ::core::option::Option<i32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupSettings {
@@ -1665,6 +1667,8 @@ pub struct VolumeOrders {
     pub settings: ::core::option::Option<VolumeSettings>,
     #[prost(message, repeated, tag = "3")]
     pub images: ::prost::alloc::vec::Vec<volume_orders::Image>,
+    #[prost(string, repeated, tag = "4")]
+    pub exclusive: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `VolumeOrders`.
 pub mod volume_orders {
@@ -1783,6 +1787,32 @@ pub mod backup_work {
         Running(super::Progress),
         #[prost(message, tag = "2")]
         Ended(super::BackupResult),
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Writers {
+    One = 0,
+    Many = 1,
+}
+impl Writers {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::One => "WRITERS_ONE",
+            Self::Many => "WRITERS_MANY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WRITERS_ONE" => Some(Self::One),
+            "WRITERS_MANY" => Some(Self::Many),
+            _ => None,
+        }
     }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2660,6 +2690,44 @@ pub struct NodeDescription {
     pub edge: ::core::option::Option<EdgeStatus>,
     #[prost(uint32, tag = "1500")]
     pub ports_max: u32,
+    #[prost(message, optional, tag = "81")]
+    pub volumes: ::core::option::Option<HeldVolumes>,
+}
+/// Since 0.5.0; see common/types/src/volume/location.rs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HeldVolumes {
+    #[prost(message, repeated, tag = "1")]
+    pub all: ::prost::alloc::vec::Vec<HeldVolume>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub covered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeLocation {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub slot: ::core::option::Option<Slot>,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "5")]
+    pub at: u64,
+    #[prost(bool, tag = "6")]
+    pub has_run: bool,
+    #[prost(uint64, tag = "7")]
+    pub spec_version: u64,
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub left: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "9")]
+    pub had_data: bool,
+    #[prost(string, repeated, tag = "10")]
+    pub covered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Addresses outside the cluster's networks that a host uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4137,7 +4205,7 @@ pub struct Record {
     pub shared_spec: ::core::option::Option<u32>,
     #[prost(
         oneof = "record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 1750, 1000, 1001, 60, 4200, 4201, 4202, 1600, 1601, 1602, 1603"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 1750, 1000, 1001, 60, 4200, 4201, 4202, 4203, 1600, 1601, 1602, 1603"
     )]
     pub record: ::core::option::Option<record::Record>,
 }
@@ -4181,6 +4249,8 @@ pub mod record {
         VolumePolicy(super::VolumePolicy),
         #[prost(message, tag = "4202")]
         BackupTarget(super::BackupTarget),
+        #[prost(message, tag = "4203")]
+        VolumeLocation(super::VolumeLocation),
         #[prost(message, tag = "1600")]
         Subject(super::Subject),
         #[prost(message, tag = "1601")]

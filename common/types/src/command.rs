@@ -471,6 +471,7 @@ pub enum Record {
     EdgeKeys(Box<EdgeKeys>),
     VolumeGroup(Box<VolumeGroup>),
     VolumePolicy(Box<VolumePolicy>),
+    VolumeLocation(Box<crate::volume::VolumeLocation>),
     BackupTarget(Box<BackupTarget>),
     Subject(Box<Subject>),
     Token(Box<Token>),

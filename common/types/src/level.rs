@@ -14,6 +14,7 @@
 //!   release closes the session when it receives an unknown message.
 //! - **A new level** gets an entry in `VERSIONS`, once per release.
 
+use crate::volume::VolumeChange;
 use crate::Refusal;
 use crate::command::{Body, Change, StackChange};
 use crate::constraint::Spread;
@@ -220,6 +221,7 @@ impl Body {
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::PromoteService { .. } => CANARY_LEVEL,
+            Self::Volume(change) if matches!(&**change, VolumeChange::SetPolicy(own) if own.settings.writers.is_some()) => DATA_LEVEL,
             Self::Volume(change) => change.needs_level(),
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(v) if v.needs_level() == DATA_LEVEL)) => DATA_LEVEL,
@@ -261,6 +263,7 @@ impl StackChange {
     pub fn needs_level(&self) -> u32 {
         let Self { name: _, networks, payloads, services, prune: _, volumes, basis, rolls_back_on_failure } = self;
         let of_others = match payloads.is_empty() {
+            _ if volumes.iter().any(|policy| policy.settings.writers.is_some()) => DATA_LEVEL,
             _ if !basis.is_empty() => BASIS_LEVEL,
             _ if *rolls_back_on_failure => HISTORY_LEVEL,
             _ if !volumes.is_empty() => VOLUMES_LEVEL,

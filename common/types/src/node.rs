@@ -67,6 +67,8 @@ pub struct NodeDescription {
     pub manager_trouble: String,
     /// Names of the volume plugins on the node, sorted.
     pub volume_plugins: Vec<String>,
+    /// All named volumes; `None` = unknown. The state moves them to its record of volumes, and stores `None` here.
+    pub volumes: Option<Vec<crate::volume::HeldVolume>>,
     /// Named images on the node, most recent first. Other nodes can pull them from here.
     pub images: Vec<HeldImage>,
     /// User-defined resources and devices that tasks can reserve exclusively, sorted.

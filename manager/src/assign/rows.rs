@@ -16,7 +16,7 @@ use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, OnUpdate, Publish
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
-use rswarm_types::volume::{Phase, VolumeGroup, VolumeOrders};
+use rswarm_types::volume::{Phase, VolumeGroup, VolumeOrders, Writers};
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table, level};
 
 use crate::volumes::usage;
@@ -117,7 +117,8 @@ pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeS
             }
         }
     }
-    Some(VolumeOrders { group: group.clone(), settings: state.volume_settings(group), images })
+    let exclusive = group.volumes.iter().filter(|name| state.writers(name) == Some(Writers::One)).cloned().collect();
+    Some(VolumeOrders { exclusive, group: group.clone(), settings: state.volume_settings(group), images })
 }
 
 /// Returns the task's networks. The networks `host` and `none` have no addresses and therefore appear only in the spec,

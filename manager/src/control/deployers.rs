@@ -180,7 +180,11 @@ impl ControlService {
         permit.check_new("service", &spec.name, &spec.labels)?;
         let stack = spec.labels.get(STACK_LABEL).cloned().unwrap_or_default();
         permit.check_references(state, &stack, spec, change)?;
+        let asked = spec.task.placement.constraints.len();
         rules::prepare(state, &stack, spec);
+        if spec.task.placement.constraints.len() > asked {
+            super::stack_volumes::check_off_managers(state, &stack, spec).map_err(super::refuse)?;
+        }
         self.check_image(state, &stack, spec, auth).await
     }
 }

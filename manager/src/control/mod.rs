@@ -77,7 +77,12 @@ impl ControlService {
     }
 
     /// Returns the service of a manager that reaches its nodes through `nodes`.
-    pub fn simulated(core: Core, credentials: rswarm_api::tls::Credentials, node: NodeId, nodes: std::sync::Arc<dyn crate::NodeCalls>) -> Self {
+    pub fn simulated(
+        core: Core,
+        credentials: rswarm_api::tls::Credentials,
+        node: NodeId,
+        nodes: std::sync::Arc<dyn crate::NodeCalls>,
+    ) -> Self {
         let mut peers = GrpcPeers::new(credentials);
         peers.nodes = Some(nodes);
         Self::new(core, peers, node)
@@ -86,6 +91,12 @@ impl ControlService {
     /// Returns the latest state.
     async fn read(&self) -> Result<Snapshot, Status> {
         self.core.consensus.read().await.map_err(Status::from)
+    }
+
+    /// Returns a state that contains a change which has just succeeded. A follower may not have applied it yet.
+    async fn state_at(&self, index: u64) -> State {
+        let local = self.core.consensus.local().state;
+        if local.index() >= index { local } else { self.read().await.map_or(local, |latest| latest.state) }
     }
 
     /// Makes the change that a client requested. `decide` computes the command from the latest state. If the client

@@ -208,7 +208,7 @@ impl ControlService {
             super::port_capacity::check(state, [&*spec], &|_| false).map_err(refuse)?;
             Ok(Body::CreateService { id, spec, auth })
         });
-        self.service_answer(&before, answer.await?)
+        self.service_answer(&before, answer.await?).await
     }
 
     pub(super) async fn change_service(
@@ -220,7 +220,7 @@ impl ControlService {
         self.confine_update(&permit, &mut message).await?;
         let before = self.core.consensus.local().state.without_logs();
         let answer = self.change(ask, |state| update_body(&permit, state, message)).await?;
-        self.service_answer(&before, answer)
+        self.service_answer(&before, answer).await
     }
 
     pub(super) async fn promote_canaries(
@@ -237,14 +237,16 @@ impl ControlService {
             let spec_version = if [0, service.revision].contains(&revision) { service.spec_version } else { 0 };
             Ok(Body::PromoteService { id: service.id, spec_version })
         });
-        self.service_answer(&before, answer.await?)
+        self.service_answer(&before, answer.await?).await
     }
 
-    fn service_answer(&self, before: &State, answer: Answer) -> Result<pb::ServiceAnswer, Status> {
+    async fn service_answer(&self, before: &State, answer: Answer) -> Result<pb::ServiceAnswer, Status> {
         let Answer::Service { id, version } = answer else { return Err(unexpected(&answer)) };
-        let after = self.core.consensus.local().state;
+        let after = self.state_at(version).await;
         let stack = after.service(id).and_then(|service| rules::stack_of_service(service));
-        Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings: lock_warnings(before, &after, stack) })
+        let mut warnings = lock_warnings(before, &after, stack);
+        warnings.extend(crate::troubles::data::warnings(before, &after, [id].into_iter()));
+        Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings })
     }
 
     pub(super) async fn drop_service(&self, request: Request<pb::Ref>) -> Result<pb::Empty, Status> {

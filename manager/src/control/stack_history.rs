@@ -49,11 +49,12 @@ impl ControlService {
             Ok(Body::RollBackStack(rollback))
         });
         let (version, answer) = answer.await?;
-        let after = self.core.consensus.local().state;
+        let after = self.state_at(version).await;
         // The rollback's own entry is the last one with its index.
         let restores = after.deploys_of(&name).into_iter().rfind(|deploy| deploy.index == version);
         let restores = restores.map_or(to, |deploy| deploy.restores);
-        let warnings = lock_warnings(&before, &after, Some(&name));
+        let mut warnings = lock_warnings(&before, &after, Some(&name));
+        warnings.extend(crate::troubles::data::of_stack(&before, &after, &name));
         Ok(pb::StackAnswer { warnings, version, restores, ..stack_answer(answer)? })
     }
 }

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_types::volume::Writers;
+use rswarm_types::task::Slot;
+use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use rswarm_types::command::{Body, StackChange};
@@ -18,7 +21,7 @@ pub(super) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> 
         return Err(Refusal::Invalid(violations));
     }
     let copied =
-        change.volumes.iter().filter(|policy| policy.settings.backup.is_some() || policy.settings.standby.is_some());
+        change.volumes.iter().filter(|policy| policy.settings.backup.is_some() || policy.settings.standby.is_some() || policy.settings.writers == Some(Writers::One));
     let new: Vec<&String> =
         copied.map(|policy| &policy.name).filter(|name| state.group_of_volume(name).is_none()).collect();
     if new.is_empty() {
@@ -28,8 +31,30 @@ pub(super) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> 
     requests::try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
     new.into_iter().try_for_each(|name| match usage::unmanaged(&after, name) {
         Ok(_) => Ok(()),
-        Err(why) => Err(Refusal::Conflict(format!("volume {name} cannot have backups or standby copies: {why}"))),
+        Err(why) => Err(Refusal::Conflict(format!("volume {name} cannot have backups or standby copies, or a single writer: {why}"))),
     })
+}
+
+/// Refuses a deployer's service whose data is on a manager, now that its tasks must run on workers.
+pub(super) fn check_off_managers(state: &State, stack: &str, spec: &ServiceSpec) -> Result<(), Refusal> {
+    let id = state.find_service(&spec.name).map(|service| service.id).unwrap_or_default();
+    let slots: BTreeSet<Slot> = state.tasks_of_service(id).map(|task| task.slot).chain([Slot::Number(1)]).collect_tree();
+    for slot in slots.into_iter().filter(|_| !spec.mode.is_global()) {
+        let home = state.home(id, slot, spec).or_else(|| state.folder_home(slot, spec)).and_then(|home| state.node(home));
+        if let Some(node) = home.filter(|node| node.membership.role == Role::Manager) {
+            let other = match spec.located_volumes(id, slot).first() {
+                Some((volume, _)) => format!("move the data: rswarm volume move {volume} WORKER"),
+                None => "copy the data to a worker, and then add the constraint node.role==worker".to_owned(),
+            };
+            return Err(Refusal::Conflict(format!(
+                "service {} has its data on the manager {}, but a deployer's tasks must run on workers\n       \
+                 an admin can let it stay: rswarm stack allow --managers {stack}\n       or {other}",
+                spec.name,
+                node.display_name(),
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the volumes without a backup that the stack's services begin to write. Later deployments do not repeat them.

@@ -12,6 +12,7 @@ use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, Subn
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, validate};
 use tonic::{Request, Status};
 
+use crate::troubles::data;
 use super::authorize::Permit;
 use super::deployers::lock_warnings;
 use super::services::prepare;
@@ -35,7 +36,9 @@ impl ControlService {
             Ok(Body::DeployStack(Box::new(change)))
         });
         let (version, answer) = answer.await?;
-        warnings.extend(lock_warnings(&before, &self.core.consensus.local().state, Some(&name)));
+        let after = self.state_at(version).await;
+warnings.extend(lock_warnings(&before, &after, Some(&name)));
+warnings.extend(data::of_stack(&before, &after, &name));
         Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
     }
 
@@ -70,6 +73,7 @@ impl ControlService {
         };
         permit.check_plan(before, &after, wall, &body)?;
         warnings.extend(lock_warnings(before, &after, Some(name)));
+warnings.extend(data::of_stack(before, &after, name));
         // A new version of a secret or config also changes the services of other stacks that may use it.
         let service_of = |id: ServiceId| after.service(id).or(before.service(id));
         let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));

@@ -1,8 +1,13 @@
 //! Decides where a slot's tasks should run, depending on the node that has the slot's data, and how long they wait for
 //! that node.
 
+use std::time::Duration;
 use std::sync::Arc;
 
+use rswarm_store::rules::WORKERS_ONLY;
+use rswarm_types::spec::{Availability, ServiceSpec};
+use rswarm_types::constraint::Constraint;
+use rswarm_types::volume::VolumeLocation;
 use rswarm_store::State;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
@@ -28,16 +33,29 @@ pub(crate) enum Bond {
 
 /// Returns the restriction for a task that was created at `created`.
 pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Slot, created: TimestampMs) -> Bond {
-    let spec = state.service(service).map(|service| &service.spec).filter(|spec| spec.data().next().is_some());
-    let Some(spec) = spec else { return Bond::Free };
-    let home = state.home(service, slot, spec, TimestampMs(u64::MAX)).and_then(|id| state.node(id));
-    let Some(home) = home else { return Bond::Free };
+    let Some(spec) = state.service(service).map(|service| &service.spec) else { return Bond::Free };
+    let Some(home) = state.home(service, slot, spec).and_then(|id| state.node(id)) else {
+        // The folder may be on a file server, so it is no reason to wait.
+        return state.folder_home(slot, spec).map_or(Bond::Free, Bond::Prefers);
+    };
+    let located = state.data_locations(service, slot, spec).into_iter().find(|one| state.host_of(one.node) == Some(home.id));
+    // A task that could not even start has left only an empty folder.
+    let has_failed = || state.restarts(service, slot).is_some_and(|all| all.failures.iter().any(|(on, _)| *on == home.id));
+    if located.is_some_and(|one| one.service.is_empty() && is_since(state, service, one.at)) && has_failed() {
+        return Bond::Free;
+    }
+    let is_only_data = |one: &VolumeLocation| match one.service.as_str() {
+        "" => state.locations_of(&one.volume).nth(1).is_none(),
+        name => one.has_run || name != spec.name,
+    };
+    // Replicas with a volume per node are made to work without each other's data.
+    let has_own_data = spec.tasks_at_most() <= 1 || spec.volume_names(service, slot) != spec.volume_names(service, Slot::Number(0));
+    let must_stay = has_own_data && located.is_some_and(is_only_data) && !is_sent_away(spec, home);
     let (since, wait) = match home.status.state {
         NodeState::Disconnected => return Bond::Free,
         NodeState::Ready if home.description.is_leaving => (created, spec.volume_wait()),
-        // The node is available. If it does not accept the task, somebody has drained, paused or filled it on purpose.
-        // Only wait if the service sets a time explicitly.
-        NodeState::Ready => (created, spec.asked_wait().unwrap_or_default()),
+        // The node is available, but may be full or paused.
+        NodeState::Ready => (created, spec.asked_wait().unwrap_or(if must_stay { FOREVER } else { Duration::ZERO })),
         NodeState::Unknown | NodeState::Down => (home.status.since, spec.volume_wait()),
     };
     let until = since.after(wait);
@@ -48,12 +66,24 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     Bond::Waits { home: home.id, until, why }
 }
 
+/// Returns whether a service had a task at this cluster time.
+fn is_since(state: &State, service: ServiceId, at: TimestampMs) -> bool {
+    state.tasks_of_service(service).any(|task| task.created <= at)
+}
+
+/// Returns whether the user has asked that a service leave a node: with a drain, or with a constraint. rswarm itself adds
+/// the constraint for deployers, so that one does not count.
+pub(crate) fn is_sent_away(spec: &ServiceSpec, node: &Node) -> bool {
+    let mut own = spec.task.placement.constraints.iter().filter(|text| *text != WORKERS_ONLY);
+    node.spec.availability == Availability::Drain || own.any(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(node)))
+}
+
 /// Returns the time until which a task stays on its node although the node is down. `None`: the task is replaced
 /// immediately.
 pub(super) fn held_until(state: &State, service: &Service, task: &Task) -> Option<TimestampMs> {
     let wait = service.spec.volume_wait();
     let node = state.node(task.node?).filter(|_| !wait.is_zero())?;
-    let home = || state.home(service.id, task.slot, &service.spec, TimestampMs(u64::MAX));
+    let home = || state.home(service.id, task.slot, &service.spec);
     let is_at_home = task.running_since > TimestampMs(0) || home() == Some(node.id);
     // If the host has joined again as another node, this node will not come back.
     (is_at_home && state.host_of(node.id) == Some(node.id)).then(|| node.status.since.after(wait))
@@ -84,8 +114,10 @@ pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Str
         let wait = up_to(if is_tied { FOREVER } else { service.spec.volume_wait() });
         return Some(if is_held { format!("{reason}; waiting {wait}{WAITS_FOR_DATA}") } else { reason });
     }
-    let home = state.home(service.id, task.slot, &task.spec, task.created).filter(|home| *home != node.id);
-    let home = home.or_else(|| earlier_home(state, task))?;
+    let home = match state.locates_all(service.id, task.slot, &task.spec) {
+        true => state.home(service.id, task.slot, &task.spec).filter(|home| *home != node.id).or_else(|| Some(recorded_loss(state, task)?.home))?,
+        false => state.home_of_tasks(service.id, task.slot, &task.spec, task.created).filter(|home| *home != node.id).or_else(|| earlier_home(state, task))?,
+    };
     let home = state.node(home).filter(|_| !volumes::has_its_data(state, task))?;
     Some(format!("data on {}: {}", home.display_name(), task.data_on(home).join(", ")))
 }
@@ -112,6 +144,10 @@ pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Optio
     // The last task to start may have been stopped again, because the node of its predecessor came back.
     let present = *ran.iter().rfind(|task| task.is_live()).or(ran.last())?;
     let node = state.node(present.node?)?;
+    let recorded = recorded_loss(state, present);
+    if recorded.is_some() || state.locates_all(service.id, slot, &present.spec) {
+        return recorded;
+    }
     let host = |id: NodeId| state.host_of(id).unwrap_or(id);
     let is_mounted = |source: &str| present.spec.data().any(|mount| mount.source == source);
     let of_tasks = ran.iter().filter(|task| task.spec.data().any(|mount| is_mounted(&mount.source)));
@@ -140,6 +176,20 @@ pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Optio
     })
 }
 
+/// Returns the data that the record of volumes says a task lacks.
+fn recorded_loss(state: &State, task: &Task) -> Option<LeftBehind> {
+    let volumes = task.spec.located_volumes(task.service, task.slot).into_iter();
+    let own = volumes.filter_map(|(name, _)| state.location(&name, &task.spec.name, task.slot));
+    let lacking: Vec<&VolumeLocation> = own.filter(|one| one.left.is_some() && task.desired < DesiredState::Remove).collect();
+    let first = lacking.first().filter(|_| !volumes::has_its_data(state, task))?;
+    Some(LeftBehind {
+        runs_on: first.node,
+        home: first.left.map(|id| state.host_of(id).unwrap_or(id))?,
+        names: lacking.iter().map(|one| one.volume.clone()).collect(),
+        has_older_data: first.had_data,
+    })
+}
+
 /// Returns another node that had the slot's data before this task's node. Also finds it if the task has been restarted
 /// on its node since.
 fn earlier_home(state: &State, task: &Task) -> Option<NodeId> {
@@ -151,6 +201,6 @@ fn earlier_home(state: &State, task: &Task) -> Option<NodeId> {
     last.and_then(|id| state.host_of(id)).filter(|home| Some(*home) != task.node)
 }
 
-fn up_to(wait: std::time::Duration) -> String {
+fn up_to(wait: Duration) -> String {
     if wait == FOREVER { format_wait(wait) } else { format!("up to {}", format_wait(wait)) }
 }

@@ -50,6 +50,7 @@ mod reap;
 mod allocate;
 mod place;
 mod room;
+pub(crate) mod sharing;
 
 #[cfg(test)]
 pub(crate) mod harness;

@@ -5,6 +5,7 @@ use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rswarm_types::level::DATA_LEVEL;
 use rswarm_scheduler::{Cluster, Decision, Group, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::RestartHistory;
@@ -15,6 +16,7 @@ use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 
+use super::sharing::{self, Sharing};
 use super::budget::{self, CHEAP_WORK};
 use super::home::{self, Bond};
 use super::memory::Memory;
@@ -41,7 +43,10 @@ impl<'a> Candidate<'a> {
 
 /// The placements of one pass.
 #[derive(Default)]
-struct Round {
+struct Round<'a> {
+    sharing: Option<Sharing<'a>>,
+    /// The node that this pass has chosen for each service that shares new volumes; `None` = no node suits them all.
+    together: BTreeMap<ServiceId, Option<NodeId>>,
     groups: BTreeMap<Batch, Group>,
     /// Tasks that wait for the node with their data: the slot, the end of the wait, and the text for users.
     bound: BTreeMap<TaskId, (ServiceId, Slot, TimestampMs, String)>,
@@ -151,25 +156,24 @@ fn is_needed(p: &Proposal<'_>, memory: &Memory, task: &Task) -> bool {
     !p.stopped.contains(&task.id) && memory.undecided.get(&task.service).is_none_or(|tasks| !tasks.contains(&task.id))
 }
 
-impl Round {
-    fn add(&mut self, p: &Proposal<'_>, cluster: &mut Cluster, candidate: Candidate<'_>) {
+impl<'a> Round<'a> {
+    fn add(&mut self, p: &Proposal<'a>, cluster: &mut Cluster, candidate: Candidate<'_>) {
         let Candidate { id, batch, slot, node, spec, created } = candidate;
         let service = batch.0;
+        if let Some(why) = awaited_removal(p, service, slot, spec) {
+            self.decisions.push(Decision { task: id, outcome: Outcome::Unplaced { explanation: why.into() } });
+            return;
+        }
         // Tasks with managed volumes are placed first, because only one node can take them.
         if let Some(tie) = Tie::new(p.state, service, slot, spec) {
             self.decisions.push(tie.place(cluster, (id, service), spec, node));
             return;
         }
-        let group = self.groups.entry(batch).or_insert_with(|| Group {
-            service,
-            spec: Arc::clone(spec),
-            tasks: Vec::new(),
-            preassigned: Vec::new(),
-            homes: BTreeMap::new(),
-            replaced: Vec::new(),
-            failures: Vec::new(),
-        });
-        let bond = home::bond(p.state, p.now, service, slot, created);
+        let mut bond = home::bond(p.state, p.now, service, slot, created);
+        if matches!(bond, Bond::Free) && p.state.level() >= DATA_LEVEL && !spec.located_volumes(service, slot).is_empty() {
+            bond = self.bond_of_sharers(p, cluster, (id, service), slot).unwrap_or(bond);
+        }
+        let group = self.groups.entry(batch).or_insert_with(|| empty_group(service, Arc::clone(spec)));
         match (node, &bond) {
             (Some(node), _) => group.preassigned.push((id, node)),
             (None, Bond::Waits { home, .. }) => group.preassigned.push((id, *home)),
@@ -183,6 +187,53 @@ impl Round {
             self.bound.insert(id, (service, slot, until, why));
         }
     }
+
+    /// Ties the first task of a new volume to the node of the services that share it.
+    fn bond_of_sharers(&mut self, p: &Proposal<'a>, cluster: &mut Cluster, (task, id): (TaskId, ServiceId), slot: Slot) -> Option<Bond> {
+        let (state, first) = (p.state, Slot::Number(1));
+        let service = state.service(id)?;
+        let spec = &service.spec;
+        if spec.volume_names(id, slot) != spec.volume_names(id, first) {
+            return None;
+        }
+        if !self.together.contains_key(&id) {
+            let circle = self.sharing.get_or_insert_with(|| Sharing::of(state)).circle(service);
+            let others = || circle.values().filter(|other| other.id != id);
+            let known = others().find_map(|other| match home::bond(state, p.now, other.id, first, p.now) {
+                Bond::Prefers(home) | Bond::Waits { home, .. } => Some(home),
+                Bond::Free => None,
+            });
+            let chosen = known.or_else(|| {
+                others().next()?;
+                let all = Arc::new(sharing::together(spec, others().map(|other| &*other.spec)));
+                let trial = Group { tasks: vec![task], failures: failures(state, id), ..empty_group(id, all) };
+                let outcome = cluster.schedule(&[trial], p.now).pop()?.outcome;
+                cluster.remove_task(task);
+                if let Outcome::Node(node) = outcome { Some(node) } else { None }
+            });
+            self.together.extend(circle.keys().map(|member| (*member, chosen)));
+        }
+        let node = state.node(self.together[&id]?)?;
+        if spec.tasks_at_most() > 1 || home::is_sent_away(spec, node) || node.is_lost() {
+            return Some(Bond::Prefers(node.id));
+        }
+        let why = format!("waits for node {}, where the services with its volume are", node.display_name());
+        Some(Bond::Waits { home: node.id, until: TimestampMs(u64::MAX), why })
+    }
+}
+
+fn empty_group(service: ServiceId, spec: Arc<ServiceSpec>) -> Group {
+    Group { service, spec, tasks: Vec::new(), preassigned: Vec::new(), homes: BTreeMap::new(), replaced: Vec::new(), failures: Vec::new() }
+}
+
+/// Returns what a task waits for, if a removed service has a task on its data that was not told to stop yet. From then
+/// on, the node itself delays the start.
+fn awaited_removal(p: &Proposal<'_>, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<String> {
+    let home = p.state.home(service, slot, spec).or_else(|| p.state.folder_home(slot, spec))?;
+    let is_removed = |task: &&Arc<Task>| p.state.service(task.service).is_some_and(|service| service.removing);
+    let mut old = p.state.tasks_on_node(home).filter(|task| task.is_live() && !p.stopped.contains(&task.id)).filter(is_removed);
+    let old = old.find(|task| spec.writes_with((service, slot), &task.spec, (task.service, task.slot)))?;
+    Some(format!("waits until {} has stopped", old.short_name()))
 }
 
 /// Updates the scheduler's view for the tasks that this pass stops, so that they no longer influence the placement of

@@ -121,7 +121,7 @@ fn add_the_rest(effects: &mut pb::TaskEffects, service: &Service) {
 
 /// Returns the volumes and folders in which a new task's slot has left its data on another node.
 pub(super) fn left_data(before: &State, after: &State, task: &Task) -> Vec<String> {
-    let home = before.home(task.service, task.slot, &task.spec, TimestampMs(u64::MAX));
+    let home = before.home(task.service, task.slot, &task.spec);
     let is_away = |home: &NodeId| task.status.state >= TaskState::Assigned && task.node != Some(*home);
     let Some(home) = home.filter(is_away).and_then(|id| before.node(id)) else { return Vec::new() };
     let earlier = before.tasks_of_slot(task.service, task.slot).filter(|old| old.has_run());

@@ -1,6 +1,8 @@
 //! Problems of services that their numbers of tasks do not show. `status`, `doctor` and `--explain` all report them from
 //! here. Pure.
 
+pub(crate) mod data;
+
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,7 +43,8 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     let stacks: BTreeSet<&String> =
         services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();
     let mut found: Vec<Finding> = stacks.into_iter().filter_map(|stack| undone_deploy(state, stack)).collect();
-    found.extend(services.into_iter().flat_map(of_service).flatten());
+    found.extend(services.iter().copied().flat_map(of_service).flatten());
+    found.extend(data::findings(state, &services));
     found
 }
 

@@ -109,8 +109,7 @@ fn must_move(state: &State, volumes: &[String], node: NodeId) -> bool {
 
 /// Returns whether a volume has settings that need a record. `drain: leave` alone asks for an unmanaged volume.
 fn has_settings(state: &State, name: &str) -> bool {
-    let needs_record = |settings: &VolumeSettings| settings.drain != Some(DrainPolicy::Leave) || is_copied(settings);
-    state.volume_policy(name).is_some_and(|policy| needs_record(&policy.settings))
+    state.volume_policy(name).is_some_and(|policy| policy.settings.needs_management())
 }
 
 /// Returns whether these settings ask for backups or standby copies.

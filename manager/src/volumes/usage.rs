@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_store::State;
+use rswarm_types::NodeId;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::Node;
@@ -14,7 +15,6 @@ use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Availability, Mount, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{NodeId, TimestampMs};
 
 /// Returns the tasks that mount a volume, have a node and have not ended.
 pub(crate) fn users<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Task>> {
@@ -154,19 +154,21 @@ impl<'a> Survey<'a> {
             Slot::Number(_) => tasks().any(|task| task.desired < DesiredState::Remove),
         };
         if nodes.is_empty() {
-            nodes.extend(state.home(service.id, slot, spec, TimestampMs(u64::MAX)));
+            nodes.extend(state.home(service.id, slot, spec));
         }
-        let mut linked = Vec::new();
+        let (mut linked, located) = (Vec::new(), state.data_locations(service.id, slot, spec));
         for mount in spec.named_volumes() {
             let Some(name) = spec.volume_name(mount, service.id, slot) else { continue };
             // The replicas of a stateful service share a read-only volume. It must not tie them all to one node.
             if !(spec.is_stateful && mount.read_only) {
                 linked.push(name.clone());
             }
+            let recorded =
+                located.iter().find(|one| one.volume == name && one.has_run).and_then(|one| state.host_of(one.node));
             let known = self.volumes.entry(name).or_default();
             known.uses.push(self.uses.len());
             let places = if is_open { &mut known.nodes } else { &mut known.former };
-            places.extend(&nodes);
+            places.extend(nodes.iter().chain(&recorded));
             known.kind = known.kind.take().or_else(|| foreign(mount));
         }
         self.uses.push(Use { service, spec, slot, nodes, linked });

@@ -41,6 +41,7 @@ enum Table {
     Allowances = 19,
     Audit = 20,
     Deploys = 24,
+    Locations = 30,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -97,6 +98,7 @@ impl State {
         sum.add_rows(Table::EdgeKeys, &self.edge_keys);
         sum.add_rows(Table::Alerts, &self.alerts);
         sum.add_rows(Table::Groups, self.groups.values());
+        sum.add_rows(Table::Locations, self.locations.rows.values());
         sum.add_rows(Table::Policies, self.policies.values());
         sum.add_rows(Table::Targets, self.targets.values());
         sum.add_rows(Table::Subjects, self.subjects.values());

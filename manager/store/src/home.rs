@@ -1,4 +1,4 @@
-//! Finds the node that has the data of a slot, because it owns a managed volume or an earlier task ran there.
+//! Finds the node that has the data of a slot, from the records of volumes or from its earlier tasks.
 
 use std::sync::Arc;
 
@@ -23,16 +23,36 @@ impl State {
         names.filter_map(|name| self.group_of_volume(&name).map(|group| (name, group))).collect()
     }
 
-    /// Returns the node that last ran a task of this slot with a volume or folder that `spec` also mounts. Ignores
-    /// tasks that started at `before` or later.
+    /// Returns the node that has the data of a slot.
     ///
     /// Skips removed nodes, because their data went with them. If the host of a removed node has joined again, returns
-    /// its new node. For a managed volume, returns its owner instead.
-    pub fn home(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec, before: TimestampMs) -> Option<NodeId> {
+    /// its new node.
+    pub fn home(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<NodeId> {
         spec.data().next()?;
         if let Some((_, group)) = self.groups_of(service, slot, spec).first() {
             return group.owner;
         }
+        let located = self.data_locations(service, slot, spec).first().copied();
+        let is_enough = self.locates_all(service, slot, spec) || located.is_some_and(|location| location.has_run);
+        let of_tasks = if is_enough { None } else { self.home_of_tasks(service, slot, spec, TimestampMs(u64::MAX)) };
+        of_tasks.or_else(|| self.host_of(located?.node))
+    }
+
+    /// Returns whether the record of volumes covers all data of a slot.
+    pub fn locates_all(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> bool {
+        self.level() >= rswarm_types::level::DATA_LEVEL
+            && spec.located_volumes(service, slot).len() == spec.data().count()
+    }
+
+    /// Returns the node that last ran a task of this slot with a volume or folder that `spec` also mounts. Ignores
+    /// tasks that started at `before` or later. This stands in for the record where [`Self::locates_all`] is false.
+    pub fn home_of_tasks(
+        &self,
+        service: ServiceId,
+        slot: Slot,
+        spec: &ServiceSpec,
+        before: TimestampMs,
+    ) -> Option<NodeId> {
         let is_mounted = |source: &str| spec.data().any(|mount| mount.source == source);
         let tasks = self.tasks_of_slot(service, slot).filter_map(|task| {
             let mut mounts = task.spec.task.container.mounts.iter();

@@ -14,6 +14,7 @@ mod history;
 mod heartbeat;
 
 mod home;
+mod locations;
 
 mod volumes;
 

@@ -33,7 +33,7 @@ pub(crate) struct Row<T> {
 }
 
 impl<T> Row<T> {
-    fn new(record: T) -> Self {
+    pub(crate) fn new(record: T) -> Self {
         Self { record: Arc::new(record), hash: OnceLock::new(), spec_hash: OnceLock::new() }
     }
 }

@@ -46,6 +46,7 @@ impl State {
         let edge_keys = self.edge_keys().map(|k| Record::EdgeKeys(Box::new(k.as_ref().clone())));
         let alerts = self.alerts().map(|a| Record::Alerts(Box::new(a.as_ref().clone())));
         let groups = self.volume_groups().map(|g| Record::VolumeGroup(Box::new(g.as_ref().clone())));
+        let locations = self.volume_locations().map(|l| Record::VolumeLocation(Box::new(l.clone())));
         let policies = self.volume_policies().map(|p| Record::VolumePolicy(Box::new(p.as_ref().clone())));
         let targets = self.backup_targets().map(|t| Record::BackupTarget(Box::new(t.as_ref().clone())));
         let subjects = self.subjects().map(|s| Record::Subject(Box::new(s.as_ref().clone())));
@@ -59,7 +60,7 @@ impl State {
             .chain(retired)
             .chain(certificates)
             .chain(edge_keys.into_iter().chain(alerts))
-            .chain(groups.chain(policies).chain(targets))
+            .chain(groups.chain(policies).chain(targets).chain(locations))
             .chain(subjects.chain(tokens).chain(allowances).chain(audit))
             .chain(std::iter::once(Record::Cursor(cursor)))
     }
@@ -142,6 +143,7 @@ impl State {
                     }
                     state.put_group(*group);
                 }
+                Record::VolumeLocation(location) => state.locations.put(*location),
                 Record::VolumePolicy(policy) => {
                     let name = &policy.name;
                     once(!state.policies.contains_key(name), || format!("the settings of volume {name}"))?;

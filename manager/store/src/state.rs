@@ -44,6 +44,7 @@ pub struct State {
     pub(crate) alerts: Option<Row<Alerts>>,
     pub(crate) groups: OrdMap<GroupId, Row<VolumeGroup>>,
     pub(crate) policies: OrdMap<String, Row<VolumePolicy>>,
+    pub(crate) locations: crate::locations::Locations,
     pub(crate) targets: OrdMap<String, Row<BackupTarget>>,
     pub(crate) subjects: OrdMap<(SubjectKind, String), Row<Subject>>,
     pub(crate) tokens: OrdMap<TokenId, Row<Token>>,

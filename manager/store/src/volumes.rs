@@ -1,7 +1,12 @@
 //! Reads the records of managed volumes, their settings and the backup targets.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rswarm_types::limits::VOLUME_GROUPS_MAX;
+use rswarm_types::task::Slot;
+use rswarm_types::Refusal;
+use rswarm_types::volume::Writers;
 use rswarm_types::volume::{BackupTarget, Purpose, VolumeGroup, VolumePolicy, VolumeSettings};
 use rswarm_types::{GroupId, NodeId};
 
@@ -46,9 +51,40 @@ impl State {
                 max_pause: first.max_pause.or(next.max_pause),
                 backup: first.backup.or_else(|| next.backup.clone()),
                 standby: first.standby.or_else(|| next.standby.clone()),
-                failover: first.failover.or(next.failover),
+                failover: first.failover.or(next.failover), writers: None,
             }
         })
+    }
+
+    /// Returns the setting `writers` of a volume.
+    pub fn writers(&self, name: &str) -> Option<Writers> {
+        self.volume_policy(name)?.settings.writers
+    }
+
+    /// Refuses a state in which services can have two tasks that write a volume with `writers: one`.
+    pub(crate) fn check_writers(&self) -> Result<(), Refusal> {
+        if self.volume_policies().all(|policy| policy.settings.writers != Some(Writers::One)) {
+            return Ok(());
+        }
+        let mut taken = BTreeMap::new();
+        for service in self.services().filter(|service| !service.removing && service.spec.writes_data()) {
+            let spec = &service.spec;
+            let slots = if spec.named_volumes().any(|mount| mount.source.contains("{{")) { VOLUME_GROUPS_MAX as u64 } else { 2 };
+            for slot in (1..=spec.tasks_at_most().min(slots)).map(Slot::Number) {
+                let written = spec.named_volumes().filter(|mount| !mount.read_only);
+                let names = written.filter_map(|mount| spec.volume_name(mount, service.id, slot));
+                for name in names.filter(|name| self.writers(name) == Some(Writers::One)) {
+                    let task = format!("{}.{slot}", spec.name);
+                    if let Some(other) = taken.insert(name.clone(), task.clone()).filter(|other| *other != task) {
+                        return Err(Refusal::Conflict(format!(
+                            "volume {name} allows one writer, but {other} and {task} would both write to it\n       \
+                             remove one of them or mount the volume read-only; or: rswarm volume update --writers many {name}"
+                        )));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the name of a node for messages, or its id if it was removed.

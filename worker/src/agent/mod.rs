@@ -314,8 +314,10 @@ impl Agent {
         idle
     }
 
-    /// Reports volume plugins and devices, because managers only place tasks on nodes that have the necessary ones.
+    /// Reports volumes, plugins and devices, because managers only place tasks on nodes that have the necessary ones.
     fn look_at_plugins(&self) {
+        let held = self.orders.as_ref().and_then(|orders| crate::volume_list::held(&*self.host, orders));
+        self.shared.description.send_if_modified(|known| std::mem::replace(&mut known.volumes, held) != known.volumes);
         let plugins = self.host.volume_plugins();
         let (devices, mut resources) = self.host.devices();
         self.shared.description.send_if_modified(|known| {

@@ -219,21 +219,27 @@ fn outlook(id: TaskId, local: &Local, assignments: &Assignments, tasks: &Locals,
 
 /// Returns whether the task's container will write data that outlives it.
 fn writes_data(task: &AssignedTask) -> bool {
-    task.desired == DesiredState::Running && !task.is_standalone() && task.spec.writes_data()
+    let spec = &task.spec;
+    let writes = spec.writes_data() || spec.named_volumes().any(|mount| !mount.read_only) || spec.written_folders().next().is_some();
+    task.desired == DesiredState::Running && !task.is_standalone() && writes
 }
 
-/// Returns whether another task of the slot still runs on this node and uses the same data. Managers may start a
-/// replacement before the old task has ended: after a timeout, or because they considered this node lost.
+/// Returns whether the task's data is still in use by an earlier task of its slot, or by any task that must stop.
+/// Managers may start a task before the old one has ended: after a timeout, because they considered this node lost, or
+/// because the service has a new name.
 fn is_data_in_use(task: &AssignedTask, assignments: &Assignments, tasks: &Locals) -> bool {
     let is_mate =
         |other: &AssignedTask| (other.service, other.slot) == (task.service, task.slot) && other.id != task.id;
     let shares = |other: &AssignedTask| {
         task.spec.data().any(|mount| other.spec.task.container.mounts.iter().any(|held| held.source == mount.source))
     };
-    assignments
-        .tasks
-        .iter()
-        .any(|other| is_mate(other) && shares(other) && tasks.get(other.id).is_some_and(Local::is_running))
+    let is_in_the_way = |other: &AssignedTask| {
+        is_mate(other) && task.spec.writes_data() && shares(other)
+            || other.desired >= DesiredState::Shutdown && task.spec.writes_with((task.service, task.slot), &other.spec, (other.service, other.slot))
+    };
+    // The managers have forgotten a container without a task, so its volumes are unknown. It is stopping too.
+    let mut running = tasks.iter().filter(|(_, local)| local.is_running() || local.work == Some(Work::Start));
+    running.any(|(id, _)| assignments.tasks.get(id).is_none_or(is_in_the_way))
 }
 
 /// Returns whether the task needs a sandbox. It needs one from shortly before its container starts until the container

@@ -67,6 +67,7 @@ mod managed;
 mod networks;
 mod sandbox;
 mod volumes;
+mod writers;
 
 pub use managed::Managed;
 use sandbox::no_sandbox;
@@ -216,6 +217,14 @@ impl Host for RealHost {
         self.volumes.plugins()
     }
 
+    fn volume_names(&self) -> Option<Vec<String>> {
+        crate::volume_list::names(self.volumes.path()).ok()
+    }
+
+    fn image_volumes(&self, image: &str) -> Vec<String> {
+        self.images.get(image).map(|image| image.config.volumes).unwrap_or_default()
+    }
+
     fn devices(&self) -> (Vec<String>, Vec<GenericResource>) {
         let devices = self.device_specs.devices();
         let resource = |(kind, names)| GenericResource { kind, count: 0, names };
@@ -255,10 +264,12 @@ impl Host for RealHost {
             |other: &AssignedTask| self.images.get(&other.spec.task.container.image).map(|image| image.config);
         plan.env.extend(links::env(task, assignments, |other| image_of(other).unwrap_or_default()));
         // Hold the lock until the container has started, so that the next one sees which resources are in use.
-        let claiming =
-            if task.spec.task.generic_resources.is_empty() { None } else { Some(self.claiming.lock().await) };
+        let exclusive = writers::exclusive(task, assignments);
+        let needs_turn = !task.spec.task.generic_resources.is_empty() || !exclusive.is_empty();
+        let _turn = if needs_turn { Some(self.claiming.lock().await) } else { None };
+        writers::check(&self.runtime, task, &exclusive, assignments).map_err(failed)?;
         let mut devices = task.spec.task.container.devices.clone();
-        if claiming.is_some() {
+        if !task.spec.task.generic_resources.is_empty() {
             let running = self.containers().into_iter().filter(|(id, c)| c.is_running() && *id != task.id);
             let others: Vec<Vec<String>> = running.map(|(id, _)| self.runtime.env(&id.to_string())).collect();
             let has: Vec<GenericResource> =

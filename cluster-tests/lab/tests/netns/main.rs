@@ -44,3 +44,4 @@ mod upgrade;
 mod users;
 mod volumes;
 mod workers;
+mod writers;

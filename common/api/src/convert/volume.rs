@@ -10,7 +10,8 @@ use crate::wire::{Wire, WireError, required, wire_enum, wire_struct};
 wire_enum!(DrainPolicy { Move = 0, Wait = 1, Leave = 2 });
 wire_enum!(Consistency { Pause = 0, None = 1 });
 wire_struct!(VolumePolicy => pb::VolumePolicy { name, stack; settings });
-wire_struct!(VolumeSettings => pb::VolumeSettings { drain, max_pause, backup, standby, failover });
+wire_struct!(VolumeSettings => pb::VolumeSettings { drain, max_pause, backup, standby, failover, writers });
+wire_enum!(Writers { One = 0, Many = 1 });
 wire_struct!(BackupSettings => pb::BackupSettings { target, consistency, paths, before, after; schedule, keep });
 wire_struct!(Retention => pb::Retention { last, hourly, daily, weekly, monthly, yearly });
 wire_struct!(Hook => pb::Hook { service, command, timeout });
@@ -42,7 +43,7 @@ wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains; entry,
 wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has_repository, damage; entry });
 
 wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
-wire_struct!(VolumeOrders => pb::VolumeOrders { images; group, settings });
+wire_struct!(VolumeOrders => pb::VolumeOrders { images, exclusive; group, settings });
 wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease; entry, sent });
 wire_struct!(VolumeReport => pb::VolumeReport {
     group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt; seen

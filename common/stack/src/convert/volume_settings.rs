@@ -11,7 +11,7 @@ use super::{Context, EXTENSION, container};
 use crate::report::Report;
 use crate::tree::{Entry, Node, Value};
 
-const KEYS: [&str; 5] = ["backup", "drain", "failover", "max_pause", "standby"];
+const KEYS: [&str; 6] = ["backup", "drain", "failover", "max_pause", "standby", "writers"];
 const BACKUP_KEYS: [&str; 8] = ["after", "before", "consistency", "keep", "paths", "schedule", "target", "time_zone"];
 
 /// Returns the settings of the stack's volumes, under the names by which its services mount them.
@@ -97,6 +97,7 @@ fn settings(
     for Entry { key, value, .. } in report.map(path, node, &KEYS) {
         let path = format!("{path}.{key}");
         match key.as_str() {
+            "writers" => settings.writers = report.choice(&path, value),
             "drain" => settings.drain = report.choice(&path, value),
             "max_pause" => settings.max_pause = report.duration(&path, value),
             "backup" => settings.backup = Some(backup(context, &path, value, services, report)),

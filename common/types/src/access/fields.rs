@@ -119,8 +119,9 @@ impl Fields {
     }
 
     pub fn of_volume(settings: &VolumeSettings) -> Self {
-        let VolumeSettings { drain, max_pause, backup, standby, failover } = settings;
+        let VolumeSettings { drain, max_pause, backup, standby, failover, writers } = settings;
         let mut fields = Self::default();
+        fields.show("Writers", &joined(writers));
         fields.show("On drain", &joined(drain));
         fields.show("Maximum pause", &joined(max_pause.map(|time| format!("{time:?}"))));
         fields.switch("Backups", backup.is_some());

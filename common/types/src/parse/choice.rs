@@ -61,6 +61,7 @@ choice!(Availability, "availability", {
     "drain" => Self::Drain,
 });
 choice!(Control, "control", { "none" => Self::None, "read" => Self::Read, "full" => Self::Full });
+choice!(crate::volume::Writers, "number of writers", { "one" => Self::One, "many" => Self::Many });
 choice!(DrainPolicy, "drain policy", { "move" => Self::Move, "wait" => Self::Wait, "leave" => Self::Leave });
 choice!(Consistency, "consistency", { "pause" => Self::Pause, "none" => Self::None });
 

@@ -14,6 +14,8 @@ pub const FOREVER: Duration = Duration::from_nanos(u64::MAX);
 const FOREVER_WORD: &str = "forever";
 /// Template that stands for the slot number of a task.
 const SLOT: &str = "{{.Task.Slot}}";
+/// Paths that services often mount for writing, although they store nothing there.
+const WITHOUT_DATA: [&str; 7] = ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
 /// File systems on a server, with the same content on every node.
 const FILE_SERVERS: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p"];
 
@@ -64,6 +66,65 @@ impl ServiceSpec {
         }
         let (node, task, platform) = (NodeId(0), TaskId(0), &Platform::default());
         Some(template::source(&Subject { node, hostname: "", platform, service, spec: self, task, slot }, mount))
+    }
+
+    /// Returns the volumes whose location the cluster records for a slot, with their mounts.
+    ///
+    /// A global service has a volume on each node. A plugin may have the same data everywhere. The read-only volume of a
+    /// stateful service must not tie all its replicas to one node.
+    pub fn located_volumes(&self, service: ServiceId, slot: Slot) -> Vec<(String, &Mount)> {
+        let counts = |mount: &&Mount| {
+            mount.is_plain_volume() && !self.mode.is_global() && !(self.is_stateful && mount.read_only)
+        };
+        self.named_volumes()
+            .filter(counts)
+            .filter_map(|mount| Some((self.volume_name(mount, service, slot)?, mount)))
+            .collect()
+    }
+
+    /// Returns the host's folders in which tasks may keep data.
+    pub fn written_folders(&self) -> impl Iterator<Item = &str> {
+        let paths = self.task.container.mounts.iter().filter(|mount| !mount.read_only).filter_map(|mount| match mount
+            .kind
+        {
+            MountKind::Bind => Some(&mount.source),
+            MountKind::Volume if mount.volume.content() == Content::HostFolder => mount.volume.options.get("device"),
+            _ => None,
+        });
+        let is_of_system =
+            |path: &str| WITHOUT_DATA.iter().any(|system| std::path::Path::new(path).starts_with(system));
+        paths.map(String::as_str).filter(move |path| *path != "/" && !path.ends_with(".sock") && !is_of_system(path))
+    }
+
+    /// Returns whether a slot of this spec and one of another write the same volume or folder, if they are on one node.
+    pub fn writes_with(&self, own: (ServiceId, Slot), other: &Self, theirs: (ServiceId, Slot)) -> bool {
+        let written = |spec: &Self, (service, slot)| -> Vec<String> {
+            let volumes = spec.named_volumes().filter(|mount| !mount.read_only);
+            let names = volumes.filter_map(|mount| spec.volume_name(mount, service, slot));
+            names.chain(spec.written_folders().map(|path| path.replace(SLOT, &slot.to_string()))).collect()
+        };
+        let own = written(self, own);
+        written(other, theirs).iter().any(|name| own.contains(name))
+    }
+
+    /// Returns how many tasks may run at once; for a global service, on one node.
+    pub fn tasks_at_most(&self) -> u64 {
+        match self.mode {
+            super::ServiceMode::Replicated { replicas } => {
+                self.autoscale.as_ref().map_or(replicas, |scale| scale.max.into())
+            }
+            super::ServiceMode::ReplicatedJob { completions, max_concurrent } => completions.min(max_concurrent),
+            super::ServiceMode::Global | super::ServiceMode::GlobalJob => 1,
+        }
+    }
+
+    /// Returns the volumes that several replicas write under one name.
+    pub fn written_by_replicas(&self, service: ServiceId) -> Vec<String> {
+        if self.tasks_at_most() < 2 {
+            return Vec::new();
+        }
+        let [first, second] = [1, 2].map(|slot| self.located_volumes(service, Slot::Number(slot)));
+        first.into_iter().filter(|one| !one.1.read_only && second.contains(one)).map(|(name, _)| name).collect()
     }
 
     /// Returns whether two tasks on one node would write to the same files.

@@ -28,6 +28,10 @@ pub fn volume_policy(policy: &VolumePolicy) -> Vec<Violation> {
 #[must_use]
 pub fn volume_settings(settings: &VolumeSettings) -> Vec<Violation> {
     let mut found = Found::default();
+    let is_exclusive = settings.writers == Some(crate::volume::Writers::One);
+    found.check_value(settings.drain != Some(DrainPolicy::Leave) || !is_exclusive, "drain", DrainPolicy::Leave, || {
+        "must be move or wait for a volume with one writer".into()
+    });
     if let Some(pause) = settings.max_pause {
         within(&mut found, "max-pause", pause, MAX_PAUSE_RANGE_MS);
     }

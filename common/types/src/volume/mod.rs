@@ -19,5 +19,8 @@ pub use change::*;
 mod orders;
 pub use orders::*;
 
+mod location;
+pub use location::*;
+
 mod invariant;
 pub use invariant::Invariant;

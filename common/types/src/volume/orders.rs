@@ -11,6 +11,8 @@ use crate::units::Bytes;
 pub struct VolumeOrders {
     pub group: VolumeGroup,
     pub settings: VolumeSettings,
+    /// The volumes with `writers: one`.
+    pub exclusive: Vec<String>,
     /// Images that the target of a move pulls before the tasks stop, with their credentials.
     pub images: Vec<(String, crate::service::RegistryAuth)>,
 }

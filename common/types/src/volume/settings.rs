@@ -28,6 +28,21 @@ pub struct VolumeSettings {
     pub standby: Option<StandbySettings>,
     /// Turns automatic failover on.
     pub failover: Option<FailoverSettings>,
+    /// Applies to this volume only, not to its group.
+    pub writers: Option<Writers>,
+}
+
+/// How many containers may write to a volume at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writers {
+    One,
+    Many,
+}
+
+impl fmt::Display for Writers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::One { "one" } else { "many" })
+    }
 }
 
 /// What happens to a task with a volume when its node is drained.
@@ -108,9 +123,17 @@ impl VolumeSettings {
         self.max_pause.unwrap_or(Duration::from_millis(MAX_PAUSE_MS))
     }
 
+    /// Returns whether these settings make a volume managed. `drain: leave` and `writers: many` do not.
+    pub fn needs_management(&self) -> bool {
+        let others = Self { writers: self.writers.filter(|writers| *writers == Writers::One), ..self.clone() };
+        let is_copied = self.backup.is_some() || self.standby.is_some();
+        others != Self::default() && (self.drain != Some(DrainPolicy::Leave) || is_copied)
+    }
+
     /// Returns the settings that are set, each with its key in compose files.
     pub fn listed(&self) -> Vec<(&'static str, String)> {
         let mut all = Vec::new();
+        all.extend(self.writers.map(|writers| ("writers", writers.to_string())));
         all.extend(self.drain.map(|drain| ("drain", drain.to_string())));
         all.extend(self.max_pause.map(|pause| ("max_pause", format_duration(pause))));
         if let Some(backup) = &self.backup {

@@ -3,7 +3,7 @@
 use rswarm_api::pb::change_volume_request as asked;
 use rswarm_api::{Wire, pb};
 use rswarm_types::command::Body;
-use rswarm_types::volume::{DrainPolicy, Step, VolumeChange, VolumePolicy, VolumeSettings};
+use rswarm_types::volume::{Step, VolumeChange, VolumePolicy, VolumeSettings};
 use rswarm_types::{NodeId, Refusal};
 
 use super::{Planner, step, try_out, violations};
@@ -42,10 +42,10 @@ impl Planner<'_> {
         match self.state.group_of_volume(name).cloned() {
             Some(group) => self.note_others(&group, "are copied and backed up"),
             None if is_empty && old.is_some() => {}
-            None if settings.drain == Some(DrainPolicy::Leave) && usage::named(&self.state).contains(name) => {}
+            None if !is_empty && !settings.needs_management() && usage::named(&self.state).contains(name) => {}
             None => match self.locate_latest("manage")? {
                 (_, None) if !usage::named(&self.state).contains(name) => return Err(self.unknown()),
-                (volumes, Some(home)) if !is_empty && settings.drain != Some(DrainPolicy::Leave) => {
+                (volumes, Some(home)) if settings.needs_management() => {
                     let group = self.adopt(volumes, Some(home))?;
                     self.note_others(&group, "are copied and backed up");
                 }

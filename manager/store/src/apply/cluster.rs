@@ -97,6 +97,9 @@ impl Draft {
             return Err(refusal);
         }
         if cluster.feature_level < level {
+            if (cluster.feature_level + 1..=level).contains(&level::DATA_LEVEL) {
+                self.locate_all();
+            }
             cluster.feature_level = level;
             self.put_cluster(cluster);
         }

@@ -1,5 +1,6 @@
 //! Applies one log entry: checks it, then applies or refuses it as a whole, and remembers the answer for retries.
 
+mod locations;
 mod access;
 mod audit;
 mod canary;
@@ -144,6 +145,10 @@ impl State {
         }
         if !never_refused {
             result = result.and_then(|answer| draft.check_domains(self).map(|()| answer));
+        }
+        // An automatic rollback may have added a second writer, which must not block all other commands.
+        if author.is_some() && (draft.changed.policies || !draft.changed.services.is_empty()) && self.check_writers().is_ok() {
+            result = result.and_then(|answer| draft.state.check_writers().map(|()| answer));
         }
         let is_kept = never_refused || result.is_ok();
         let after = if is_kept { &draft.state } else { &*self };
@@ -327,6 +332,7 @@ impl Draft {
     fn put_task(&mut self, mut task: Task) {
         self.touch(&mut task.meta);
         self.note_task(&task);
+        self.locate_task(&task);
         self.state.put_task(task);
     }
 

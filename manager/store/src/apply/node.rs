@@ -150,6 +150,7 @@ impl Draft {
             self.check_owner_removal(id, &name)?;
         }
         self.forget_holder(id, &name);
+        self.forget_reported(id);
         self.changed.nodes.insert(id);
         self.state.remove_node(id);
         let until = TimestampMs(self.at.0.saturating_add(NODE_NUMBER_REST_MS));
@@ -187,6 +188,7 @@ impl Draft {
         node.membership.raft_lost = session.raft_lost && is_noted;
         node.session_epoch = self.index;
         self.put_node(node);
+        self.locate_reported(id, session.description);
 
         let listed: BTreeSet<TaskId> = sandboxes.iter().copied().collect();
         let is_gone = |task: &&Arc<Task>| {
@@ -202,6 +204,7 @@ impl Draft {
 
     pub(super) fn describe_node(&mut self, id: NodeId, description: &NodeDescription) -> Result<Answer, Refusal> {
         let mut node = self.node(id)?;
+        self.locate_reported(id, description);
         let description = self.understood(description);
         if node.description != description {
             node.description = description;
@@ -222,7 +225,7 @@ impl Draft {
     /// Removes the fields that managers from older releases cannot read, until the cluster has reached the feature
     /// level that introduced them.
     fn understood(&self, description: &NodeDescription) -> NodeDescription {
-        let mut known = description.clone();
+        let mut known = NodeDescription { volumes: None, ..description.clone() };
         if self.state.level() < 4 {
             known.ports_max = 0;
         }

@@ -1,5 +1,6 @@
 //! The bytes of the cluster and its nodes.
 
+use rswarm_types::volume::{HeldVolume, VolumeLocation};
 use rswarm_types::TunnelKey;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange};
 use rswarm_types::command::RetiredNumber;
@@ -36,8 +37,10 @@ records! {
     NodeDescription {
         hostname, platform, cpus, memory, engine_version, engine_labels, data_path_address, control_address,
         addresses, port_problems, feature_range, tunnel_keys, is_leaving, manager_trouble,
-        volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max,
+        volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max; volumes
     }
+    HeldVolume { name, covered }
+    VolumeLocation { volume, service, slot, node, at, has_run, spec_version, left, had_data, covered }
     HostNetwork { routes, resolvers, gateways }
     Roots { trusted, signed_by }
     GenericResource { kind, count, names }

@@ -1,5 +1,6 @@
 //! The bytes of managed volumes, their settings and backup targets.
 
+use rswarm_types::volume::Writers;
 use rswarm_types::volume::{
     BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage,
     DrainPolicy, EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase,
@@ -28,6 +29,7 @@ wrappers!(GroupId, KeptId);
 
 unit_enums! {
     MarkRole { Owner = 0, Sealed = 1, Standby = 2 }
+    Writers { One = 0, Many = 1 }
     DrainPolicy { Move = 0, Wait = 1, Leave = 2 }
     Consistency { Pause = 0, None = 1 }
 }
@@ -79,7 +81,7 @@ records! {
     Outcome { began, at, is_success, message }
 
     VolumePolicy { name, stack, settings }
-    VolumeSettings { drain, max_pause, backup, standby, failover }
+    VolumeSettings { drain, max_pause, backup, standby, failover; writers }
     BackupSettings { target, schedule, keep, consistency, paths, before, after }
     Retention { last, hourly, daily, weekly, monthly, yearly }
     Hook { service, command, timeout }

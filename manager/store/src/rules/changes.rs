@@ -111,7 +111,7 @@ impl Findings<'_> {
             has_prefix(name, stack) || allowed(state, stack).iter().any(names_it)
         };
         for VolumePolicy { name, stack: _, settings } in policies {
-            let VolumeSettings { drain: _, max_pause: _, backup, standby: _, failover: _ } = settings;
+            let VolumeSettings { drain: _, max_pause: _, backup, standby: _, failover: _, writers: _ } = settings;
             self.review(&format!("volume {name}"), |review| {
                 if !is_own(name) {
                     review.need("settings for a volume outside the stack".into(), &plain_volume(name));

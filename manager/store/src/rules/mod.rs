@@ -25,7 +25,7 @@ pub use review::locked;
 use review::{Findings, allowed, payload_allowance};
 
 /// Constraint that keeps a deployer's tasks off the managers.
-const WORKERS_ONLY: &str = "node.role==worker";
+pub const WORKERS_ONLY: &str = "node.role==worker";
 /// Maximum number of reasons in one refusal.
 const REASONS_MAX: usize = 20;
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::common::{Cell, init_body, port, spec, spec_on};
 use rswarm_store::{Changed, State};
 use rswarm_types::command::{Body, Change, NewTask};
-use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::node::NodeState;
 use rswarm_types::parse::parse_mount;
 use rswarm_types::spec::{
@@ -13,6 +12,7 @@ use rswarm_types::spec::{
 };
 use rswarm_types::task::{Slot, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::volume::HeldVolume;
 use rswarm_types::{Bytes, NodeId, TaskId, TimestampMs};
 
 #[test]
@@ -338,7 +338,7 @@ fn a_global_task_is_bound_to_its_node_when_it_is_created() {
 
 #[test]
 fn the_data_node_of_a_slot_outlives_its_tasks_and_is_removed_with_the_node_or_service() {
-    for level in [1, FEATURE_LEVEL] {
+    for level in [1, 4] {
         let mut cell = Cell { state: State::empty(), at: 1_000, changed: Changed::default() };
         let mut init = init_body(ClusterSpec::default());
         if let Body::Init { cluster, .. } = &mut init {
@@ -349,8 +349,7 @@ fn the_data_node_of_a_slot_outlives_its_tasks_and_is_removed_with_the_node_or_se
         let mut db = spec("db");
         db.task.container.mounts = vec![parse_mount("src=pgdata,target=/data").expect("a mount")];
         let service = cell.service(50, db.clone());
-        let home =
-            |cell: &Cell, spec: &ServiceSpec| cell.state.home(service, Slot::Number(1), spec, TimestampMs(u64::MAX));
+        let home = |cell: &Cell, spec: &ServiceSpec| cell.state.home(service, Slot::Number(1), spec);
         let first = cell.assigned(100, service, 1, two);
         assert_eq!(home(&cell, &db), None, "nothing was written yet");
         cell.report(first, TaskState::Running, false);
@@ -371,6 +370,31 @@ fn the_data_node_of_a_slot_outlives_its_tasks_and_is_removed_with_the_node_or_se
         cell.run(Body::RemoveService { id: service }).expect("removed");
         cell.reconcile(vec![Change::RemoveTask { task: second }, Change::ForgetService { service }]);
         assert!(cell.state.restarts_of_service(service).next().is_none());
+    }
+}
+
+#[test]
+fn a_volume_is_located_from_its_first_assignment_until_its_node_reports_that_it_is_gone() {
+    let mut cell = Cell::new();
+    let node = cell.worker(2);
+    let mut db = spec("db");
+    db.task.container.mounts = vec![parse_mount("src=pgdata,target=/data").expect("a mount")];
+    let service = cell.service(50, db.clone());
+    db.name = "renamed".into();
+    let home = |cell: &Cell| cell.state.home(Default::default(), Slot::Number(1), &db);
+    let task = cell.assigned(100, service, 1, node);
+    assert_eq!(home(&cell), Some(node));
+    cell.report(task, TaskState::Running, false);
+    cell.report(task, TaskState::Failed, true);
+    cell.run(Body::RemoveService { id: service }).expect("removed");
+    cell.reconcile(vec![Change::RemoveTask { task }, Change::ForgetService { service }]);
+    let held = HeldVolume { name: "pgdata".into(), covered: Vec::new() };
+    // The first list is older than the volume.
+    for (volumes, expected) in [(vec![], Some(node)), (vec![held], Some(node)), (vec![], None)] {
+        let mut description = Box::new(cell.state.node(node).expect("a worker").description.clone());
+        description.volumes = Some(volumes);
+        cell.run(Body::DescribeNode { node, description }).expect("described");
+        assert_eq!(home(&cell), expected);
     }
 }
 
@@ -404,5 +428,5 @@ fn a_job_that_completes_before_it_is_seen_running_has_its_data_on_that_node() {
     let service = cell.service(50, job.clone());
     let task = cell.assigned(100, service, 1, node);
     cell.report(task, TaskState::Complete, true);
-    assert_eq!(cell.state.home(service, Slot::Number(1), &job, TimestampMs(u64::MAX)), Some(node));
+    assert_eq!(cell.state.home(service, Slot::Number(1), &job), Some(node));
 }

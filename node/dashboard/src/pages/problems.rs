@@ -316,7 +316,7 @@ fn is_live(mirror: &Mirror, finding: &pb::Finding, knows_disks: bool) -> bool {
         "quorum-at-risk" => mirror.nodes.values().all(|row| status::manager_status(&row.view) != "Unreachable"),
         "node-down" | "manager-lost" | "manager-lags" | "manager-waits" | "port-taken" => true,
         "tasks-failing" | "task-unplaced" | "task-given-up" | "task-not-replaced" => true,
-        "job-failed" | "data-left-behind" => true,
+        "job-failed" | "data-left-behind" | "volume-covered" | "volume-split" | "volume-writers" => true,
         "route-refused" | "domain-certificate-missing" | "edge-port-taken" | "edge-error" => true,
         code => code.starts_with("update-") || finding.check == "volumes",
     }

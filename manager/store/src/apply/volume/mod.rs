@@ -149,6 +149,7 @@ impl Draft {
         }
         if self.state.volume_group(group.id).is_none_or(|known| **known != group) {
             self.changed.groups.insert(group.id);
+            self.locate_group(&group);
             self.state.put_group(group);
         }
     }

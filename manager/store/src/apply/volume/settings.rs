@@ -44,7 +44,8 @@ impl Draft {
         let before = std::mem::replace(&mut self.state, next);
         self.changed.policies = true;
         for group in before.volume_groups() {
-            if before.volume_settings(group) != self.state.volume_settings(group) {
+            let has_other_writers = group.volumes.iter().any(|name| before.writers(name) != self.state.writers(name));
+            if has_other_writers || before.volume_settings(group) != self.state.volume_settings(group) {
                 self.changed.groups.insert(group.id);
                 self.put_group(VolumeGroup::clone(group));
             }

@@ -1,0 +1,41 @@
+//! Who may write to a volume, and what users are told about its data.
+
+use rswarm_lab::cluster::{BUSYBOX, Cluster, must, refused, rswarm};
+
+#[test]
+fn a_second_writer_is_named_or_refused() {
+    let cluster = Cluster::new(1, 0);
+    let m1 = cluster.manager();
+    cluster.create(&format!("--name db --mount src=rows,dst=/data {BUSYBOX} sleep 999"));
+    let warning = "several replicas write volume rows";
+    assert!(rswarm(m1, "service scale --detach db=2").stderr.contains(warning));
+    assert!(cluster.run("status").contains(warning));
+    refused(m1, "volume update --writers one rows").says(1, &["db.1 and db.2"]);
+    cluster.run("volume update --writers many rows");
+    assert!(!cluster.run("status").contains(warning));
+
+    cluster.run("service scale db=1");
+    cluster.run("volume update --writers one rows");
+    cluster.await_owner("rows", "m1");
+    let other = format!("service create --no-resolve-image --mount src=rows,dst=/data {BUSYBOX} true");
+    for line in ["service scale db=2", "service rollback db", &other] {
+        refused(m1, line).says(1, &["volume rows allows one writer"]);
+    }
+    let run = |mode: &str| rswarm(m1, &format!("run --rm --volume rows:/data:{mode} {BUSYBOX} true"));
+    cluster.until("the node refuses a container", || run("rw").stderr.contains("allows one writer, and db writes"));
+    run("ro").text().unwrap();
+    cluster.run("service update --quiet --force db");
+}
+
+#[test]
+fn a_service_finds_a_volume_that_a_container_has_filled_and_learns_what_its_image_covers() {
+    let cluster = Cluster::new(1, 1);
+    let w1 = cluster.host("w1");
+    must(w1, &format!("run --name fill --volume rows:/db {BUSYBOX} sh -c 'echo kept > /db/file'"));
+    must(w1, "commit --change 'VOLUME /db/inner' fill db:1");
+    cluster.create(&format!("--name busy --replicas 2 --constraint node.hostname==w1 {BUSYBOX} sleep 999"));
+    let create = "service create --quiet --no-resolve-image --name db --mount src=rows,dst=/db db:1 sleep 999";
+    let said = rswarm(cluster.manager(), create).stderr;
+    assert!(said.contains("/db/inner is not in volume rows"), "{said}");
+    assert_eq!(cluster.run("exec db.1 cat /db/file"), "kept\n");
+}

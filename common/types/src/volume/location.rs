@@ -1,0 +1,39 @@
+//! The cluster's record of where each named volume is, managed or not.
+
+use crate::NodeId;
+use crate::task::Slot;
+
+/// Maximum number of volumes that a node reports. Beyond it, the cluster knows only those that tasks have used.
+pub const HELD_VOLUMES_MAX: usize = 2_000;
+
+/// A node that has a volume: either a slot has used it there last, or the node has reported it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeLocation {
+    /// The name of a volume, or the path of a host's folder that tasks write.
+    pub volume: String,
+    /// The name of the service, which outlives `stack rm`, unlike its id. Empty in a node's report.
+    pub service: String,
+    /// In a node's report, the node.
+    pub slot: Slot,
+    pub node: NodeId,
+    /// Cluster time at which the slot's last task got the node, or started there.
+    pub at: crate::units::TimestampMs,
+    /// Whether a task has started. Until then, the slot only claims the node.
+    pub has_run: bool,
+    /// See [`crate::task::Task::spec_version`].
+    pub spec_version: u64,
+    /// The node with the data that the slot lacks here. The next update of the service accepts this, and clears it.
+    pub left: Option<NodeId>,
+    /// Whether the node had the volume before the slot came from `left`.
+    pub had_data: bool,
+    /// See [`HeldVolume::covered`]; only in a node's report.
+    pub covered: Vec<String>,
+}
+
+/// A volume in a node's report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HeldVolume {
+    pub name: String,
+    /// Folders below the volume's mount point in which a task's image puts an anonymous volume.
+    pub covered: Vec<String>,
+}

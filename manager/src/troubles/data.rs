@@ -1,0 +1,164 @@
+//! Tells users when tasks do not have the data that they seem to have: in the command's answer, and later in `status`.
+
+use std::collections::BTreeSet;
+
+use rswarm_store::State;
+use rswarm_types::constraint::Constraint;
+use rswarm_types::level::DATA_LEVEL;
+use rswarm_types::node::Node;
+use rswarm_types::service::Service;
+use rswarm_types::spec::{Availability, ServiceSpec};
+use rswarm_types::task::Slot;
+use rswarm_types::{NodeId, ServiceId};
+
+use super::{Finding, finding};
+use crate::orchestrate::home::is_sent_away;
+use crate::orchestrate::sharing::Sharing;
+use crate::volumes::drain;
+
+/// Maximum number of slots per service that a command's warnings cover.
+const SLOTS_MAX: u64 = 100;
+
+/// Returns the lasting problems with the volumes of the selected services.
+pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> Vec<Finding> {
+    let (sharing, mut found) = (Sharing::of(state), Vec::new());
+    for service in services.iter().filter(|service| service.spec.named_volumes().next().is_some()) {
+        for (problem, advice) in second_writers(state, service) {
+            found.push(finding("volume-writers", false, service, &problem, advice));
+        }
+        let own = nodes(state, service);
+        for (name, _) in service.spec.located_volumes(service.id, Slot::Number(1)) {
+            let others = sharing.0.get(&name).into_iter().flatten().filter(|other| writes(other, &name));
+            let apart =
+                others.map(|other| nodes(state, other)).find(|theirs| !theirs.is_empty() && !own.is_subset(theirs));
+            if let Some(theirs) = apart.filter(|_| !service.spec.is_stateful && state.group_of_volume(&name).is_none())
+            {
+                let (own, theirs) = (list(state, &(&own - &theirs)), list(state, &theirs));
+                let problem = format!(
+                    "volume {name} is split: this service has one on {own}, and another service writes one on {theirs}"
+                );
+                let advice = "give the services the same constraint, or give each its own volume".to_owned();
+                found.push(finding("volume-split", false, service, &problem, advice));
+            }
+            let covered =
+                own.iter().filter_map(|node| state.location(&name, "", Slot::Node(*node))).flat_map(|one| &one.covered);
+            let is_below = |path: &&String| service.spec.named_volumes().any(|mount| path.starts_with(&mount.target));
+            for path in covered.filter(is_below).collect::<BTreeSet<_>>() {
+                let problem = format!(
+                    "{path} is not in volume {name}: the image puts an anonymous volume there, which every update, move and backup leaves out"
+                );
+                found.push(finding(
+                    "volume-covered",
+                    false,
+                    service,
+                    &problem,
+                    format!("save its files, and mount a named volume at {path}"),
+                ));
+            }
+        }
+    }
+    found
+}
+
+/// Returns what a command that has changed these services must say about their data.
+pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<Item = ServiceId>) -> Vec<String> {
+    let (sharing, mut all) = (std::cell::LazyCell::new(|| Sharing::of(after)), BTreeSet::new());
+    let services = services.filter_map(|id| after.service(id)).filter(|service| !service.removing);
+    for service in services.filter(|service| service.spec.named_volumes().next().is_some()) {
+        if before.service(service.id).is_some_and(|old| old.spec == service.spec) {
+            continue;
+        }
+        let (id, spec) = (service.id, &*service.spec);
+        let mut warn = |text: String| all.insert(format!("service {}: {text}", spec.name));
+        for (problem, advice) in second_writers(after, service) {
+            warn(format!("{problem}\n         {advice}"));
+        }
+        for slot in (1..=spec.tasks_at_most().clamp(1, SLOTS_MAX)).map(Slot::Number) {
+            let home = after.home(id, slot, spec);
+            for location in after.data_locations(id, slot, spec) {
+                let name = &location.volume;
+                let Some(node) = after.host_of(location.node).and_then(|id| after.node(id)) else { continue };
+                let is_drained = node.spec.availability == Availability::Drain;
+                let why = match () {
+                    () if after.group_of_volume(name).is_some() => continue,
+                    () if home.is_some_and(|home| home != node.id) => "its other volumes are on another node",
+                    () if location.service.is_empty() && after.locations_of(name).nth(1).is_some() => {
+                        "other nodes have a volume of this name too"
+                    }
+                    () if spec.asked_wait() == Some(rswarm_types::spec::FOREVER) => continue,
+                    () if node.is_lost() => "that node is down",
+                    () if is_drained
+                        && drain::policy(after, std::slice::from_ref(name))
+                            != rswarm_types::volume::DrainPolicy::Leave =>
+                    {
+                        continue;
+                    }
+                    () if is_sent_away(spec, node) => "its tasks may not run there",
+                    () => continue,
+                };
+                let node = node.display_name();
+                warn(format!("volume {name} is on node {node}, but {why}; it may start with an empty or older volume"));
+            }
+        }
+        let circle = sharing.circle(service);
+        if circle.len() > 1
+            && !after.nodes().any(|node| node.is_schedulable() && circle.values().all(|one| allows(&one.spec, node)))
+        {
+            for (name, _) in spec.located_volumes(id, Slot::Number(1)) {
+                if sharing.0.get(&name).is_some_and(|users| users.len() > 1) && after.group_of_volume(&name).is_none() {
+                    warn(format!(
+                        "no node suits all services with volume {name}, so each node starts with an empty one"
+                    ));
+                }
+            }
+        }
+    }
+    all.into_iter().collect()
+}
+
+/// Returns a problem and advice for each volume that several replicas write, although nobody has said that they may.
+fn second_writers(state: &State, service: &Service) -> Vec<(String, String)> {
+    let names = service.spec.written_by_replicas(service.id).into_iter();
+    let told = |name: String| {
+        let elsewhere =
+            if state.group_of_volume(&name).is_some() { "" } else { ", and other nodes start with an empty one" };
+        let problem =
+            format!("several replicas write volume {name}: those on one node write the same files{elsewhere}");
+        (
+            problem,
+            format!(
+                "a database needs one replica, or a stateful service; if this is intended: rswarm volume update --writers many {name}"
+            ),
+        )
+    };
+    names.filter(|name| state.writers(name).is_none() && state.level() >= DATA_LEVEL).map(told).collect()
+}
+
+fn allows(spec: &ServiceSpec, node: &Node) -> bool {
+    spec.task.placement.constraints.iter().all(|text| Constraint::parse(text).is_ok_and(|rule| rule.matches(node)))
+}
+
+fn writes(service: &Service, volume: &str) -> bool {
+    service
+        .spec
+        .located_volumes(service.id, Slot::Number(1))
+        .iter()
+        .any(|(name, mount)| name == volume && !mount.read_only)
+}
+
+fn nodes(state: &State, service: &Service) -> BTreeSet<NodeId> {
+    state.tasks_of_service(service.id).filter(|task| task.is_live()).filter_map(|task| task.node).collect()
+}
+
+fn list(state: &State, nodes: &BTreeSet<NodeId>) -> String {
+    super::shorten(&nodes.iter().map(|node| state.node_name(*node)).collect::<Vec<_>>())
+}
+
+/// Like [`warnings`], for all services of a stack.
+pub(crate) fn of_stack(before: &State, after: &State, stack: &str) -> Vec<String> {
+    warnings(
+        before,
+        after,
+        after.services().filter(|service| service.spec.stack() == Some(stack)).map(|service| service.id),
+    )
+}

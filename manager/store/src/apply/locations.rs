@@ -1,0 +1,177 @@
+//! Keeps the record of where each named volume is: from the assignment of its first task, until its node reports that
+//! it is gone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rswarm_types::NodeId;
+use rswarm_types::level::DATA_LEVEL;
+use rswarm_types::node::NodeDescription;
+use rswarm_types::sort::SortExt;
+use rswarm_types::task::{Slot, Task};
+use rswarm_types::task_state::TaskState;
+use rswarm_types::units::TimestampMs;
+use rswarm_types::volume::{HELD_VOLUMES_MAX, VolumeGroup, VolumeLocation};
+
+use super::Draft;
+use crate::locations::{key, rank};
+
+/// Returns whether a task may have written. It does so before its first health check has passed.
+fn has_started(task: &Task) -> bool {
+    task.has_run()
+        || task.status.exit_code.is_some()
+        || [TaskState::Starting, TaskState::Complete].contains(&task.status.state)
+}
+
+fn is_on_its_node(task: &Task) -> bool {
+    task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
+}
+
+impl Draft {
+    /// Follows a task that is about to be stored.
+    pub(super) fn locate_task(&mut self, task: &Task) {
+        if task.spec.task.container.mounts.is_empty() || task.is_attachment() || self.state.level() < DATA_LEVEL {
+            return;
+        }
+        let before = self.state.task(task.id);
+        let (was_there, had_started) = before.map_or((false, false), |old| (is_on_its_node(old), has_started(old)));
+        let mates = self.state.tasks_of_slot(task.service, task.slot).filter(|mate| mate.id != task.id);
+        let survivor = mates.filter(|mate| mate.is_live() && is_on_its_node(mate) && has_started(mate)).last().cloned();
+        if has_started(task) && !had_started && (task.is_live() || survivor.is_none()) {
+            self.note_start(task, self.at, true);
+        } else if is_on_its_node(task) != was_there {
+            self.note_claim(task);
+        }
+        // A replacement is stopped again if the node of its predecessor comes back.
+        if let Some(survivor) = survivor.filter(|mate| !task.is_live() && mate.created < task.created) {
+            self.note_start(&survivor, self.at, false);
+        }
+    }
+
+    fn new_locations(&self, task: &Task, at: TimestampMs) -> Vec<VolumeLocation> {
+        let (Some(node), &Task { slot, spec_version, .. }) = (task.node, task) else { return Vec::new() };
+        let new =
+            VolumeLocation { service: task.spec.name.clone(), slot, node, at, spec_version, ..Default::default() };
+        let volumes = task.spec.located_volumes(task.service, slot).into_iter().map(|(name, _)| name);
+        let folders = task.spec.written_folders().filter(|_| !task.spec.mode.is_global()).map(str::to_owned);
+        volumes.chain(folders).map(|volume| VolumeLocation { volume, ..new.clone() }).collect()
+    }
+
+    /// Claims the node of a task for its new volumes, or gives it up if the task has ended without a start.
+    fn note_claim(&mut self, task: &Task) {
+        for new in self.new_locations(task, self.at) {
+            let known = self.state.location(&new.volume, &new.service, new.slot);
+            if known.is_some_and(|known| known.has_run) {
+                continue;
+            }
+            // An orphaned task may have started without a report.
+            if is_on_its_node(task) {
+                self.state.locations.put(new);
+            } else if task.status.state != TaskState::Orphaned && known.is_some_and(|known| known.node == new.node) {
+                self.state.locations.remove(&key(&new));
+            }
+        }
+    }
+
+    /// Records that a task uses its volumes on its node. With `may_leave`, also records the data that it lacks there.
+    fn note_start(&mut self, task: &Task, at: TimestampMs, may_leave: bool) {
+        for mut new in self.new_locations(task, at) {
+            let (state, node) = (&self.state, new.node);
+            let is_here =
+                |other: &VolumeLocation| state.host_of(other.node).unwrap_or(other.node) == node || other.node == node;
+            let all = state.candidates(&new.volume, &task.spec, task.slot);
+            // Another service that still has the data elsewhere is reported as a split instead.
+            let is_former =
+                |other: &&&VolumeLocation| other.has_run && (key(other) == key(&new) || !state.is_in_use(other));
+            let former = all.iter().filter(is_former).max_by_key(|other| rank(other, &task.spec, task.slot));
+            let replaced: Vec<_> = all
+                .iter()
+                .filter(is_former)
+                .filter(|other| other.slot == new.slot && is_here(other))
+                .map(|other| key(other))
+                .collect();
+            (new.left, new.had_data) = match former.filter(|_| state.group_of_volume(&new.volume).is_none()) {
+                Some(former) if !is_here(former) && may_leave => (
+                    Some(former.node),
+                    state.locations_of(&new.volume).any(|other| is_here(other) && other.at < task.created),
+                ),
+                Some(former) if is_here(former) && former.spec_version == new.spec_version => {
+                    (former.left, former.had_data)
+                }
+                _ => (None, false),
+            };
+            replaced.iter().for_each(|key| self.state.locations.remove(key));
+            self.state.locations.put(VolumeLocation { has_run: true, ..new });
+        }
+    }
+
+    /// Takes the list of volumes from a node's description.
+    pub(super) fn locate_reported(&mut self, node: NodeId, description: &NodeDescription) {
+        let is_usable = |held: &&Vec<_>| held.len() <= HELD_VOLUMES_MAX && self.state.level() >= DATA_LEVEL;
+        let Some(held) = description.volumes.as_ref().filter(is_usable) else { return };
+        let names: BTreeSet<&String> = held.iter().map(|volume| &volume.name).collect();
+        let former = description.former.iter().filter(|former| self.state.host_of(**former) == Some(node));
+        let known: Vec<_> = former.chain([&node]).flat_map(|id| self.state.locations.on_node(*id)).collect();
+        // The list may be older than a task's new volume, so only a volume from an earlier list can be gone.
+        let reported = known.iter().filter(|location| location.service.is_empty()).map(|location| &location.volume);
+        let gone: BTreeSet<&String> = reported.filter(|name| !names.contains(name)).collect();
+        for location in &known {
+            if gone.contains(&location.volume) || location.service.is_empty() && location.node != node {
+                self.state.locations.remove(&key(location));
+            } else {
+                self.state.locations.put(VolumeLocation { node, ..location.clone() });
+            }
+        }
+        for one in held {
+            let (volume, slot, covered) = (one.name.clone(), Slot::Node(node), one.covered.clone());
+            let at = self.state.location(&volume, "", slot).map_or(self.at, |known| known.at);
+            self.state.locations.put(VolumeLocation { volume, slot, node, at, covered, ..Default::default() });
+        }
+        // Tasks that wait for this node are free now.
+        self.changed.policies |= !gone.is_empty();
+    }
+
+    /// Moves the users of a managed volume to its owner, which they still need when it is no longer managed.
+    pub(super) fn locate_group(&mut self, group: &VolumeGroup) {
+        let Some(node) = group.owner else { return };
+        let all = group.volumes.iter().flat_map(|name| self.state.locations_of(name));
+        let moved: Vec<_> = all.filter(|one| !one.service.is_empty() && one.node != node).cloned().collect();
+        for location in moved {
+            self.state.locations.put(VolumeLocation { node, left: None, ..location });
+        }
+    }
+
+    /// Forgets the reports of a removed node. Its users stay, so that their next start reports the loss.
+    pub(super) fn forget_reported(&mut self, node: NodeId) {
+        for location in self.state.locations.on_node(node).iter().filter(|location| location.service.is_empty()) {
+            self.state.locations.remove(&key(location));
+        }
+    }
+
+    /// Fills the record from what level 4 knows, so that every task stays with the data that it has.
+    pub(super) fn locate_all(&mut self) {
+        let state = self.state.clone();
+        let mut starts: Vec<Arc<Task>> = Vec::new();
+        for service in state.services().filter(|service| service.spec.named_volumes().next().is_some()) {
+            for history in state.restarts_of_service(service.id) {
+                let Some(home) = &history.home else { continue };
+                let (mut spec, slot, running_since) = (Arc::clone(&service.spec), history.slot, home.at);
+                Arc::make_mut(&mut spec).task.container.mounts.retain(|mount| home.sources.contains(&mount.source));
+                starts.push(Arc::new(Task {
+                    service: service.id,
+                    slot,
+                    node: Some(home.node),
+                    spec,
+                    running_since,
+                    ..Task::default()
+                }));
+            }
+        }
+        let is_user = |task: &&Arc<Task>| !task.spec.task.container.mounts.is_empty() && !task.is_attachment();
+        starts.extend(state.tasks().filter(is_user).filter(|task| has_started(task)).cloned());
+        starts.order_by_key(|task| (task.is_live() && is_on_its_node(task), task.running_since));
+        starts.iter().for_each(|task| self.note_start(task, task.running_since, true));
+        state.tasks().filter(is_user).filter(|task| is_on_its_node(task)).for_each(|task| self.note_claim(task));
+        state.volume_groups().for_each(|group| self.locate_group(group));
+    }
+}

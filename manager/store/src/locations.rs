@@ -1,0 +1,127 @@
+//! Reads the record of where each named volume is. `apply/locations.rs` writes it.
+
+use imbl::{OrdMap, OrdSet};
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::task::Slot;
+use rswarm_types::volume::VolumeLocation;
+use rswarm_types::{NodeId, ServiceId};
+
+use crate::State;
+use crate::rows::Row;
+
+/// The volume, the service and the slot of a location.
+pub(crate) type Key = (String, String, Slot);
+
+/// Maximum number of other slots and nodes that one search looks at, so that placing many replicas stays linear.
+const OTHERS_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Locations {
+    pub rows: OrdMap<Key, Row<VolumeLocation>>,
+    by_node: OrdMap<NodeId, OrdSet<Key>>,
+}
+
+pub(crate) fn key(location: &VolumeLocation) -> Key {
+    (location.volume.clone(), location.service.clone(), location.slot)
+}
+
+impl Locations {
+    pub fn put(&mut self, location: VolumeLocation) {
+        let key = key(&location);
+        if self.rows.get(&key).is_none_or(|known| *known.record != location) {
+            self.remove(&key);
+            self.by_node.entry(location.node).or_default().insert(key.clone());
+            self.rows.insert(key, Row::new(location));
+        }
+    }
+
+    pub fn remove(&mut self, key: &Key) {
+        let Some(old) = self.rows.remove(key) else { return };
+        let rest = self.by_node.remove(&old.record.node).unwrap_or_default().without(key);
+        if !rest.is_empty() {
+            self.by_node.insert(old.record.node, rest);
+        }
+    }
+
+    pub fn on_node(&self, node: NodeId) -> Vec<VolumeLocation> {
+        let keys = self.by_node.get(&node).into_iter().flatten();
+        keys.filter_map(|key| self.rows.get(key)).map(|row| VolumeLocation::clone(&row.record)).collect()
+    }
+
+    /// Returns a volume's locations, from those of this service on. The reports of nodes come first.
+    fn from(&self, volume: &str, service: String) -> impl Iterator<Item = &VolumeLocation> + use<'_> {
+        let (start, volume) = ((volume.to_owned(), service, Slot::Number(0)), volume.to_owned());
+        self.rows.range(start..).map(|(_, row)| &*row.record).take_while(move |location| location.volume == volume)
+    }
+}
+
+impl State {
+    /// Returns the locations of all volumes, ordered by volume. There are none below feature level 5.
+    pub fn volume_locations(&self) -> impl Iterator<Item = &VolumeLocation> {
+        self.locations.rows.values().map(|row| &*row.record)
+    }
+
+    pub fn locations_of(&self, volume: &str) -> impl Iterator<Item = &VolumeLocation> + use<'_> {
+        self.locations.from(volume, String::new())
+    }
+
+    /// Returns where a slot has used a volume last.
+    pub fn location(&self, volume: &str, service: &str, slot: Slot) -> Option<&VolumeLocation> {
+        self.locations.rows.get(&(volume.to_owned(), service.to_owned(), slot)).map(|row| &*row.record)
+    }
+
+    /// Returns whether the service of a location exists and still mounts the volume.
+    pub fn is_in_use(&self, location: &VolumeLocation) -> bool {
+        let service = self.indexes.service_names.get(&location.service).and_then(|id| self.service(*id));
+        let service = service.filter(|service| !service.removing);
+        service.is_some_and(|service| {
+            service.spec.volume_names(service.id, location.slot).contains(&location.volume)
+                || service.spec.written_folders().any(|path| path == location.volume)
+        })
+    }
+
+    /// Returns the locations that may have a slot's data in one volume, also on removed nodes.
+    pub(crate) fn candidates(&self, volume: &str, spec: &ServiceSpec, slot: Slot) -> Vec<&VolumeLocation> {
+        let from = |service: String| self.locations.from(volume, service).take(OTHERS_MAX);
+        // Further replicas keep a volume per node. They only follow another service, or their own predecessor.
+        let is_first = slot == Slot::Number(1) || spec.tasks_at_most() <= 1 || spec.is_stateful;
+        let counts = |other: &&VolumeLocation| {
+            is_first || other.slot == slot || other.service != spec.name && self.is_in_use(other)
+        };
+        // The reports of nodes, the first services, and those after the many slots that this service may have.
+        let others = from(String::new()).chain(from("\0".into())).chain(from(format!("{}\0", spec.name)));
+        others.filter(counts).chain(self.location(volume, &spec.name, slot)).collect()
+    }
+
+    /// Returns the node on which a slot, or a removed service before it, has last written to one of its host's folders.
+    pub fn folder_home(&self, slot: Slot, spec: &ServiceSpec) -> Option<NodeId> {
+        let all = spec.written_folders().flat_map(|path| self.candidates(path, spec, slot));
+        let own =
+            all.filter(|one| one.has_run && one.slot == slot && (one.service == spec.name || !self.is_in_use(one)));
+        self.host_of(own.max_by_key(|one| rank(one, spec, slot))?.node)
+    }
+
+    /// Returns for each volume of a slot the location with its data, the most important one first.
+    pub fn data_locations(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Vec<&VolumeLocation> {
+        let best = |(volume, _): (String, _)| {
+            let reachable =
+                self.candidates(&volume, spec, slot).into_iter().filter(|one| self.host_of(one.node).is_some());
+            reachable.max_by_key(|one| rank(one, spec, slot))
+        };
+        let mut all: Vec<&VolumeLocation> = spec.located_volumes(service, slot).into_iter().filter_map(best).collect();
+        all.sort_by_key(|one| std::cmp::Reverse(rank(one, spec, slot)));
+        all
+    }
+}
+
+/// Orders the candidates for a slot: data before claims, claims before reports, and the slot's own before the latest.
+pub(crate) fn rank(location: &VolumeLocation, spec: &ServiceSpec, slot: Slot) -> impl Ord + use<> {
+    let is_same_slot = location.slot == slot;
+    (
+        location.has_run,
+        !location.service.is_empty(),
+        is_same_slot && location.service == spec.name,
+        is_same_slot,
+        location.at,
+    )
+}
