@@ -197,6 +197,7 @@ pub struct NodeStatus {
     /// Cluster time of the last change of `state`.
     pub since: TimestampMs,
     /// Cluster time until which the node is not marked as down because its daemon announced a restart; 0 = none.
+    /// After any announced stop, it stays above 0 until the next session.
     pub grace_until: TimestampMs,
     /// Cluster time of the last announced restart that was accepted.
     pub grace_at: TimestampMs,

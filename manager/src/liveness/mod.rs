@@ -311,7 +311,7 @@ fn set_state(node: &Node, state: NodeState, message: String, grace_until: Timest
 fn after_goodbye(node: &Node, leaving: Leaving, now: TimestampMs) -> Option<Body> {
     match leaving {
         Leaving::Shutdown => {
-            Some(set_state(node, NodeState::Down, "it left, or its host shut down".into(), TimestampMs(0)))
+            Some(set_state(node, NodeState::Down, "it left, or its host shut down".into(), now))
         }
         Leaving::Restart if node.status.state == NodeState::Ready && may_be_excused(node, now) => {
             let until = now.after(Duration::from_millis(RESTART_GRACE_MS));
@@ -328,7 +328,7 @@ fn after_silence(node: &Node, silence: Duration, by_gossip: GossipStatus) -> Bod
         GossipStatus::Nothing => "",
     };
     let text = format!("heartbeat failure: no heartbeat for {:.1} s{also}", silence.as_secs_f64());
-    set_state(node, NodeState::Down, text, TimestampMs(0))
+    set_state(node, NodeState::Down, text, node.status.grace_until)
 }
 
 fn may_be_excused(node: &Node, now: TimestampMs) -> bool {

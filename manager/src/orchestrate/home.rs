@@ -53,10 +53,10 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     let must_stay = has_own_data && located.is_some_and(is_only_data) && !is_sent_away(spec, home);
     let (since, wait) = match home.status.state {
         NodeState::Disconnected => return Bond::Free,
-        NodeState::Ready if home.description.is_leaving => (created, spec.volume_wait()),
+        NodeState::Ready if home.description.is_leaving => (created, wait_for(spec, home)),
         // The node is available, but may be full or paused.
         NodeState::Ready => (created, spec.asked_wait().unwrap_or(if must_stay { FOREVER } else { Duration::ZERO })),
-        NodeState::Unknown | NodeState::Down => (home.status.since, spec.volume_wait()),
+        NodeState::Unknown | NodeState::Down => (home.status.since, wait_for(spec, home)),
     };
     let until = since.after(wait);
     if until <= now {
@@ -64,6 +64,15 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     }
     let why = format!("waits {} for node {}, where its data is", up_to(wait), home.display_name());
     Bond::Waits { home: home.id, until, why }
+}
+
+/// Returns how long a task waits for a node that is away. A reboot takes longer than the default, and is no failure.
+fn wait_for(spec: &ServiceSpec, node: &Node) -> Duration {
+    let has_only_copy = spec.tasks_at_most() <= 1 && spec.named_volumes().any(|mount| mount.is_plain_volume());
+    match node.description.is_leaving && has_only_copy && !is_sent_away(spec, node) {
+        true => spec.asked_wait().unwrap_or(FOREVER),
+        false => spec.volume_wait(),
+    }
 }
 
 /// Returns whether a service had a task at this cluster time.
@@ -81,8 +90,8 @@ pub(crate) fn is_sent_away(spec: &ServiceSpec, node: &Node) -> bool {
 /// Returns the time until which a task stays on its node although the node is down. `None`: the task is replaced
 /// immediately.
 pub(super) fn held_until(state: &State, service: &Service, task: &Task) -> Option<TimestampMs> {
-    let wait = service.spec.volume_wait();
-    let node = state.node(task.node?).filter(|_| !wait.is_zero())?;
+    let node = state.node(task.node?)?;
+    let wait = Some(wait_for(&service.spec, node)).filter(|wait| !wait.is_zero())?;
     let home = || state.home(service.id, task.slot, &service.spec);
     let is_at_home = task.running_since > TimestampMs(0) || home() == Some(node.id);
     // If the host has joined again as another node, this node will not come back.
@@ -111,7 +120,7 @@ pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Str
     if let Some(reason) = health::reason(node) {
         let is_tied = Tie::of(state, task).is_some();
         let is_held = is_tied || held_until(state, service, task).is_some_and(|until| until > now);
-        let wait = up_to(if is_tied { FOREVER } else { service.spec.volume_wait() });
+        let wait = up_to(if is_tied { FOREVER } else { wait_for(&service.spec, node) });
         return Some(if is_held { format!("{reason}; waiting {wait}{WAITS_FOR_DATA}") } else { reason });
     }
     let home = match state.locates_all(service.id, task.slot, &task.spec) {

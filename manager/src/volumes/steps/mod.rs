@@ -21,6 +21,7 @@ use super::{standbys, target};
 
 /// Time after which a step is proposed again if it had no effect.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
+const FIT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_millis(LAST_PASS_SILENCE_MS);
 const PATIENCE: Duration = Duration::from_millis(TRANSFER_PATIENCE_MS);
 const FENCING: Duration = Duration::from_millis(FENCING_MS);
@@ -163,10 +164,13 @@ impl Moment<'_> {
         if has_last_pass && group.target().is_some_and(|to| is_ready(state, to)) {
             return Next::Take(Step::Switch);
         }
-        if group.owner.is_some_and(|owner| is_down(state, owner))
-            && let Ok(to) = failover(state, group)
-        {
-            return Next::Take(Step::Revoke { to });
+        if group.owner.is_some_and(|owner| is_down(state, owner)) {
+            match failover(state, group) {
+                Ok(to) => return Next::Take(Step::Revoke { to }),
+                // A change of a service may let its tasks fit on a standby.
+                Err(_) if group.can_be_fenced() && group.phase == Phase::Ready => return Next::Wait(Some(self.now.after(FIT_AGAIN_AFTER))),
+                Err(_) => {}
+            }
         }
         match &group.phase {
             Phase::Ready => self.ready(),
@@ -310,6 +314,9 @@ fn failover(state: &State, group: &VolumeGroup) -> Result<NodeId, String> {
     let settings = state.volume_settings(group).failover.ok_or("it is turned off")?;
     let owner = group.owner.and_then(|owner| state.node(owner)).filter(|_| group.can_be_fenced());
     let owner = owner.ok_or("the node had not confirmed its lease")?;
+    if owner.description.is_leaving || owner.status.grace_until > TimestampMs(0) {
+        return Err("it has announced its stop, and has writes that the copies lack".into());
+    }
     // A node that is down has no session, and so gets no more leases.
     let lease_end = owner.status.since.after(Duration::from_millis(LEASE_MS));
     let is_active = |node: NodeId| state.node(node).is_some_and(|node| node.spec.availability == Availability::Active);
@@ -320,7 +327,7 @@ fn failover(state: &State, group: &VolumeGroup) -> Result<NodeId, String> {
     });
     let fits = |node: NodeId| target::fits(state, &group.volumes, node).is_ok();
     match copies.max_by_key(|(is_recent, node, copy)| (*is_recent, fits(*node), *copy)) {
-        Some((true, node, _)) => Ok(node),
+        Some((true, node, _)) => target::fits(state, &group.volumes, node).map(|()| node),
         Some(_) => Err(format!("the newest copy is more than {} old", format_duration(settings.max_loss))),
         None => Err("no active node has a copy from that node".into()),
     }
