@@ -144,7 +144,7 @@ pub struct Backup {
 /// Restore a volume from a backup or a kept copy
 ///
 /// The tasks run until the restored data is complete, and then restart with it. The previous data stays as a kept copy.
-/// Volumes that share a task are restored together.
+/// Volumes that share a task are restored together, if the backup contains them.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:
   rswarm volume restore shop_data --at 2026-01-05T03:00
@@ -154,6 +154,15 @@ pub struct Restore {
     /// Use the last backup up to this time, e.g. 2026-01-05T03:00 (UTC) or 36h (ago) [default: the latest]
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
+    /// Use the backup with this ID, also if another cluster has made it
+    #[arg(long, value_name = "ID", conflicts_with_all = ["at", "kept", "all"])]
+    pub snapshot: Option<String>,
+    /// Restore only this file or folder into the new volume of --as
+    #[arg(long, value_name = "PATH", requires = "new_name", conflicts_with = "kept")]
+    pub path: Vec<String>,
+    /// Show the backup and the volumes that it would replace, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Restore into a new volume with this name, and leave the original as it is
     #[arg(long = "as", value_name = "NAME")]
     pub new_name: Option<String>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
-use rswarm_types::level::VOLUMES_LEVEL;
+use rswarm_types::level::{DATA_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::parse::parse_bytes;
 use rswarm_types::volume::{Phase, VolumeGroup, VolumeSettings};
 
@@ -73,6 +73,18 @@ async fn change(client: &Client, name: &str, action: Action) -> Result<pb::Volum
 /// Like [`change`], but asks again if the volume's record has changed at the same moment.
 async fn begin(client: &Client, name: &str, action: Action) -> Result<pb::VolumeAnswer> {
     retry_stale(async || change(client, name, action.clone()).await).await
+}
+
+/// Prints what a change would do.
+async fn preview(client: &Client, name: &str, action: Action) -> Result<()> {
+    let question = pb::ChangeVolumeRequest { name: name.to_owned(), is_dry_run: true, action: Some(action) };
+    let answer = client.read(question, async |mut c, r| c.change_volume(r).await).await?;
+    answer.notes.iter().try_for_each(|text| line(text))
+}
+
+async fn begin_restore(client: &Client, name: &str, wanted: request::Restore, is_dry_run: bool) -> Result<()> {
+    let (client, action) = (client.waiting_for("looking for the data to restore".into()), Action::Restore(wanted));
+    if is_dry_run { preview(&client, name, action).await } else { begin(&client, name, action).await.map(drop) }
 }
 
 fn continues(what: &str, name: &str) -> String {
@@ -187,12 +199,24 @@ pub async fn backup(client: &Client, args: Backup) -> Result<()> {
 
 pub async fn restore(client: &Client, args: Restore) -> Result<()> {
     let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, Timestamp::now())).transpose()?;
-    let given = [("--as", &args.new_name), ("--target", &args.target), ("--kept", &args.kept), ("--node", &args.node)];
+    let given = [
+        ("--as", &args.new_name),
+        ("--target", &args.target),
+        ("--kept", &args.kept),
+        ("--node", &args.node),
+        ("--snapshot", &args.snapshot),
+    ];
     // An unset variable in a script must not turn a trial into a restore of the original.
     if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
         return Err(Error::Usage(format!("invalid {flag} \"\": a value is required")));
     }
+    // An older manager would ignore these flags, and restore something else.
+    if args.snapshot.is_some() || !args.path.is_empty() {
+        check_nodes(client, DATA_LEVEL).await?;
+    }
     let wanted = request::Restore {
+        snapshot: args.snapshot.unwrap_or_default(),
+        paths: args.path,
         at: at.map(|at| at / NS_PER_MS),
         target: args.target.unwrap_or_default(),
         kept: args.kept.unwrap_or_default(),
@@ -201,12 +225,15 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
     };
     let name = match args.volume {
         Some(name) => name,
-        None if args.all => return restore_all(client, &wanted, &args.wait).await,
+        None if args.all => return restore_all(client, &wanted, &args.wait, args.dry_run).await,
         None => return Err(Error::Usage("name a volume, or restore all missing ones with --all".into())),
     };
     let restored = args.new_name.as_ref().unwrap_or(&name);
     let before = record(client, restored).await?;
-    begin(client, &name, Action::Restore(wanted)).await?;
+    begin_restore(client, &name, wanted, args.dry_run).await?;
+    if args.dry_run {
+        return Ok(());
+    }
     let result = follow(client, restored, Goal::Restore, &before, &args.wait).await;
     if before.volumes.is_empty()
         && matches!(result, Err(Error::Failed(_)))
@@ -219,7 +246,7 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
 }
 
 /// Restores the volumes whose data is on no node. All restores begin before the command waits for the first one.
-async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting) -> Result<()> {
+async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting, is_dry_run: bool) -> Result<()> {
     let groups = all(client, true).await?.into_iter().filter_map(|volume| {
         let group = volume.group.filter(|group| group.volumes.first() == Some(&volume.view.name))?;
         // A cluster that was restored on new machines still names the old ones as owners.
@@ -231,7 +258,7 @@ async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting
         let name = group.volumes.first().cloned().unwrap_or_default();
         let result = match group.phase {
             Phase::Restoring(_) => Ok(()),
-            _ => begin(client, &name, Action::Restore(wanted.clone())).await.map(drop),
+            _ => begin_restore(client, &name, wanted.clone(), is_dry_run).await,
         };
         match result {
             Ok(()) => begun.push((name, group)),
@@ -240,6 +267,9 @@ async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting
     }
     if begun.is_empty() && failed.is_empty() {
         note("no managed volume is missing\n");
+    }
+    if is_dry_run {
+        return Error::gather(failed);
     }
     let wait = async {
         for (name, before) in &begun {
@@ -265,9 +295,7 @@ pub async fn failover(client: &Client, args: Failover) -> Result<()> {
     let action =
         Action::Failover(request::Failover { node: args.to.unwrap_or_default(), is_owner_off: args.owner_is_off });
     if args.dry_run {
-        let question = pb::ChangeVolumeRequest { name: args.volume, is_dry_run: true, action: Some(action) };
-        let answer = client.read(question, async |mut c, r| c.change_volume(r).await).await?;
-        return answer.notes.iter().try_for_each(|text| line(text));
+        return preview(client, &args.volume, action).await;
     }
     begin(client, &args.volume, action).await?;
     follow(client, &args.volume, Goal::Failover, &before, &args.wait).await

@@ -65,6 +65,12 @@ pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Stand
             return settles(&format!("waiting for {}", view.node));
         }
         Goal::Running => return arrival(group, volume, String::new()),
+        Goal::Released if matches!(group.phase, Phase::Unconfirmed { .. }) => {
+            return Standing::Failed(format!(
+                "volume {} stays managed, without settings: {}",
+                view.name, view.obstacle
+            ));
+        }
         Goal::Released => return settles("waiting until the nodes have deleted their copies"),
         Goal::KeptRemoved(id) if group.kept.iter().any(|kept| kept.id.to_string().starts_with(id.as_str())) => {
             return settles("waiting until its node has deleted the copy");
@@ -72,7 +78,9 @@ pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Stand
         Goal::NoBackup | Goal::Owned | Goal::KeptRemoved(_) => return Standing::Done(String::new()),
     };
     let outcome = group.outcome.as_ref().filter(|outcome| Some(*outcome) != before.outcome.as_ref());
-    if is_expected && group.owned_since > before.owned_since {
+    // The group may have gained or lost a volume right after the work.
+    let is_regrouped = group.extended == group.owned_since && outcome.is_some_and(|outcome| outcome.is_success);
+    if (is_expected || is_regrouped) && group.owned_since > before.owned_since {
         let message = outcome.filter(|outcome| outcome.is_success).map(|outcome| outcome.message.clone());
         return arrival(group, volume, message.unwrap_or_else(|| format!("now on {}", view.node)));
     }

@@ -64,6 +64,8 @@ pub fn backups(all: &[pb::StoredBackup], now: TimestampMs) -> Listing {
             .with("CreatedSince", ago(TimestampMs(backup.at), now))
             .with("Size", size(backup.size))
             .with("Volumes", backup.volumes.join(","))
+            .with("Paths", backup.paths.join(","))
+            .with("Cluster", &backup.cluster)
     };
     Listing {
         headers: &[
@@ -71,9 +73,14 @@ pub fn backups(all: &[pb::StoredBackup], now: TimestampMs) -> Listing {
             ("CreatedAt", "CREATED AT"),
             ("CreatedSince", "CREATED"),
             ("Size", "SIZE"),
+            ("Paths", "PATHS"),
+            ("Cluster", "CLUSTER"),
             ("Volumes", "VOLUMES"),
         ],
-        table: "{{.ID}}\t{{.CreatedAt}}\t{{.CreatedSince}}\t{{.Size}}\t{{.Volumes}}",
+        table: match all.iter().any(|backup| backup.is_foreign) {
+            true => "{{.ID}}\t{{.CreatedAt}}\t{{.CreatedSince}}\t{{.Size}}\t{{.Volumes}}\t{{.Cluster}}",
+            false => "{{.ID}}\t{{.CreatedAt}}\t{{.CreatedSince}}\t{{.Size}}\t{{.Volumes}}",
+        },
         quiet: "ID",
         records: all.iter().rev().map(record).collect(),
     }

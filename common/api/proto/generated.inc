@@ -1170,6 +1170,18 @@ pub struct VolumeGroup {
     pub holders: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(string, tag = "24")]
     pub hook_error: ::prost::alloc::string::String,
+    /// Since level 5.
+    #[prost(message, optional, tag = "50")]
+    pub protected: ::core::option::Option<CopyId>,
+    #[prost(message, optional, tag = "51")]
+    pub former: ::core::option::Option<FormerGroups>,
+    #[prost(uint64, optional, tag = "52")]
+    pub pause: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerGroups {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Stands for a case that has no fields.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1276,7 +1288,7 @@ pub struct Restore {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreSource {
-    #[prost(oneof = "restore_source::Kind", tags = "1, 2")]
+    #[prost(oneof = "restore_source::Kind", tags = "1, 2, 50")]
     pub kind: ::core::option::Option<restore_source::Kind>,
 }
 /// Nested message and enum types in `RestoreSource`.
@@ -1305,7 +1317,24 @@ pub mod restore_source {
         Backup(Backup),
         #[prost(message, tag = "2")]
         Kept(Kept),
+        #[prost(message, tag = "50")]
+        Snapshot(super::SnapshotSource),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotSource {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub repository: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub volume: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replica {
@@ -1550,7 +1579,10 @@ pub mod volume_change {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
-    #[prost(oneof = "step::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "step::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 50"
+    )]
     pub kind: ::core::option::Option<step::Kind>,
 }
 /// Nested message and enum types in `Step`.
@@ -1558,6 +1590,13 @@ pub mod step {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Extend {
         #[prost(string, repeated, tag = "1")]
+        pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Split {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub id: ::prost::bytes::Bytes,
+        #[prost(string, repeated, tag = "2")]
         pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1657,6 +1696,8 @@ pub mod step {
         FailBackup(FailBackup),
         #[prost(message, tag = "13")]
         Release(Release),
+        #[prost(message, tag = "50")]
+        Split(Split),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1725,6 +1766,8 @@ pub struct VolumeReport {
     pub hook_error: ::core::option::Option<volume_report::HookError>,
     #[prost(string, tag = "13")]
     pub doubt: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "50")]
+    pub pause: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `VolumeReport`.
 pub mod volume_report {
@@ -5463,6 +5506,23 @@ pub struct StoredBackup {
     pub size: u64,
     #[prost(string, repeated, tag = "4")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The ids of the cluster and group that made the backup, and the log entry that started it. Empty in backups from before level 5.
+    #[prost(string, tag = "50")]
+    pub cluster: ::prost::alloc::string::String,
+    #[prost(string, tag = "51")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "52")]
+    pub era: u64,
+    #[prost(uint64, tag = "53")]
+    pub index: u64,
+    /// What the backup contains, as VOLUME or VOLUME/PATH.
+    #[prost(string, repeated, tag = "54")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Managers add these. is_foreign: it is neither from this cluster, nor from the one from which this cluster was restored.
+    #[prost(string, tag = "55")]
+    pub repository: ::prost::alloc::string::String,
+    #[prost(bool, tag = "56")]
+    pub is_foreign: bool,
 }
 /// backups: the oldest first.
 /// damage: why the verification failed.
@@ -5476,6 +5536,7 @@ pub struct StoredBackupList {
 /// Everything that restic needs for one repository. Nodes never store it.
 /// target_url: the address of the target. path: the repository's path below it.
 /// credentials: variables as KEY=VALUE.
+/// cluster: the id for the snapshots of volumes; empty below level 5.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepositoryAccess {
     #[prost(string, tag = "1")]
@@ -5488,6 +5549,8 @@ pub struct RepositoryAccess {
     pub credentials: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "5")]
     pub image: ::prost::alloc::string::String,
+    #[prost(string, tag = "50")]
+    pub cluster: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepositoryAccessRequest {
@@ -5568,7 +5631,7 @@ pub struct StoredChange {
     pub mark: ::core::option::Option<Mark>,
     #[prost(message, optional, tag = "2")]
     pub kept: ::core::option::Option<KeptCopy>,
-    #[prost(oneof = "stored_change::Kind", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "stored_change::Kind", tags = "3, 4, 5, 6, 50")]
     pub kind: ::core::option::Option<stored_change::Kind>,
 }
 /// Nested message and enum types in `StoredChange`.
@@ -5583,6 +5646,8 @@ pub mod stored_change {
         ToCopy(super::CopyLabel),
         #[prost(message, tag = "6")]
         ToKept(super::Plain),
+        #[prost(message, tag = "50")]
+        CopyToKept(super::Plain),
     }
 }
 /// An `after` hook that has not run yet.
@@ -8882,6 +8947,7 @@ pub mod change_volume_request {
     /// target: empty = the target in the volume's settings.
     /// kept: restore this kept copy instead of a backup.
     /// new_name: restore into a new volume.
+    /// Since level 5: snapshot is the start of a backup's id; paths are the only files for the new volume.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Restore {
         #[prost(uint64, optional, tag = "1")]
@@ -8894,6 +8960,10 @@ pub mod change_volume_request {
         pub new_name: ::prost::alloc::string::String,
         #[prost(string, tag = "5")]
         pub node: ::prost::alloc::string::String,
+        #[prost(string, tag = "50")]
+        pub snapshot: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "51")]
+        pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Failover {

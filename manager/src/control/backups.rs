@@ -1,5 +1,7 @@
 //! API calls for backup targets and the backups in them. No call returns a recovery key or credentials.
 
+use std::time::Duration;
+
 use prost::Message as _;
 use rswarm_api::pb;
 use rswarm_api::pb::enter_order::What;
@@ -15,7 +17,11 @@ use super::{ControlService, found, node_named, refuse};
 use crate::cluster_backup::runner;
 use crate::images::names::order_node;
 use crate::volumes::repositories::{Repository, access, of_volume};
+use crate::volumes::snapshots;
 use crate::volumes::usage::suggestion;
+
+/// Maximum time to list the backups before a restore. The node may have to pull restic's image first.
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl ControlService {
     pub(super) async fn backup_targets(&self, request: Request<pb::Empty>) -> Result<pb::BackupTargetList, Status> {
@@ -91,7 +97,7 @@ impl ControlService {
         }
         let state = self.read().await?.state;
         let group = state.group_of_volume(&volume);
-        let (settings, repository) = of_volume(&state, &volume);
+        let (settings, _) = of_volume(&state, &volume);
         let own = settings.map(|settings| settings.target);
         let Some(target) = Some(target).filter(|name| !name.is_empty()).or_else(|| own.clone()) else {
             let meant = suggestion(&state, &volume);
@@ -102,14 +108,7 @@ impl ControlService {
         // restic's node gets the credentials. A worker that may only read must not get those of any target it names.
         let owner = group.and_then(|group| group.owner).filter(|_| own.as_ref() == Some(&target.name));
         let action = if verifies { Action::Verify } else { Action::List };
-        // A volume whose first backup is still to come has no repository, which is not an error.
-        let is_unused = group.is_some_and(|group| !group.backup.repositories.contains(&target.name));
-        let list = match self.run_restic(&state, target, Repository::Volumes(&repository), action, owner).await {
-            Err(status) if is_unused && !verifies && status.message().ends_with(NO_REPOSITORY) => {
-                pb::StoredBackupList::default()
-            }
-            list => list?,
-        };
+        let list = self.backups_of(&state, &volume, target, action, owner).await?;
         if let Some(group) = group.filter(|_| verifies) {
             let change =
                 VolumeChange::Verified { group: group.id, target: target.name.clone(), damage: list.damage.clone() };
@@ -122,6 +121,81 @@ impl ControlService {
             }
         }
         Ok(list)
+    }
+
+    /// Returns a volume's backups from the repositories of its present and former groups, the latest one last.
+    async fn backups_of(
+        &self,
+        state: &State,
+        volume: &str,
+        target: &BackupTarget,
+        action: Action,
+        node: Option<NodeId>,
+    ) -> Result<pb::StoredBackupList, Status> {
+        let (group, own) = (state.group_of_volume(volume), of_volume(state, volume).1);
+        let mut names = vec![own.clone()];
+        names.extend_from_slice(group.map_or(&[], |group| group.former_repositories()));
+        // The volume may have been alone before the cluster recorded former groups.
+        if names.iter().all(|name| name != volume) {
+            names.push(volume.to_owned());
+        }
+        // A volume whose first backup is still to come has no repository, which is not an error.
+        let is_used = group.is_some_and(|group| group.backup.repositories.contains(&target.name));
+        let (mut all, mut missing) = (pb::StoredBackupList::default(), None);
+        for name in names {
+            match self.run_restic(state, target, Repository::Volumes(&name), action, node).await {
+                Err(status) if !(is_used && name == own) && status.message().ends_with(NO_REPOSITORY) => {
+                    missing = Some(status)
+                }
+                Err(status) => return Err(status),
+                Ok(list) => {
+                    all.backups.extend(
+                        list.backups.into_iter().map(|backup| pb::StoredBackup { repository: name.clone(), ..backup }),
+                    );
+                    if all.damage.is_empty() {
+                        all.damage = list.damage;
+                    }
+                }
+            }
+        }
+        let is_empty = all == pb::StoredBackupList::default();
+        snapshots::arrange(state, volume, &mut all.backups);
+        missing.filter(|_| is_empty && (group.is_none() || action == Action::Verify)).map_or(Ok(all), Err)
+    }
+
+    /// Returns the backup that a request wants to restore. The plan explains a missing or unusable target.
+    pub(super) async fn backup_to_restore(
+        &self,
+        state: &State,
+        request: &pb::ChangeVolumeRequest,
+        caller: NodeId,
+    ) -> Result<Option<pb::StoredBackup>, Status> {
+        let Some(pb::change_volume_request::Action::Restore(wanted)) = &request.action else { return Ok(None) };
+        if state.level() < level::DATA_LEVEL || !wanted.kept.is_empty() {
+            return Ok(None);
+        }
+        let (name, group) = (&request.name, state.group_of_volume(&request.name).map(|group| &**group));
+        if let Some(problem) = validate::volume_name(name) {
+            return Err(refuse(Refusal::invalid("volume", problem)));
+        }
+        let own = of_volume(state, name).0.map(|settings| settings.target).unwrap_or_default();
+        let target = state.backup_target(if wanted.target.is_empty() { &own } else { &wanted.target });
+        let Some(target) = target.filter(|target| target.node.is_none_or(|node| state.node(node).is_some())) else {
+            return Ok(None);
+        };
+        // restic's node gets the credentials, so a caller that may only read must not choose it.
+        let node = match wanted.node.as_str() {
+            text if !text.is_empty() && !request.is_dry_run => Some(node_named(state, text, caller)?.id),
+            _ => group.and_then(|group| group.owner).filter(|_| own == target.name || !request.is_dry_run),
+        };
+        let failed = |why: &str| Status::unknown(format!("cannot restore volume {name}: {why}"));
+        let listed = tokio::time::timeout(LIST_TIMEOUT, self.backups_of(state, name, target, Action::List, node)).await;
+        let list = listed
+            .map_err(|_| failed("restic did not list the backups in time"))?
+            .map_err(|status| failed(status.message()))?;
+        let chosen = snapshots::choose(&list.backups, group, wanted).cloned().map(Some);
+        chosen
+            .map_err(|why| failed(&format!("{why}\n       see: rswarm volume backups --target {} {name}", target.name)))
     }
 
     /// Runs restic on the target's node, or else on `owner` or this manager's node.

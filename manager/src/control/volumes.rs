@@ -152,11 +152,15 @@ impl ControlService {
         if let Some(refusal) = level::lacking(VOLUMES_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }
+        let backup = self.backup_to_restore(&state, &request, permit.node).await?;
         let mut seen = Seen::default();
         if let Some((names, node)) = requests::question(&state, &request) {
             seen = self.ask_nodes(&state, node, names, false).await;
             state = self.read().await?.state;
+        } else if backup.is_some() {
+            state = self.read().await?.state;
         }
+        seen.backup = backup;
         let new_group = GroupId(self.core.consensus.environment().random());
         let wish = Wish { request: &request, seen: &seen, call: self.call(&permit), new_group };
         let plan = |state: &State| found(state, requests::plan(state, wish));

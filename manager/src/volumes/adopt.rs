@@ -9,9 +9,9 @@ use rswarm_types::volume::{DrainPolicy, Phase, Step, VolumeChange, VolumeSetting
 use rswarm_types::{GroupId, NodeId, RequestId, TimestampMs};
 
 use super::usage::{self, Survey};
-use super::{drain, target};
+use super::{drain, split, target};
 
-/// Changes that create or extend groups.
+/// Changes that create, extend or split groups.
 #[derive(Default)]
 pub(crate) struct Adoptions {
     pub changes: Vec<Change>,
@@ -55,6 +55,11 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
         if volumes.iter().any(|name| has_settings(state, name)) || must_move(state, &volumes, owner) {
             adoptions.add(state, VolumeChange::Adopt { id: GroupId(ids()), volumes, owner: Some(owner) });
         }
+    }
+    // The state refuses the step for a group that was just extended.
+    for (group, volumes) in split::due(state, &survey) {
+        let step = Step::Split { id: GroupId(ids()), volumes };
+        adoptions.add(state, VolumeChange::Step { group: group.id, after: group.entry, step });
     }
     adoptions
 }

@@ -8,6 +8,8 @@ mod needed;
 pub(crate) mod relay;
 pub mod repositories;
 pub(crate) mod requests;
+pub(crate) mod snapshots;
+mod split;
 mod standbys;
 pub mod steps;
 pub(crate) mod target;

@@ -4,8 +4,11 @@ use ring::hmac;
 use rswarm_api::pb;
 use rswarm_store::State;
 use rswarm_types::id::GroupId;
+use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::volume::{BackupSettings, BackupTarget, CHECK_REPOSITORY, Phase, Restore, RestoreSource};
+use rswarm_types::volume::{
+    BackupSettings, BackupTarget, CHECK_REPOSITORY, Phase, Restore, RestoreSource, SnapshotSource,
+};
 use rswarm_types::{NodeId, validate};
 
 use super::usage;
@@ -62,6 +65,7 @@ pub fn access_with(
         password: password(&target.recovery_key.bytes, &name),
         credentials,
         image: target.image.clone(),
+        cluster: String::new(),
     }
 }
 
@@ -78,11 +82,16 @@ pub fn access_for_node(
     let not_asked = || "the cluster has no such backup or restore on this node".to_owned();
     let group = state.volume_group(group).ok_or_else(not_asked)?;
     let (target, name) = match (&group.phase, &group.backup.running) {
-        (Phase::Restoring(Restore { to, source: RestoreSource::Backup { target, repository, .. }, .. }), _)
-            if is_restore && *to == node =>
-        {
-            (target, repository)
-        }
+        (
+            Phase::Restoring(Restore {
+                to,
+                source:
+                    RestoreSource::Backup { target, repository, .. }
+                    | RestoreSource::Snapshot(SnapshotSource { target, repository, .. }),
+                ..
+            }),
+            _,
+        ) if is_restore && *to == node => (target, repository),
         (_, Some(run)) if !is_restore && run.node == node => (&run.target, &group.name),
         _ => return Err(not_asked()),
     };
@@ -93,7 +102,11 @@ pub fn access_for_node(
             "the backups are on node {holder}; restore with --node {holder}, and then move the volume"
         ));
     }
-    access(state, target, Repository::Volumes(name))
+    let cluster = state.cluster().filter(|_| state.level() >= DATA_LEVEL).map(|cluster| cluster.id.to_string());
+    Ok(pb::RepositoryAccess {
+        cluster: cluster.unwrap_or_default(),
+        ..access(state, target, Repository::Volumes(name))?
+    })
 }
 
 fn credentials(state: &State, name: &str) -> Result<Vec<String>, String> {

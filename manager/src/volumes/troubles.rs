@@ -135,6 +135,13 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
             add("standby-outdated", false, problem, inspect.clone());
         }
     }
+    let limit = settings.pause_limit();
+    if let Some(pause) = group.pause.filter(|pause| *pause > limit / 2 && super::adopt::is_copied(&settings)) {
+        let (pause, limit) = (pause.as_secs_f64(), format_duration(limit));
+        let problem = format!("the last copy froze its tasks for {pause:.2}s, and copies fail at {limit}");
+        let advice = format!("keep the volumes on btrfs, or: rswarm volume update --max-pause DURATION {name}");
+        add("pause-long", false, problem, advice);
+    }
     if settings.failover.is_some() && is_settled && !group.has_lease && now.since(group.since) > GRACE {
         let problem = "automatic failover is not in effect, because its node has not confirmed the lease".into();
         add("failover-inactive", false, problem, inspect);

@@ -22,6 +22,8 @@ pub(crate) struct Seen {
     pub folders: BTreeMap<String, BTreeMap<NodeId, pb::NodeVolume>>,
     /// Nodes that were asked but have not answered, with the reason.
     pub silent: BTreeMap<NodeId, String>,
+    /// The backup that a restore means. Below level 5, the restoring node chooses it instead.
+    pub backup: Option<pb::StoredBackup>,
 }
 
 impl Seen {

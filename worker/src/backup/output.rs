@@ -8,6 +8,10 @@ use serde_json::Value;
 pub const VERSION_MIN: [u32; 3] = [0, 17, 1];
 /// Start of the tag that names a volume in a snapshot.
 pub const VOLUME_TAG: &str = "volume:";
+/// Starts of the tags with the ids of the cluster and the group, and with the backup's log entry as `ERA.INDEX`.
+pub const CLUSTER_TAG: &str = "cluster:";
+pub const GROUP_TAG: &str = "group:";
+pub const ORDER_TAG: &str = "order:";
 /// Maximum length of a line, in bytes. The list of snapshots is one line, with about 1 KB for each.
 const LINE_BYTES_MAX: usize = 32 << 20;
 /// Number of restic's messages that an error shows. The first ones have the cause, and the last ones the result.
@@ -131,12 +135,22 @@ pub fn snapshots(line: &str) -> Option<Vec<pb::StoredBackup>> {
     // The time that rswarm gives to a snapshot has whole seconds.
     all.order_by_cached_key(|json| (time(&json["time"]), time(&json["summary"]["backup_start"])));
     let read = |json: &Value| {
-        let tags = json["tags"].as_array().into_iter().flatten();
+        let texts = |key: &'static str| json[key].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let tag = |start: &str| texts("tags").find_map(|tag| tag.strip_prefix(start));
+        let (era, index) = tag(ORDER_TAG).unwrap_or("0.0").split_once('.')?;
+        // restic records the absolute paths in the group's copy.
+        let inside = |path: &str| Some(path.split_once("/_groups/")?.1.split_once("/volumes/")?.1.to_owned());
         Some(pb::StoredBackup {
             id: json["id"].as_str()?.to_owned(),
             at: u64::try_from(time(&json["time"])?.as_millisecond()).ok()?,
             size: json["summary"]["total_bytes_processed"].as_u64().unwrap_or(0),
-            volumes: tags.filter_map(|tag| Some(tag.as_str()?.strip_prefix(VOLUME_TAG)?.to_owned())).collect(),
+            volumes: texts("tags").filter_map(|tag| Some(tag.strip_prefix(VOLUME_TAG)?.to_owned())).collect(),
+            cluster: tag(CLUSTER_TAG).unwrap_or_default().to_owned(),
+            group: tag(GROUP_TAG).unwrap_or_default().to_owned(),
+            era: era.parse().ok()?,
+            index: index.parse().ok()?,
+            paths: texts("paths").filter_map(inside).collect(),
+            ..pb::StoredBackup::default()
         })
     };
     all.iter().map(read).collect()
@@ -188,8 +202,9 @@ mod tests {
     fn snapshots_are_ordered_by_their_instant_in_any_time_zone() {
         let line = r#"[{"time":"1970-01-01T00:00:02Z","id":"b","tags":["volume:db","mine"]},
             {"time":"1970-01-01T01:00:01.5+01:00","id":"a","summary":{"total_bytes_processed":7}}]"#;
-        let a = pb::StoredBackup { id: "a".into(), at: 1_500, size: 7, volumes: Vec::new() };
-        let b = pb::StoredBackup { id: "b".into(), at: 2_000, size: 0, volumes: vec!["db".into()] };
+        let a = pb::StoredBackup { id: "a".into(), at: 1_500, size: 7, ..Default::default() };
+        let b =
+            pb::StoredBackup { id: "b".into(), at: 2_000, size: 0, volumes: vec!["db".into()], ..Default::default() };
         assert_eq!(snapshots(line), Some(vec![a, b]));
         assert_eq!(snapshots(r#"[{"id":"a"}]"#), None);
     }
@@ -204,5 +219,14 @@ mod tests {
         assert!(matches!(ended(1, "pack 1a: bad hash\nFatal: repository contains errors"), ResticError::Damaged(_)));
         assert!(matches!(ended(1, "Fatal: unable to open repository"), ResticError::Failed(_)));
         assert_eq!(ended(11, "repository is already locked"), ResticError::Locked);
+    }
+
+    #[test]
+    fn a_snapshot_has_its_cluster_order_and_paths() {
+        let line = r#"[{"time":"1970-01-01T00:00:02Z","id":"b","tags":["cluster:c","order:1.20"],
+            "paths":["/volumes/_groups/g/copy/metadata","/volumes/_groups/g/copy/volumes/db/volumes/a"]}]"#;
+        let backup = snapshots(line).unwrap().remove(0);
+        assert_eq!((&*backup.cluster, backup.era, backup.index), ("c", 1, 20));
+        assert_eq!(backup.paths, ["db/volumes/a"]);
     }
 }

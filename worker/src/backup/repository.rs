@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use rswarm_api::pb;
 use rswarm_types::limits::BACKUP_RUN_MS;
-use rswarm_types::volume::Retention;
-use rswarm_types::{Bytes, TimestampMs};
+use rswarm_types::volume::{EntryId, Retention};
+use rswarm_types::{Bytes, GroupId, TimestampMs};
 
-use super::output::{self, Output, ResticError, VOLUME_TAG};
+use super::output::{self, CLUSTER_TAG, GROUP_TAG, ORDER_TAG, Output, ResticError, VOLUME_TAG};
 use super::program::{Call, Runner, Watch};
 
 /// Host name in all snapshots. restic groups them by this name alone, so that a move does not split the history.
@@ -32,6 +32,9 @@ pub struct Repository {
     runner: Runner,
     env: Vec<String>,
     dir: PathBuf,
+    /// Further arguments of `restic backup` and of `restic forget`.
+    tags: Vec<String>,
+    scope: Vec<String>,
 }
 
 /// A complete snapshot.
@@ -43,7 +46,16 @@ pub struct Stored {
 
 impl Repository {
     pub(super) fn new(runner: Runner, env: Vec<String>, dir: PathBuf) -> Self {
-        Self { runner, env, dir }
+        Self { runner, env, dir, tags: Vec::new(), scope: Vec::new() }
+    }
+
+    /// Names the origin of the next snapshot. The retention then removes only snapshots of this cluster, and never that
+    /// snapshot, whatever its time is.
+    pub(crate) fn set_origin(&mut self, cluster: &str, group: GroupId, entry: EntryId) {
+        let (cluster, order) =
+            (format!("--tag={CLUSTER_TAG}{cluster}"), format!("{ORDER_TAG}{}.{}", entry.era, entry.index));
+        self.tags = vec![cluster.clone(), format!("--tag={GROUP_TAG}{group}"), format!("--tag={order}")];
+        self.scope = vec![cluster, format!("--keep-tag={order}")];
     }
 
     /// Checks that the repository exists and the password fits. Call this first: only it fails quickly.
@@ -80,6 +92,7 @@ impl Repository {
         let mut arguments = words(&["backup", "--json", "--cleanup-cache", HOST, GROUP_BY, RETRY_LOCK]);
         arguments.push(format!("--time={}", at.strftime("%Y-%m-%d %H:%M:%S")));
         arguments.extend(volumes.iter().map(|name| format!("--tag={VOLUME_TAG}{name}")));
+        arguments.extend_from_slice(&self.tags);
         arguments.push("--".to_owned());
         arguments.extend_from_slice(paths);
         let mut output = Output::default();
@@ -101,7 +114,7 @@ impl Repository {
     /// Returns restic's error.
     pub async fn forget(&self, keep: Retention) -> Result<(), ResticError> {
         match forget_arguments(keep) {
-            Some(arguments) => self.quietly(arguments).await.map(drop),
+            Some(arguments) => self.quietly([arguments, self.scope.clone()].concat()).await.map(drop),
             None => Ok(()),
         }
     }
@@ -157,7 +170,11 @@ impl Repository {
     /// Returns an error unless every file was restored.
     pub async fn restore(&self, id: &str, paths: &[String], progress: OnProgress<'_>) -> Result<(), ResticError> {
         let mut arguments = words(&["restore", "--json", "--no-lock", "--sparse", "--target=.", id]);
-        arguments.extend(paths.iter().map(|path| format!("--include=/{path}")));
+        // restic takes patterns.
+        let literal = |path: &String| {
+            ['\\', '*', '?', '['].iter().fold(path.clone(), |path, c| path.replace(*c, &format!("\\{c}")))
+        };
+        arguments.extend(paths.iter().map(|path| format!("--include=/{}", literal(path))));
         self.run(arguments, &mut Output::default(), progress).await
     }
 

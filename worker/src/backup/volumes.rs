@@ -7,7 +7,7 @@ use std::{fs, io};
 use rswarm_api::pb;
 use rswarm_runtime::blocking;
 use rswarm_types::TimestampMs;
-use rswarm_types::volume::{BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, VolumeGroup};
+use rswarm_types::volume::{BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, RestoreSource, VolumeGroup};
 
 use super::{OnProgress, Repository, ResticError};
 
@@ -66,16 +66,22 @@ async fn create(repository: &Repository, job: &Job<'_>) -> Result<(), String> {
     repository.create().await.map_err(|error| error.to_string())
 }
 
-/// Restores the latest backup up to `at` into the empty folders of `volumes` in `into`. With `source`, that volume of
-/// the backup becomes the only volume.
+/// Restores a backup into the empty folders in `into`. `volumes` are those of the group.
 pub async fn restore(
     repository: &Repository,
     into: &Path,
     volumes: &[String],
-    (source, at): (Option<&str>, Option<TimestampMs>),
+    source: &RestoreSource,
     progress: OnProgress<'_>,
 ) -> Result<(), String> {
-    let (sources, renamed) = match (source, volumes) {
+    let (volume, volumes, only, id, at) = match source {
+        RestoreSource::Snapshot(source) => {
+            (&source.volume, &source.volumes[..], &source.paths[..], Some(&source.id), None)
+        }
+        RestoreSource::Backup { volume, at, .. } => (volume, volumes, &[][..], None, *at),
+        RestoreSource::Kept { .. } => return Err("the source of the restore is not a backup".to_owned()),
+    };
+    let (sources, renamed) = match (volume.as_deref(), volumes) {
         (None, _) => (volumes.to_vec(), None),
         (Some(old), [new]) => (vec![old.to_owned()], Some((old.to_owned(), new.clone()))),
         (Some(old), _) => return Err(format!("volume \"{old}\" can only be restored as one volume")),
@@ -84,17 +90,28 @@ pub async fn restore(
         ResticError::Missing => format!("the backup target has no backups of {}", sources.join(", ")),
         other => other.to_string(),
     })?;
-    let all = repository.list().await.map_err(|error| error.to_string())?;
-    let backup = choose(&all, &sources, at)?;
+    let id = match id {
+        Some(id) => id.clone(),
+        None => choose(&repository.list().await.map_err(|error| error.to_string())?, &sources, at)?.id.clone(),
+    };
     // restic restores a folder's own owner and mode only under its old name. The empty folder may be a subvolume, so
     // it is renamed and not replaced.
     if let Some((old, new)) = renamed.clone() {
         let root = into.to_owned();
         on_disk(move || rename(&root, &new, &old)).await?;
     }
-    let paths = sources.iter().flat_map(|name| [format!("volumes/{name}"), format!("metadata/{name}")]);
-    let paths: Vec<String> = paths.collect();
-    repository.restore(&backup.id, &paths, progress).await.map_err(|error| error.to_string())?;
+    let mut paths: Vec<String> = sources.iter().map(|name| format!("volumes/{name}")).collect();
+    if !only.is_empty() {
+        paths = paths.iter().flat_map(|volume| only.iter().map(move |path| format!("{volume}/{path}"))).collect();
+    }
+    let expected: Vec<_> = only.iter().zip(&paths).map(|(name, path)| (name.clone(), into.join(path))).collect();
+    paths.extend(sources.iter().map(|name| format!("metadata/{name}")));
+    repository.restore(&id, &paths, progress).await.map_err(|error| error.to_string())?;
+    // restic also succeeds if a path matches nothing.
+    for (name, path) in expected {
+        let found = on_disk(move || fs::symlink_metadata(path)).await;
+        found.map_err(|why| format!("cannot find \"{name}\" in the backup: {why}"))?;
+    }
     if let Some((old, new)) = renamed {
         let root = into.to_owned();
         on_disk(move || rename(&root, &old, &new)).await?;
@@ -114,7 +131,7 @@ fn rename(root: &Path, from: &str, to: &str) -> io::Result<()> {
     }
 }
 
-/// Returns the latest backup up to `at`. `all` has the oldest first.
+/// Below level 5, returns the latest backup up to `at`. `all` has the oldest first.
 fn choose<'a>(
     all: &'a [pb::StoredBackup],
     volumes: &[String],

@@ -11,7 +11,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::Bytes;
 use rswarm_types::id::GroupId;
 use rswarm_types::service::RegistryAuth;
-use rswarm_types::volume::{BackupResult, BackupSettings, CopyLabel, Progress, Restore, RestoreSource, VolumeOrders};
+use rswarm_types::volume::{BackupResult, BackupSettings, CopyLabel, Progress, Restore, VolumeOrders};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
@@ -46,7 +46,10 @@ impl RealHost {
         let backing_up = async {
             let run = group.backup.running.as_ref().ok_or_else(|| "the backup was cancelled".to_owned())?;
             let access = self.repository_access(group.id, false).await.map_err(|error| error.to_string())?;
-            let repository = self.open_repository(&access, Files::Read(folder)).await?;
+            let mut repository = self.open_repository(&access, Files::Read(folder)).await?;
+            if !access.cluster.is_empty() {
+                repository.set_origin(&access.cluster, group.id, run.entry);
+            }
             let job = Job { group, run, settings, access: &access, folder };
             let done = volumes::back_up(&repository, &job, &mut result, &reporter(&progress)).await;
             repository.close().await;
@@ -70,13 +73,10 @@ impl RealHost {
         into: &Path,
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
-        let RestoreSource::Backup { at, volume, .. } = &restore.source else {
-            return Err(TransferError::Failed("the source of the restore is not a backup".to_owned()));
-        };
         let access = self.repository_access(orders.group.id, true).await?;
         let repository = self.open_repository(&access, Files::Write(into)).await.map_err(TransferError::Failed)?;
-        let source = (volume.as_deref(), *at);
-        let done = volumes::restore(&repository, into, &orders.group.volumes, source, &reporter(&progress)).await;
+        let done =
+            volumes::restore(&repository, into, &orders.group.volumes, &restore.source, &reporter(&progress)).await;
         repository.close().await;
         done.map_err(TransferError::Failed)
     }

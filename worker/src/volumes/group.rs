@@ -17,6 +17,8 @@ pub(super) struct Group {
     pub is_changing: bool,
     /// Number of the first reading of the disk that shows everything that has ended.
     pub needs_reading: u64,
+    /// The release for which the disk was read again.
+    pub proves: Option<EntryId>,
     /// Why the last change failed, and when the next attempt may start.
     pub failure: Option<(String, Instant)>,
     /// Time since which a change waits for containers.
@@ -28,6 +30,10 @@ pub(super) struct Group {
     pub runs: BTreeMap<Job, Run>,
     pub lease: LeaseState,
     pub size: Option<Bytes>,
+    /// Time for which the last copy froze the tasks.
+    pub pause: Option<Duration>,
+    /// The setting in the last orders.
+    pub max_pause: Option<Duration>,
     pub hook_error: Option<(EntryId, String)>,
 }
 
@@ -72,6 +78,7 @@ impl Group {
         report.doubt.clone_from(&plan.doubt);
         report.hook_error.clone_from(&self.hook_error);
         report.size = self.size;
+        report.pause = self.pause;
         // The watchdog outlives the daemon, so a restart changes nothing.
         let is_enforced = self.lease.answer.as_ref().map_or(group.has_lease, |answer| matches!(answer, Ok(Some(_))));
         report.has_lease = is_enforced && holding.mark.as_ref().is_some_and(|mark| mark.needs_lease);

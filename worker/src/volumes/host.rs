@@ -137,6 +137,9 @@ pub trait VolumeHost: Send + Sync + 'static {
     /// Moves the volumes aside and writes a standby's mark. Fails while a container uses one of them.
     async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String>;
 
+    /// Turns the node's copy into a kept copy. Leaves the mark and the volumes.
+    async fn keep_copy(&self, group: GroupId, reason: &str) -> Result<(), String>;
+
     /// Deletes the node's copy with its drafts. Leaves the mark, volumes and kept copies.
     async fn remove_copy(&self, group: GroupId) -> Result<(), String>;
 

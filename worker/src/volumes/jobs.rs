@@ -25,6 +25,10 @@ use crate::limits::{
 
 /// Number of interrupted attempts after which users learn of them. The receiver often gets its orders a moment later.
 const QUIET_ATTEMPTS: u32 = 3;
+/// Part of the copier's error for a pause that reached its limit. Errors cross processes and nodes as text.
+const PAUSE_TOO_LONG: &str = "within the maximum pause";
+/// Longest delay after such pauses, unless the interval is longer. Each attempt freezes the tasks in vain.
+const PAUSE_BACKOFF_MAX: Duration = Duration::from_secs(1_800);
 
 /// What a job has achieved.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +120,12 @@ impl Run {
             // Measuring takes at most a hundredth of the time.
             (Job::Measure, _) => Some(now + MEASURE_PERIOD.max((now - began) * 100)),
             (Job::Standby { .. }, Err(TransferError::Interrupted(_))) => Some(now + backoff.min(every)),
+            (Job::Standby { .. }, Err(error)) if error.to_string().contains(PAUSE_TOO_LONG) => Some(
+                now + every
+                    .saturating_mul(1 << self.failures.saturating_sub(1).min(16))
+                    .min(PAUSE_BACKOFF_MAX)
+                    .max(every),
+            ),
             (Job::Standby { .. }, Err(TransferError::Failed(_))) => Some(now + every),
             // Tasks get some time between two pauses, also if a copy takes longer than the interval.
             (Job::Standby { .. }, Ok(_)) => Some((began + every).max(now + every / 4)),
@@ -302,5 +312,15 @@ mod tests {
         };
         assert!(has_failed(|_| 5));
         assert!(!has_failed(|attempt| attempt + 1) && !has_failed(|_| 0));
+    }
+
+    #[test]
+    fn each_pause_that_is_too_long_doubles_the_delay() {
+        let (job, now) = (Job::Standby { to: NodeId(2) }, Instant::now());
+        let (mut run, error) = (Run::new(job, now), rswarm_copier::Error::PauseTooLong { max_pause: EVERY });
+        for minutes in [1, 2, 4, 8, 16, 30, 30] {
+            run.end(job, Err(TransferError::Failed(error.to_string())), EVERY, now);
+            assert_eq!(run.due, Some(now + EVERY * minutes));
+        }
     }
 }

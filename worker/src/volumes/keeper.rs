@@ -203,6 +203,12 @@ impl Keeper {
             return true;
         }
         let (record, now) = (orders.volumes.get(id).map(|volume| &volume.group), Instant::now());
+        // The report lets other nodes delete their copies, so an earlier reading is not enough.
+        let proves = record.filter(|record| record.awaits_proof()).map(|record| record.entry);
+        if proves.is_some() && state.proves != proves {
+            (state.proves, state.needs_reading) = (proves, self.readings.0 + 1);
+            return true;
+        }
         let holding = self.holdings.get(&id).cloned().unwrap_or_default();
         let unreadable = self.unreadable.clone().or_else(|| Some(holding.stuck.as_ref()?.problem.clone()));
         let plan = match record {
@@ -221,6 +227,11 @@ impl Keeper {
         self.open.remove(&id);
         self.open.extend(record.filter(|_| is_open).map(|record| (id, record.entry)));
 
+        // Another limit ends the backoff after failed pauses.
+        let max_pause = orders.volumes.get(id).and_then(|volume| volume.settings.max_pause);
+        if std::mem::replace(&mut state.max_pause, max_pause) != max_pause {
+            state.runs.retain(|job, run| run.attempt.is_some() || !matches!(job, Job::Standby { .. }));
+        }
         state.runs.retain(|job, run| {
             let unwanted = run.attempt.as_ref().filter(|_| !plan.jobs.contains(job));
             unwanted.into_iter().for_each(|attempt| attempt.cancel.cancel());
@@ -323,6 +334,7 @@ impl Keeper {
                 Change::Mark(mark) | Change::Seal(mark) => host.write_mark(mark).await?,
                 Change::TakeOver(mark, source) => host.take_over(mark, *source).await?,
                 Change::StepDown(mark, leftover) => host.step_down(mark, leftover.clone()).await?,
+                Change::KeepCopy => host.keep_copy(id, "this copy may be newer than the data that replaced it").await?,
                 Change::Release { removes_data } => {
                     // Without the mark, the host would no longer know the volumes of the lease.
                     host.set_lease(id, None).await?;
@@ -564,7 +576,12 @@ impl Keeper {
                     _ => {}
                 }
                 match ending.zip(state.runs.get_mut(&job)) {
-                    Some((ending, run)) => run.end(job, ending, every, now),
+                    Some((ending, run)) => {
+                        run.end(job, ending, every, now);
+                        if matches!(job, Job::Standby { .. } | Job::BackupCopy { .. }) {
+                            state.pause = run.progress.last_pass.or(state.pause);
+                        }
+                    }
                     None => drop(state.runs.remove(&job)),
                 }
             }

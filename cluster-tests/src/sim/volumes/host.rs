@@ -87,13 +87,13 @@ impl Access {
         if self.users(&mark.volumes).is_empty() { Ok(()) } else { Err("a container still uses the volume".into()) }
     }
 
-    fn set_aside(&self, folders: &mut Folders, mark: &Mark, reason: &str) {
-        let (storage, old): (_, Contents) = (&self.disk.storage, folders.take(&mark.volumes));
+    fn set_aside(&self, folders: &mut Folders, group: GroupId, old: Contents, reason: &str) {
+        let storage = &self.disk.storage;
         if !old.is_empty() {
             let (id, volumes) = (KeptId(storage.dice.wide()), old.keys().cloned().collect());
             let kept =
                 KeptCopy { id, volumes, wall: wall(&storage.trace), reason: reason.to_owned(), ..KeptCopy::default() };
-            folders.of(mark.group).kept.push((kept, old));
+            folders.of(group).kept.push((kept, old));
         }
     }
 }
@@ -158,7 +158,9 @@ impl VolumeHost for Access {
                 Source::Restored(_) => folders.of(mark.group).restored.take().map(|restored| restored.1),
             };
             let new = new.ok_or("there is nothing to put in place")?;
-            self.set_aside(folders, mark, "replaced");
+            let is_replaced = |name: &&String| source == Source::Copy || new.contains_key(*name);
+            let old = folders.take(&mark.volumes.iter().filter(is_replaced).cloned().collect::<Vec<_>>());
+            self.set_aside(folders, mark.group, old, "replaced");
             folders.volumes.extend(new.into_iter().filter(|(name, _)| mark.volumes.contains(name)));
             put_mark(folders, mark);
             Ok(())
@@ -172,7 +174,10 @@ impl VolumeHost for Access {
             self.check_unused(mark)?;
             match &leftover {
                 Leftover::Copy(label) => folders.of(mark.group).copy = Some((*label, folders.take(&mark.volumes))),
-                Leftover::Kept(reason) => self.set_aside(folders, mark, reason),
+                Leftover::Kept(reason) => {
+                    let old = folders.take(&mark.volumes);
+                    self.set_aside(folders, mark.group, old, reason);
+                }
             }
             put_mark(folders, mark);
             Ok(())
@@ -183,6 +188,15 @@ impl VolumeHost for Access {
     async fn remove_copy(&self, group: GroupId) -> Result<(), String> {
         let change = |folders: &mut Folders| {
             folders.of(group).copy = None;
+            Ok(())
+        };
+        self.disk.change(change).await
+    }
+
+    async fn keep_copy(&self, group: GroupId, reason: &str) -> Result<(), String> {
+        let change = |folders: &mut Folders| {
+            let old = folders.of(group).copy.take().map(|copy| copy.1).unwrap_or_default();
+            self.set_aside(folders, group, old, reason);
             Ok(())
         };
         self.disk.change(change).await

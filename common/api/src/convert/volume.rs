@@ -21,12 +21,14 @@ wire_struct!(FailoverSettings => pb::FailoverSettings { max_loss });
 wire_struct!(EntryId => pb::EntryId { era, index });
 wire_struct!(VolumeGroup => pb::VolumeGroup {
     id, name, volumes, owner, is_marked, has_lease, since, progressed, replicas, kept, size, outcome, problem,
-    needs_lease, holders, hook_error;
+    needs_lease, holders, hook_error, protected, former, pause;
     sent, extended, owned_since, origin, phase, entry, progress, backup
 });
+wire_struct!(FormerGroups => pb::FormerGroups { names });
 wire_struct!(MarkAnswer => pb::MarkAnswer { node, mark });
 wire_struct!(Move => pb::Move { to, limit, is_drain, is_drafted, has_images; began });
 wire_struct!(Restore => pb::Restore { to, is_filled, is_sealed, problem; began, source });
+wire_struct!(SnapshotSource => pb::SnapshotSource { target, repository, id, volumes, volume, paths });
 wire_struct!(Replica => pb::Replica { node, copy, problem; purpose });
 wire_struct!(CopyId => pb::CopyId { number; owned_since });
 wire_struct!(CopyLabel => pb::CopyLabel { at, wall, seal, backup, is_unpaused; id });
@@ -46,7 +48,7 @@ wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
 wire_struct!(VolumeOrders => pb::VolumeOrders { images, exclusive; group, settings });
 wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease; entry, sent });
 wire_struct!(VolumeReport => pb::VolumeReport {
-    group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt; seen
+    group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt, pause; seen
 });
 
 impl Wire for Origin {
@@ -116,6 +118,7 @@ impl Wire for RestoreSource {
                 at: at.to_pb(),
                 volume: volume.clone(),
             }),
+            Self::Snapshot(source) => Kind::Snapshot(source.to_pb()),
             Self::Kept { id, volume } => Kind::Kept(m::Kept { id: id.to_pb(), volume: volume.clone() }),
         };
         pb::RestoreSource { kind: Some(kind) }
@@ -126,6 +129,7 @@ impl Wire for RestoreSource {
             Kind::Backup(m) => {
                 Self::Backup { target: m.target, repository: m.repository, at: Wire::from_pb(m.at)?, volume: m.volume }
             }
+            Kind::Snapshot(m) => Self::Snapshot(Wire::from_pb(m)?),
             Kind::Kept(m) => Self::Kept { id: Wire::from_pb(m.id)?, volume: m.volume },
         })
     }
@@ -215,6 +219,7 @@ impl Wire for Step {
         use pb::step::{self as m, Kind};
         let kind = match self {
             Self::Extend { volumes } => Kind::Extend(m::Extend { volumes: volumes.clone() }),
+            Self::Split { id, volumes } => Kind::Split(m::Split { id: id.to_pb(), volumes: volumes.clone() }),
             Self::SetReplicas { replicas } => Kind::SetReplicas(m::SetReplicas { replicas: replicas.to_pb() }),
             Self::Begin { to, limit, is_drain } => {
                 Kind::Begin(m::Begin { to: to.to_pb(), limit: limit.to_pb(), is_drain: *is_drain })
@@ -242,6 +247,7 @@ impl Wire for Step {
         use pb::step::Kind;
         Ok(match pb.kind.ok_or(WireError::Missing("Step.kind"))? {
             Kind::Extend(m) => Self::Extend { volumes: m.volumes },
+            Kind::Split(m) => Self::Split { id: Wire::from_pb(m.id)?, volumes: m.volumes },
             Kind::SetReplicas(m) => Self::SetReplicas { replicas: Wire::from_pb(m.replicas)? },
             Kind::Begin(m) => {
                 Self::Begin { to: Wire::from_pb(m.to)?, limit: Wire::from_pb(m.limit)?, is_drain: m.is_drain }

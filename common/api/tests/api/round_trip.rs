@@ -740,6 +740,7 @@ fn managed_volumes_survive_a_round_trip() {
     }
     let steps = [
         Step::Extend { volumes: vec![text()] },
+        Step::Split { id: rswarm_types::GroupId(9), volumes: vec![text()] },
         Step::SetReplicas { replicas: vec![(node, v::Purpose::Backup)] },
         Step::Begin { to: node, limit: Bytes(7), is_drain: true },
         Step::BeginRestore { to: node, source: v::RestoreSource::Kept { id: KeptId(8), volume: Some(text()) } },

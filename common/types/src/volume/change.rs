@@ -56,6 +56,11 @@ pub enum Step {
     Extend {
         volumes: Vec<String>,
     },
+    /// Gives volumes that no longer share a task with the others to a new group with the same owner.
+    Split {
+        id: GroupId,
+        volumes: Vec<String>,
+    },
     /// Sets the nodes that receive copies.
     SetReplicas {
         replicas: Vec<(NodeId, Purpose)>,
@@ -112,6 +117,12 @@ impl VolumeChange {
     /// Returns the lowest feature level at which every manager applies this change correctly.
     #[must_use]
     pub fn needs_level(&self) -> u32 {
-        crate::level::VOLUMES_LEVEL
+        match self {
+            Self::Step {
+                step: Step::Split { .. } | Step::BeginRestore { source: RestoreSource::Snapshot(_), .. },
+                ..
+            } => crate::level::DATA_LEVEL,
+            _ => crate::level::VOLUMES_LEVEL,
+        }
     }
 }

@@ -32,7 +32,7 @@ pub struct VolumeGroup {
     pub is_marked: bool,
     /// The highest copy id that a node has reported. An owner's mark with a lower one is outdated.
     pub sent: CopyId,
-    /// The last `Extend` entry. Earlier copies lack a volume.
+    /// The last `Extend` or `Split` entry. Earlier copies have other volumes.
     pub extended: EntryId,
     /// The owner's containers need a lease. This follows the settings while the group is ready.
     pub needs_lease: bool,
@@ -62,6 +62,19 @@ pub struct VolumeGroup {
     pub backup: BackupStatus,
     /// Why the `after` hook of the running backup failed. It becomes a part of the backup's result.
     pub hook_error: String,
+    /// Copies from this one on may have writes that the owner lacks, and become kept copies. Since level 5.
+    pub protected: Option<CopyId>,
+    /// The groups in which these volumes were backed up before. Since level 5.
+    pub former: Option<FormerGroups>,
+    /// Time for which the last copy froze the tasks. Since level 5.
+    pub pause: Option<Duration>,
+}
+
+/// Groups from which a group has got volumes that have backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FormerGroups {
+    /// Their names, which also name their repositories; sorted.
+    pub names: Vec<String>,
 }
 
 /// Where an owner's data comes from.
@@ -141,7 +154,9 @@ pub struct Restore {
 /// Data to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestoreSource {
-    /// The latest backup that is not newer than `at`, in wall time.
+    /// A backup that a manager has chosen and checked. Since level 5.
+    Snapshot(SnapshotSource),
+    /// Below level 5: the latest backup that is not newer than `at`, in wall time.
     Backup {
         target: String,
         /// Name of the group whose repository has the backup.
@@ -152,6 +167,20 @@ pub enum RestoreSource {
     },
     /// A kept copy on the restoring node. With `--as`, `volume` is as above.
     Kept { id: KeptId, volume: Option<String> },
+}
+
+/// The part of a snapshot that a restore takes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotSource {
+    pub target: String,
+    pub repository: String,
+    pub id: String,
+    /// The volumes that get new data. The group's other volumes stay as they are.
+    pub volumes: Vec<String>,
+    /// With `--as`: the volume in the backup that becomes this group's only volume.
+    pub volume: Option<String>,
+    /// With `--as`: the only files and folders to restore; none = all.
+    pub paths: Vec<String>,
 }
 
 impl Default for RestoreSource {
@@ -238,7 +267,7 @@ pub struct Progress {
     /// Bytes that this pass has handled, and that it must handle.
     pub done: Bytes,
     pub total: Bytes,
-    /// Expected duration of the last pass of a move.
+    /// Expected duration of the last pass of a move. After other copies, the time for which they froze the tasks.
     pub last_pass: Option<Duration>,
 }
 
@@ -282,6 +311,26 @@ impl VolumeGroup {
     pub fn usable_copy(&self, node: NodeId) -> Option<CopyLabel> {
         let is_usable = |copy: &CopyLabel| !copy.is_unpaused && copy.id.owned_since >= self.extended;
         self.replica(node)?.copy.filter(is_usable)
+    }
+
+    /// Returns the other repositories that may have backups of the group's volumes.
+    pub fn former_repositories(&self) -> &[String] {
+        self.former.as_ref().map_or(&[], |former| &former.names)
+    }
+
+    /// Returns the newest copy that a node has reported.
+    pub fn newest_copy(&self) -> Option<(NodeId, CopyLabel)> {
+        self.replicas.iter().filter_map(|replica| Some((replica.node, replica.copy?))).max_by_key(|(_, copy)| copy.id)
+    }
+
+    /// Returns whether a copy must not be overwritten or deleted. A node may have a later one than it has reported.
+    pub fn protects(&self, copy: Option<CopyLabel>) -> bool {
+        self.protected.zip(copy).is_some_and(|(id, copy)| copy.id.owned_since == id.owned_since && copy.id >= id)
+    }
+
+    /// Returns whether a release waits until the owner has shown that it still has the data.
+    pub fn awaits_proof(&self) -> bool {
+        self.phase == Phase::Releasing { removes_data: false } && self.protected.is_some() && !self.volumes.is_empty()
     }
 
     /// Returns the copy on a node, if the owner sent it after it had sealed its folders for the current `Stop` entry.

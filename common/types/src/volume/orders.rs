@@ -74,6 +74,8 @@ pub struct VolumeReport {
     pub kept: Vec<KeptCopy>,
     /// Disk space of the volumes, if the node is their owner.
     pub size: Option<Bytes>,
+    /// Time for which the last copy froze the tasks. Managers ignore it below level 5.
+    pub pause: Option<std::time::Duration>,
     /// The node's reapers enforce the lease.
     pub has_lease: bool,
     /// The node's work for the move or restore that began with this entry.

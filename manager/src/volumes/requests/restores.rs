@@ -1,12 +1,16 @@
 //! Requests that back a volume up or restore it.
 
 use rswarm_api::pb::change_volume_request as asked;
+use rswarm_types::level::{self, DATA_LEVEL};
 use rswarm_types::validate;
-use rswarm_types::volume::{Phase, RestoreSource, Step, VolumeChange};
+use rswarm_types::volume::{Phase, RestoreSource, SnapshotSource, Step, VolumeChange, VolumeGroup};
 use rswarm_types::{NodeId, Refusal, TimestampMs};
 
-use super::{Planner, find_kept, no_target, step};
-use crate::volumes::{backups, repositories, target, usage};
+use super::{Planner, find_kept, no_target, step, time};
+use crate::volumes::{backups, repositories, snapshots, target, usage};
+
+/// Length of a snapshot's id in messages, as in restic.
+const ID_DIGITS: usize = 8;
 
 impl Planner<'_> {
     pub(super) fn backup(&self) -> Result<VolumeChange, Refusal> {
@@ -36,7 +40,7 @@ impl Planner<'_> {
 
     pub(super) fn restore(&mut self, wanted: &asked::Restore) -> Result<VolumeChange, Refusal> {
         let is_new = !wanted.new_name.is_empty();
-        let (source, source_node) = self.source(wanted, is_new.then(|| self.name.to_owned()))?;
+        let (mut source, source_node) = self.source(wanted, is_new.then(|| self.name.to_owned()))?;
         let name = if is_new { wanted.new_name.as_str() } else { self.name };
         if let Some(problem) = validate::volume_name(name) {
             return Err(Refusal::invalid("volume", problem));
@@ -81,15 +85,22 @@ impl Planner<'_> {
         {
             self.note(format!("warning: {why}; afterwards: rswarm volume move {name} NODE"));
         }
-        self.note_others(&group, "are restored");
+        let volumes = self.restored_volumes(wanted, &group, to)?;
+        let paths = self.backed_up_paths(if is_new { std::slice::from_ref(&self.wish.request.name) } else { &volumes });
+        if let RestoreSource::Snapshot(source) = &mut source {
+            source.volumes = volumes;
+        }
         if owner != Some(to) {
             self.note(format!("volume {name} will be on {}", self.state.node_name(to)));
         }
-        let paths = repositories::of_volume(&self.state, self.name).0.map(|backup| backup.paths).unwrap_or_default();
-        let is_whole = |path: &String| path.split('/').all(|part| matches!(part, "" | "."));
-        if wanted.kept.is_empty() && !paths.is_empty() && !paths.iter().any(is_whole) {
-            // The state refuses to restore an unconfirmed volume while a node has its newest data.
-            if group.owner.is_some() && !matches!(group.phase, Phase::Unconfirmed { .. }) {
+        let has_data = snapshots::has_data(&group);
+        if let Some((node, copy)) = group.newest_copy().filter(|_| !has_data) {
+            let fate = if self.state.level() >= DATA_LEVEL { "stay as a kept copy" } else { "be overwritten" };
+            let (node, time) = (self.state.node_name(node), time(copy.wall));
+            self.note(format!("warning: {node} has a copy of {time}, which may be newer; it will {fate}"));
+        }
+        if wanted.kept.is_empty() && !paths.is_empty() {
+            if has_data {
                 let why = format!(
                     "only {} is backed up, so its tasks would start without their other files\n       \
                      restore into a new volume: rswarm volume restore --as NAME {name}",
@@ -108,6 +119,62 @@ impl Planner<'_> {
         Ok(step(&group, Step::BeginRestore { to, source }))
     }
 
+    /// Returns the group's volumes that get new data, and tells the user about them and their source.
+    fn restored_volumes(
+        &mut self,
+        wanted: &asked::Restore,
+        group: &VolumeGroup,
+        to: NodeId,
+    ) -> Result<Vec<String>, Refusal> {
+        let (name, backup) = (self.name, self.wish.seen.backup.as_ref());
+        if let Some(backup) = backup {
+            let id = backup.id.get(..ID_DIGITS).unwrap_or(&backup.id);
+            self.note(format!("using backup {id} of volume {name}, with the data of {}", time(TimestampMs(backup.at))));
+            if backup.is_foreign {
+                self.note(format!("warning: that backup is from another cluster, {}", backup.cluster));
+            }
+        }
+        let contained = match backup {
+            _ if !wanted.new_name.is_empty() => &group.volumes,
+            Some(backup) => &backup.volumes,
+            None if !wanted.kept.is_empty() && self.state.level() >= DATA_LEVEL => {
+                &find_kept(&self.state, &wanted.kept)?.1.volumes
+            }
+            None => &group.volumes,
+        };
+        let (volumes, others): (Vec<_>, Vec<_>) =
+            group.volumes.iter().cloned().partition(|name| contained.contains(name));
+        self.note_others(&VolumeGroup { volumes: volumes.clone(), ..VolumeGroup::default() }, "are restored");
+        if others.is_empty() {
+            return Ok(volumes);
+        }
+        let (lacks, node) = (format!("that data lacks {}", others.join(", ")), self.state.node_name(to));
+        match snapshots::has_data(group) {
+            true if group.owner == Some(to) => self.note(format!("{lacks}, which will not change")),
+            true => {
+                let why = format!("{lacks}, which must be on {node} first: rswarm volume move {name} {node}");
+                return Err(self.cannot("restore", &why));
+            }
+            false if wanted.snapshot.is_empty() && wanted.kept.is_empty() => {
+                let id = backup.map_or("ID", |backup| &backup.id);
+                let why = format!("{lacks}, which would be empty\n       to accept that, add: --snapshot {id}");
+                return Err(self.cannot("restore", &why));
+            }
+            false => self.note(format!("warning: {lacks}, which will be empty")),
+        }
+        Ok(volumes)
+    }
+
+    /// Returns the paths that the backup has of these volumes; none = it has everything.
+    fn backed_up_paths(&self, volumes: &[String]) -> Vec<String> {
+        if let Some(backup) = &self.wish.seen.backup {
+            return volumes.iter().flat_map(|name| snapshots::parts(backup, name)).collect();
+        }
+        let paths = repositories::of_volume(&self.state, self.name).0.map(|backup| backup.paths).unwrap_or_default();
+        let is_whole = |path: &String| path.split('/').all(|part| matches!(part, "" | "."));
+        if paths.iter().any(is_whole) { Vec::new() } else { paths }
+    }
+
     /// Returns the data to restore, and its node if no other one can read it.
     fn source(
         &self,
@@ -115,6 +182,9 @@ impl Planner<'_> {
         volume: Option<String>,
     ) -> Result<(RestoreSource, Option<NodeId>), Refusal> {
         let (state, name) = (&self.state, self.name);
+        if !wanted.paths.is_empty() && (volume.is_none() || !wanted.kept.is_empty()) {
+            return Err(Refusal::invalid("--path", "needs a backup and --as"));
+        }
         if !wanted.kept.is_empty() {
             let (_, kept) = find_kept(state, &wanted.kept)?;
             if !kept.volumes.iter().any(|own| own == name) {
@@ -141,6 +211,25 @@ impl Planner<'_> {
             );
             return Err(self.cannot("restore", &why));
         }
+        if let Some(backup) = &self.wish.seen.backup {
+            let paths = wanted.paths.iter().map(|path| inner_path(path)).collect::<Result<_, _>>()?;
+            let (repository, id) = (backup.repository.clone(), backup.id.clone());
+            let source = SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths };
+            return Ok((RestoreSource::Snapshot(source), record.node));
+        }
+        if !wanted.snapshot.is_empty() || !wanted.paths.is_empty() {
+            let version = level::version_of(DATA_LEVEL);
+            return Err(Refusal::Unsupported(format!("--snapshot and --path need {version} on every node")));
+        }
         Ok((RestoreSource::Backup { target, repository, at: wanted.at.map(TimestampMs), volume }, record.node))
     }
+}
+
+/// Returns a path in a volume without needless slashes and dots.
+fn inner_path(path: &str) -> Result<String, Refusal> {
+    let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+    if parts.is_empty() || parts.contains(&"..") {
+        return Err(Refusal::invalid(format!("--path \"{path}\""), "must name a file or folder in the volume"));
+    }
+    Ok(parts.join("/"))
 }

@@ -147,3 +147,22 @@ fn a_kept_copy_is_not_removed_while_it_is_restored_under_a_new_name() {
     }
     assert!(remove(&lab.state).unwrap_err().ends_with("is being restored"));
 }
+
+#[test]
+fn a_restore_follows_what_the_backup_contains() {
+    let (mut lab, home, _) = with_database();
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    let adoption =
+        VolumeChange::Adopt { id: GroupId(1), volumes: vec!["logs".into(), "pgdata".into()], owner: Some(home) };
+    for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
+        lab.run(Body::Volume(Box::new(change))).unwrap();
+    }
+    let restore = |path: &str| {
+        let backup =
+            pb::StoredBackup { volumes: vec!["pgdata".into()], paths: vec![path.into()], ..Default::default() };
+        let wanted = asked::Restore { target: "far".into(), ..Default::default() };
+        planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen { backup: Some(backup), ..Seen::default() })
+    };
+    assert!(restore("pgdata/dump").unwrap_err().contains("only dump is backed up"));
+    assert!(restore("pgdata").unwrap().answer.notes.contains(&"that data lacks logs, which will not change".into()));
+}

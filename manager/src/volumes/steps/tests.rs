@@ -240,10 +240,59 @@ fn a_copy_from_before_an_extension_is_no_use_for_a_failover() {
 }
 
 #[test]
+fn a_release_ends_unconfirmed_if_the_owner_has_lost_the_data() {
+    let mut world = World::leased();
+    world.step(Step::Release { removes_data: false }).unwrap();
+    world.report(A, world.plain());
+    world.report(B, world.copied(1, None));
+    assert!(world.obstacle().ends_with("rswarm volume failover db"), "{}", world.obstacle());
+}
+
+#[test]
+fn a_restore_without_an_owner_protects_the_newest_copy() {
+    use rswarm_types::volume::{BackupTarget, RestoreSource};
+
+    let mut world = World::leased();
+    let copy = world.group().usable_copy(B);
+    world.lose(A);
+    world.lab.run(Body::RemoveNode { node: A, force: true }).unwrap();
+    world.pass(FENCING_MS);
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    let source = RestoreSource::Backup { target: "far".into(), repository: "db".into(), at: None, volume: None };
+    world.step(Step::BeginRestore { to: B, source }).unwrap();
+    let work = Some((world.group().entry, Work::Done(Progress::default())));
+    world.report(B, VolumeReport { work, ..world.copied(1, None) });
+    assert!(world.group().owner == Some(B) && world.group().protects(copy));
+}
+
+#[test]
+fn a_volume_that_leaves_its_group_stays_managed_on_its_node() {
+    let mut world = World::new(VolumeSettings::default());
+    world.step(Step::Extend { volumes: vec!["wal".into()] }).unwrap();
+    world.report(A, world.marked(0));
+    assert!(world.step(Step::Split { id: GroupId(2), volumes: vec!["db".into()] }).is_err());
+    world.step(Step::Split { id: GroupId(2), volumes: vec!["wal".into()] }).unwrap();
+    assert_eq!(world.group().volumes, ["db"]);
+    assert_eq!(world.lab.state.group_of_volume("wal").map(|new| (new.id, new.owner)), Some((GroupId(2), Some(A))));
+}
+
+#[test]
+fn a_pause_of_more_than_half_the_limit_is_reported() {
+    let mut world = World::leased();
+    for (seconds, is_long) in [(3, true), (2, false)] {
+        world.report(A, VolumeReport { pause: Some(Duration::from_secs(seconds)), ..world.marked(1) });
+        let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
+        assert_eq!(found.iter().any(|finding| finding.code == "pause-long"), is_long);
+    }
+}
+
+#[test]
 fn a_released_group_ends_after_its_last_node_has_answered() {
     let mut world = World::leased();
     world.step(Step::Release { removes_data: false }).unwrap();
     assert!(world.lab.state.volume_policy("db").is_none());
+    world.report(A, world.marked(1));
     world.report(A, world.plain());
     world.lose(B);
     assert!(world.obstacle().starts_with("waiting for n3"), "{}", world.obstacle());

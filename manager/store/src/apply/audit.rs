@@ -364,9 +364,12 @@ fn step_action(step: &Step) -> (&'static str, Option<NodeId>) {
         Step::StartBackup { .. } => ("volume.backup", None),
         Step::Release { removes_data: true } => ("volume.remove", None),
         Step::Release { removes_data: false } => ("volume.release", None),
-        Step::Extend { .. } | Step::SetReplicas { .. } | Step::Stop | Step::Switch | Step::FailBackup { .. } => {
-            ("volume.update", None)
-        }
+        Step::Extend { .. }
+        | Step::Split { .. }
+        | Step::SetReplicas { .. }
+        | Step::Stop
+        | Step::Switch
+        | Step::FailBackup { .. } => ("volume.update", None),
     }
 }
 

@@ -3,9 +3,9 @@
 use rswarm_types::volume::Writers;
 use rswarm_types::volume::{
     BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage,
-    DrainPolicy, EntryId, FailoverSettings, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin, Outcome, Phase,
-    Progress, Purpose, Replica, Restore, RestoreSource, Retention, StandbySettings, VolumeGroup, VolumePolicy,
-    VolumeSettings,
+    DrainPolicy, EntryId, FailoverSettings, FormerGroups, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin,
+    Outcome, Phase, Progress, Purpose, Replica, Restore, RestoreSource, Retention, SnapshotSource, StandbySettings,
+    VolumeGroup, VolumePolicy, VolumeSettings,
 };
 use rswarm_types::{GroupId, KeptId};
 
@@ -54,6 +54,7 @@ variants! {
     RestoreSource {
         0: RestoreSource::Backup { target, repository, at, volume } => [target, repository, at, volume],
         1: RestoreSource::Kept { id, volume } => [id, volume],
+        2: RestoreSource::Snapshot(source) => [source],
     }
     Purpose {
         0: Purpose::Standby => [],
@@ -67,12 +68,15 @@ records! {
     EntryId { era, index }
     VolumeGroup {
         id, name, volumes, owner, owned_since, origin, is_marked, sent, extended, needs_lease, has_lease, phase, entry,
-        since, progressed, replicas, holders, kept, size, progress, outcome, problem, backup, hook_error,
+        since, progressed, replicas, holders, kept, size, progress, outcome, problem, backup, hook_error;
+        protected, former, pause
     }
+    FormerGroups { names }
     MarkAnswer { node, mark }
     Mark { group, name, volumes, role, entry, sent, needs_lease }
     Move { to, began, limit, is_drain, is_drafted, has_images }
     Restore { to, began, source, is_filled, is_sealed, problem }
+    SnapshotSource { target, repository, id, volumes, volume, paths }
     Replica { node, purpose, copy, problem }
     CopyId { owned_since, number }
     CopyLabel { id, at, wall, seal, backup, is_unpaused }

@@ -242,7 +242,7 @@ fn restore(volume: &ClusterVolume, dialog: &mut Dialog) -> Result<request::Resto
         let restarts = |user: &String| Effect { note: note.into(), ..Effect::new("service", user) };
         dialog.effects.extend(volume.view.users.iter().map(restarts));
     }
-    Ok(request::Restore { at, target, kept, new_name, node: String::new() })
+    Ok(request::Restore { at, target, kept, new_name, ..Default::default() })
 }
 
 #[cfg(test)]

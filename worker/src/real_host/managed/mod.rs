@@ -181,10 +181,14 @@ impl Managed {
 }
 
 impl RealHost {
+    fn new_kept(&self, reason: String) -> KeptCopy {
+        let id = KeptId(u128::from(self.random()) << 64 | u128::from(self.random()));
+        KeptCopy { id, wall: self.wall(), reason, ..KeptCopy::default() }
+    }
+
     /// Moves the folders of a group that no container uses. `reason` is for the folders that are set aside.
     async fn change_places(&self, mark: &Mark, kind: Kind, reason: String) -> Result<(), String> {
-        let id = KeptId(u128::from(self.random()) << 64 | u128::from(self.random()));
-        let kept = KeptCopy { id, wall: self.wall(), reason, ..KeptCopy::default() };
+        let kept = self.new_kept(reason);
         let (mark, marks) = (mark.clone(), Arc::clone(&self.managed.marks));
         let changed = self.managed.change(mark.group, move |folders| {
             // No container may start between the check and the end of the change.
@@ -259,6 +263,11 @@ impl VolumeHost for RealHost {
             Leftover::Copy(label) => self.change_places(mark, Kind::ToCopy(label.to_pb()), String::new()).await,
             Leftover::Kept(reason) => self.change_places(mark, Kind::ToKept(pb::Plain {}), reason).await,
         }
+    }
+
+    async fn keep_copy(&self, group: GroupId, reason: &str) -> Result<(), String> {
+        let (mark, kept) = (Mark { group, ..Mark::default() }, self.new_kept(reason.to_owned()));
+        self.managed.change(group, move |folders| folders.change(&mark, Kind::CopyToKept(pb::Plain {}), &kept)).await
     }
 
     async fn remove_copy(&self, group: GroupId) -> Result<(), String> {
@@ -385,8 +394,11 @@ impl VolumeHost for RealHost {
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
         let (group, began) = (orders.group.id, restore.began);
-        let is_backup = matches!(restore.source, RestoreSource::Backup { .. });
-        let volumes = orders.group.volumes.clone();
+        let is_backup = !matches!(restore.source, RestoreSource::Kept { .. });
+        let volumes = match &restore.source {
+            RestoreSource::Snapshot(source) => source.volumes.clone(),
+            _ => orders.group.volumes.clone(),
+        };
         let emptied = self.managed.work(move |folders| {
             folders.remove_restore(group)?;
             let root = folders.restore(group);
@@ -400,7 +412,9 @@ impl VolumeHost for RealHost {
         });
         let root = emptied.await.map_err(TransferError::Failed)?;
         match &restore.source {
-            RestoreSource::Backup { .. } => self.run_restore(&orders, &restore, &root, progress).await?,
+            RestoreSource::Backup { .. } | RestoreSource::Snapshot(_) => {
+                self.run_restore(&orders, &restore, &root, progress).await?
+            }
             RestoreSource::Kept { id, volume } => self.copy_kept(&orders, (*id, volume), progress).await?,
         }
         self.managed.work(move |folders| folders.finish_restore(group, began)).await.map_err(TransferError::Failed)

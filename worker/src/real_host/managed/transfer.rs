@@ -85,7 +85,11 @@ impl RealHost {
                 let (group, to, bytes, pause) = (transfer.group, transfer.to, sent.sent_bytes, sent.pause);
                 tracing::debug!(%group, node.id = %to, bytes, ?pause, last_pass = ?sent.last_pass, "volumes copied");
                 let total = Bytes(sent.total_bytes);
-                let last_pass = Some(sent.last_pass);
+                let last_pass = Some(if matches!(transfer.kind, TransferKind::Draft | TransferKind::Still) {
+                    sent.last_pass
+                } else {
+                    pause
+                });
                 progress.send_modify(|shown| *shown = Progress { done: total, total, last_pass, ..*shown });
                 return Ok(writers.hook_errors.1);
             }

@@ -32,6 +32,8 @@ pub(super) enum Change {
     Seal(Mark),
     TakeOver(Mark, Source),
     StepDown(Mark, Leftover),
+    /// Turns the node's copy into a kept copy.
+    KeepCopy,
     Release {
         removes_data: bool,
     },
@@ -97,6 +99,7 @@ impl Change {
             Self::TakeOver(..) => "take over",
             Self::StepDown(_, Leftover::Copy(_)) => "step down",
             Self::StepDown(_, Leftover::Kept(_)) => "step down and keep the data",
+            Self::KeepCopy => "keep the copy",
             Self::Release { removes_data: false } => "release",
             Self::Release { removes_data: true } => "delete",
         }
@@ -104,7 +107,7 @@ impl Change {
 
     /// Returns whether no container may use the volumes during the change.
     pub fn needs_rest(&self) -> bool {
-        !matches!(self, Self::Mark(_) | Self::Release { removes_data: false })
+        !matches!(self, Self::Mark(_) | Self::KeepCopy | Self::Release { removes_data: false })
     }
 }
 
@@ -135,6 +138,15 @@ pub(super) fn plan(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan
         _ if group.owner == Some(node) => owner(node, group, holding),
         _ => standby(node, group, holding),
     };
+    if group.protects(holding.copy) {
+        let harms = |job: &Job| matches!(job, Job::Receive { .. } | Job::RemoveCopy);
+        // Until the new owner has its data in place, the copy stays ready for another failover.
+        let is_due = group.is_marked && plan.change.is_none() && plan.jobs.iter().any(harms);
+        if is_due || matches!(plan.change, Some(Change::Release { .. })) {
+            plan.change = Some(Change::KeepCopy);
+        }
+        plan.jobs.retain(|job| !harms(job));
+    }
     if plan.change.is_some() {
         plan.jobs.clear();
     } else {
@@ -345,6 +357,9 @@ fn releasing(node: NodeId, group: &VolumeGroup, holding: &Holding, removes_data:
     if group.owner == Some(node) {
         if holding.invalid_mark.is_some_and(|entry| entry > group.entry) {
             return Plan { is_outdated: true, ..Plan::default() };
+        }
+        if group.awaits_proof() {
+            return Plan::default();
         }
         let has_any = has_any || holding.invalid_mark.is_some();
         let change = has_any.then_some(Change::Release { removes_data });

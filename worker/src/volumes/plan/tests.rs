@@ -162,3 +162,14 @@ fn an_owner_repeats_an_interrupted_release_unless_the_orders_are_outdated() {
         assert_eq!(plan(A, &releasing, &newer), Plan { is_outdated: true, ..Plan::default() });
     }
 }
+
+#[test]
+fn a_protected_copy_is_neither_overwritten_nor_deleted() {
+    let disk = Holding { copy: Some(sealed(20)), ..holding(MarkRole::Standby, 10, 0) };
+    let group = VolumeGroup { protected: Some(id(10, 3)), ..group() };
+    assert_eq!(plan(B, &group, &disk).change, Some(Change::KeepCopy));
+    assert_eq!(plan(B, &VolumeGroup { is_marked: false, ..group.clone() }, &disk).jobs, [Job::RemoveRestore]);
+    let releasing = VolumeGroup { phase: Phase::Releasing { removes_data: false }, ..group };
+    assert_eq!(plan(A, &releasing, &holding(MarkRole::Owner, 10, 4)).change, None);
+    assert_eq!(plan(B, &VolumeGroup { owner: None, ..releasing }, &disk).change, Some(Change::KeepCopy));
+}

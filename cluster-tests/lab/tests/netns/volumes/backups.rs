@@ -88,6 +88,12 @@ fn back_up_and_restore(cluster: &Cluster, bucket: &Bucket<'_>) {
     is_backup(w1, &folder("trial"));
     has(&rswarm(cluster.manager(), "volume create trial").stderr, &["its data is on w1, not on this node"]);
     cluster.run("volume rm trial");
+    let snapshot = cluster.run("volume backups --quiet shop_data").trim().to_owned();
+    has(&cluster.run("volume restore --dry-run shop_data"), &[&format!("using backup {snapshot}")]);
+    cluster.run(&format!("volume restore --snapshot {snapshot} --path log --as one --node w1 shop_data"));
+    assert_eq!(sh(w1, &format!("ls {}", folder("one"))), "log\n");
+    retry(cluster, "volume rm --cluster one");
+    refused(cluster.manager(), "volume restore --path gone --as none --node w1 shop_data").says(1, &["cannot find"]);
     refused(cluster.manager(), "volume restore --at 2001-01-01T00:00 shop_data").says(1, &["all backups are newer"]);
     assert_eq!(sh(w1, &format!("ls {data}")), "later\nlog\n", "the original has changed");
 
@@ -197,5 +203,7 @@ fn new_cluster(cluster: &Cluster, bucket: &Bucket<'_>) {
     assert_eq!(tree(m2, &folder("rescued")), data);
     refused(m2, "volume backup rescued").says(4, &["is paused"]);
     cluster.run("backup-target resume offsite");
+    cluster.run("volume update --backup-keep last=1 rescued");
     cluster.run("volume backup rescued");
+    assert_eq!(cluster.run("volume backups --quiet rescued").lines().count(), 2, "the old cluster's backup is gone");
 }

@@ -2,6 +2,7 @@
 //!
 //! Facts about the disk always count. Everything else counts only if the node had the current orders.
 
+use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
@@ -142,6 +143,7 @@ impl Draft {
         } else if has_mark && !is_exempt {
             group.has_lease = group.needs_lease && report.has_lease;
             group.size = report.size.unwrap_or(group.size);
+            group.pause = report.pause.filter(|_| self.state.level() >= DATA_LEVEL).or(group.pause);
             for replica in &mut group.replicas {
                 let failure = report.failed_sends.iter().find(|(to, _)| *to == replica.node);
                 replica.problem = failure.map(|(_, why)| why.clone()).unwrap_or_default();
@@ -203,6 +205,13 @@ impl Draft {
                 answers.retain(|answer| answer.node != node);
                 answers.push(MarkAnswer { node, mark: report.mark.clone() });
                 answers.order_by_key(|answer| answer.node);
+            }
+            Phase::Releasing { .. } if is_owner && group.awaits_proof() => {
+                group.protected = None;
+                if !report.mark.as_ref().is_some_and(|mark| mark.role != MarkRole::Standby && mark.sent >= group.sent) {
+                    let reason = format!("node {} no longer has the latest data", self.state.node_name(node));
+                    return group.doubt(self.entry(), self.at, reason);
+                }
             }
             Phase::Releasing { .. } if report.mark.is_none() && report.copy.is_none() => {
                 group.holders.retain(|holder| *holder != node);

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use rswarm_types::limits::FENCING_MS;
+use rswarm_types::level::DATA_LEVEL;
+use rswarm_types::limits::{FENCING_MS, VOLUME_GROUPS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{
-    CopyId, EntryId, Invariant, MarkRole, Move, Origin, Outcome, Phase, Progress, Purpose, Replica, Restore,
-    RestoreSource, Step, VolumeGroup,
+    CopyId, EntryId, FormerGroups, Invariant, MarkRole, Move, Origin, Outcome, Phase, Progress, Purpose, Replica,
+    Restore, RestoreSource, SnapshotSource, Step, VolumeGroup,
 };
 use rswarm_types::{GroupId, NodeId, Refusal};
 
@@ -25,6 +26,9 @@ impl Draft {
         let is_owned = group.owner.is_some();
         match (step, group.phase.clone()) {
             (Step::Extend { volumes }, Phase::Ready) => self.extend(&mut group, volumes)?,
+            (Step::Split { id, volumes }, Phase::Ready) if is_owned && group.is_marked => {
+                self.split(&mut group, *id, volumes)?
+            }
             (Step::SetReplicas { replicas }, Phase::Ready) => self.set_replicas(&mut group, replicas)?,
             (Step::Begin { to, limit, is_drain }, Phase::Ready) if is_owned => {
                 self.check_other_node(&group, *to)?;
@@ -45,6 +49,10 @@ impl Draft {
             (Step::Switch, Phase::Stopping(moving)) => self.switch(&mut group, &moving)?,
             (Step::Switch, Phase::Restoring(restore)) if restore.is_filled && (restore.is_sealed || !is_owned) => {
                 let message = format!("restored on node {}", self.state.node_name(restore.to));
+                // An owner keeps its own folders, which are newer than all copies.
+                if !is_owned {
+                    self.protect_newer(&mut group, None);
+                }
                 self.hand_over(&mut group, restore.to, Origin::Restored { entry: restore.began });
                 group.outcome = Some(Outcome { began: restore.began, at, is_success: true, message });
             }
@@ -98,21 +106,59 @@ impl Draft {
         }
         group.volumes.extend_from_slice(volumes);
         for mut other in absorbed {
+            self.inherit_backups(group, &other);
             group.volumes.append(&mut other.volumes);
             self.begin_release(&mut other, false);
             self.put_group(other);
         }
         group.volumes.order();
         group.volumes.dedup();
-        self.fail_backup(group, "a volume was added to the group");
-        // The owner writes a new mark. Its copies then have ids that show that they contain all volumes.
+        self.mark_again(group, "a volume was added to the group");
+        Ok(())
+    }
+
+    fn split(&mut self, group: &mut VolumeGroup, id: GroupId, leaving: &[String]) -> Result<(), Refusal> {
+        let (volumes, rest): (Vec<_>, Vec<_>) = group.volumes.iter().cloned().partition(|name| leaving.contains(name));
+        let Some(name) = volumes.first().cloned().filter(|_| rest.contains(&group.name)) else {
+            return Err(Refusal::invalid("volumes", "must be in the group, and not the one that names it"));
+        };
+        if self.state.volume_group(id).is_some() || self.state.groups.len() >= VOLUME_GROUPS_MAX {
+            return Err(Refusal::Conflict(format!("volume \"{name}\" can't get a group of its own")));
+        }
+        let mut new =
+            VolumeGroup { id, name, volumes, owner: group.owner, owned_since: self.entry(), ..VolumeGroup::default() };
+        new.enter(Phase::Ready, self.entry(), self.at);
+        new.backup.scheduled_from = group.backup.scheduled_from;
+        self.inherit_backups(&mut new, group);
+        group.volumes = rest;
+        self.mark_again(group, "a volume has left the group");
+        // The old record must free the names first.
+        self.put_group(group.clone());
+        self.put_group(new);
+        Ok(())
+    }
+
+    /// Remembers where the backups of the volumes from another group are.
+    fn inherit_backups(&self, group: &mut VolumeGroup, from: &VolumeGroup) {
+        let mut names = [group.former_repositories(), from.former_repositories()].concat();
+        names.extend((!from.backup.repositories.is_empty()).then(|| from.name.clone()));
+        names.retain(|name| *name != group.name);
+        names.order();
+        names.dedup();
+        if !names.is_empty() && self.state.level() >= DATA_LEVEL {
+            group.former = Some(FormerGroups { names });
+        }
+    }
+
+    /// Lets the owner write a new mark. The ids of its copies then show that they contain the present volumes.
+    fn mark_again(&self, group: &mut VolumeGroup, reason: &str) {
+        self.fail_backup(group, reason);
         if group.is_marked {
             group.origin = Origin::Confirmed;
         }
         (group.owned_since, group.extended) = (self.entry(), self.entry());
         (group.is_marked, group.has_lease) = (false, false);
         group.enter(Phase::Ready, self.entry(), self.at);
-        Ok(())
     }
 
     fn set_replicas(&self, group: &mut VolumeGroup, wanted: &[(NodeId, Purpose)]) -> Result<(), Refusal> {
@@ -138,7 +184,7 @@ impl Draft {
     fn begin_restore(&self, group: &mut VolumeGroup, to: NodeId, source: &RestoreSource) -> Result<(), Refusal> {
         self.node(to)?;
         match source {
-            RestoreSource::Backup { target, .. } => {
+            RestoreSource::Backup { target, .. } | RestoreSource::Snapshot(SnapshotSource { target, .. }) => {
                 self.state.backup_target(target).ok_or_else(|| Refusal::not_found("backup target", target))?;
             }
             RestoreSource::Kept { id, .. } => {
@@ -209,6 +255,8 @@ impl Draft {
         }
         let began = if is_fencing { group.entry } else { self.entry() };
         let message = format!("failed over to node {}", self.state.node_name(to));
+        let taken = group.usable_copy(to).map(|copy| copy.id);
+        self.protect_newer(group, taken);
         self.hand_over(group, to, Origin::Promoted { copy });
         group.outcome = Some(Outcome { began, at: self.at, is_success: true, message });
         Ok(())
@@ -236,6 +284,7 @@ impl Draft {
             self.check_lease_ended(group)?;
         }
         let origin = if mark.is_some() { Origin::Confirmed } else { Origin::Adopted };
+        self.protect_newer(group, mark.as_ref().map(|mark| mark.sent));
         // The mark may be from a time that the record does not know, with more volumes.
         if let Some(mark) = mark {
             let is_new = |name: &String| self.state.group_of_volume(name).is_none();
@@ -266,9 +315,36 @@ impl Draft {
         if !(removes_data || is_in_place) {
             return Err(self.out_of_turn(group));
         }
+        if let Some(replica) = group.replicas.iter().find(|replica| !removes_data && group.protects(replica.copy)) {
+            return Err(Refusal::Conflict(format!(
+                "node {} has a copy of volume \"{}\" with data that may exist nowhere else\n       \
+                 wait until that node has turned it into a kept copy, or remove the node",
+                self.state.node_name(replica.node),
+                group.name,
+            )));
+        }
+        group.protected = None;
+        if !removes_data {
+            self.protect_newer(group, None);
+        }
         self.replace_policies(&group.volumes, &[])?;
         self.begin_release(group, removes_data);
         Ok(())
+    }
+
+    /// Protects the last owner's copies that are newer than the data with which the group continues. One is not enough,
+    /// because its node may never return.
+    fn protect_newer(&self, group: &mut VolumeGroup, than: Option<CopyId>) {
+        let last =
+            group.newest_copy().map(|(_, copy)| copy.id.owned_since).filter(|_| self.state.level() >= DATA_LEVEL);
+        // In a failover, the former owner keeps its folders, which are newer than its own copy for backups.
+        let keeper = group.owner.filter(|_| than.is_some() && !matches!(group.phase, Phase::Unconfirmed { .. }));
+        let ids = group
+            .replicas
+            .iter()
+            .filter(|replica| Some(replica.node) != keeper)
+            .filter_map(|replica| Some(replica.copy?.id));
+        group.protected = ids.filter(|id| Some(*id) > than && Some(id.owned_since) == last).min().or(group.protected);
     }
 
     fn begin_release(&self, group: &mut VolumeGroup, removes_data: bool) {

@@ -197,12 +197,12 @@ impl Folders {
         Ok(text.split(' ').next().and_then(|id| id.parse().ok()).map(|group| (group, text.clone())))
     }
 
-    /// Moves the group's folders as `kind` says, and then writes the mark.
+    /// Moves the group's folders as `kind` says, and then writes the mark. `CopyToKept` leaves the mark as it is.
     pub fn change(&self, mark: &Mark, kind: Kind, kept: &KeptCopy) -> io::Result<()> {
         self.complete_change(mark.group)?;
         match kind {
             // Do this first, so that a missing copy leaves no change that can never be completed.
-            Kind::FromCopy(_) => drop(self.copy(mark.group).take().map_err(io::Error::other)?),
+            Kind::FromCopy(_) | Kind::CopyToKept(_) => drop(self.copy(mark.group).take().map_err(io::Error::other)?),
             Kind::ToCopy(_) => self.copy(mark.group).remove().map_err(io::Error::other)?,
             Kind::FromRestore(_) | Kind::ToKept(_) => {}
         }
@@ -224,10 +224,11 @@ impl Folders {
         let (mark, kept): (Mark, KeptCopy) = (decoded(change.mark)?, decoded(change.kept)?);
         let kind = change.kind.ok_or(ErrorKind::InvalidData)?;
         match &kind {
-            Kind::FromCopy(_) => self.put_in_place(&mark, &self.copy(group).root(), &kept)?,
-            Kind::FromRestore(_) => self.put_in_place(&mark, &self.restore(group), &kept)?,
+            Kind::FromCopy(_) => self.put_in_place(&mark, &self.copy(group).root(), &kept, false)?,
+            Kind::FromRestore(_) => self.put_in_place(&mark, &self.restore(group), &kept, true)?,
             Kind::ToCopy(label) => self.turn_into_copy(&mark, label)?,
             Kind::ToKept(_) => mark.volumes.iter().try_for_each(|name| self.set_aside(group, name, &kept))?,
+            Kind::CopyToKept(_) => return self.keep_copy(group, kept).and_then(|()| self.remove_file(group, CHANGE)),
         }
         // The volumes of the former mark are no longer expected.
         let is_placed = |name: &&String| mark.role != MarkRole::Standby && self.volume(name).data().is_dir();
@@ -236,7 +237,7 @@ impl Folders {
         match kind {
             Kind::FromCopy(_) => self.copy(group).remove().map_err(io::Error::other)?,
             Kind::FromRestore(_) => self.remove_restore(group)?,
-            Kind::ToCopy(_) | Kind::ToKept(_) => {}
+            Kind::ToCopy(_) | Kind::ToKept(_) | Kind::CopyToKept(_) => {}
         }
         // These hashes describe other folders.
         remove_folder(&self.of(group).join("sent")).map_err(io::Error::other)?;
@@ -244,15 +245,19 @@ impl Folders {
         sync(&self.of(group))
     }
 
-    /// Makes the folders below `root` the node's volumes.
-    fn put_in_place(&self, mark: &Mark, root: &Path, kept: &KeptCopy) -> io::Result<()> {
+    /// Makes the folders below `root` the node's volumes. A restore leaves the group's other volumes as they are.
+    fn put_in_place(&self, mark: &Mark, root: &Path, kept: &KeptCopy, is_restore: bool) -> io::Result<()> {
         for name in &mark.volumes {
             if self.placed(name)?.is_some_and(|(_, text)| text == stamp(mark)) {
                 continue;
             }
-            self.set_aside(mark.group, name, kept)?;
             let data = root.join("volumes").join(name);
             let new = VolumeFolder(self.of(mark.group).join("new").join(name));
+            let is_own = self.placed(name)?.is_some_and(|(group, _)| group == mark.group);
+            if is_restore && is_own && !data.try_exists()? && !new.data().try_exists()? {
+                continue;
+            }
+            self.set_aside(mark.group, name, kept)?;
             if data.is_dir() {
                 let settings = found(fs::read(root.join("metadata").join(name)))?;
                 // Settings come from another node or a backup, and must not make this node mount anything.
@@ -289,6 +294,25 @@ impl Folders {
         let places = (0..).map(|n| folder.join(if n == 0 { name.to_owned() } else { format!("{name}~{n}") }));
         let mut free = places.filter(|place| !place.exists());
         rename(&self.volume(name).0, &free.next().ok_or(ErrorKind::AlreadyExists)?)
+    }
+
+    /// Moves the volumes of the node's copy into a kept copy.
+    fn keep_copy(&self, group: GroupId, kept: KeptCopy) -> io::Result<()> {
+        let (root, folder) = (self.copy(group).root(), self.kept(group, kept.id));
+        let data = |name: &String| root.join("volumes").join(name);
+        let volumes = names(&root.join("volumes"))?;
+        if !volumes.is_empty() && !folder.join(ABOUT).try_exists()? {
+            // The size is only for display.
+            let size = Bytes(volumes.iter().map(|name| rswarm_copier::usage(&data(name)).unwrap_or(0)).sum());
+            write(&folder.join(ABOUT), &KeptCopy { volumes: volumes.clone(), size, ..kept }.to_pb().encode_to_vec())?;
+        }
+        for name in &volumes {
+            let aside = VolumeFolder(folder.join(name));
+            let settings = found(fs::read(root.join("metadata").join(name)))?.filter(|bytes| is_plain_folder(bytes));
+            write(&aside.settings_file(), &settings.map_or_else(|| aside.settings(), Ok)?)?;
+            rename(&data(name), &aside.data())?;
+        }
+        self.copy(group).remove().map_err(io::Error::other)
     }
 
     fn turn_into_copy(&self, mark: &Mark, label: &pb::CopyLabel) -> io::Result<()> {

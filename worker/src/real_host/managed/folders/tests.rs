@@ -209,3 +209,26 @@ fn a_lack_of_file_descriptors_or_memory_does_not_count_as_lost_data() {
     assert!([libc::EMFILE, libc::ENFILE, libc::ENOMEM].into_iter().all(|code| read(code).is_err()));
     assert_eq!(read(libc::EIO).unwrap(), Holding::default());
 }
+
+#[test]
+fn a_copy_becomes_a_kept_copy_and_the_mark_stays() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("va").data(), "newest");
+    folders.write_mark(&mark(MarkRole::Sealed, 1)).unwrap();
+    folders.change(&mark(MarkRole::Standby, 2), Kind::ToCopy(CopyLabel::default().to_pb()), &kept(1)).unwrap();
+    folders.change(&mark(MarkRole::Standby, 0), Kind::CopyToKept(pb::Plain {}), &kept(2)).unwrap();
+    let now = holding(&folders);
+    assert_eq!((now.mark, now.copy, now.kept.len()), (Some(mark(MarkRole::Standby, 2)), None, 1));
+    assert_eq!(text(&folders.kept(GROUP, KeptId(2)).join("va/_data")), "newest");
+}
+
+#[test]
+fn a_restore_leaves_the_volumes_that_it_does_not_contain() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("va").data(), "old");
+    fill(&folders.volume("vb").data(), "old");
+    fill(&folders.restore(GROUP).join("volumes/va"), "restored");
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    folders.change(&mark(MarkRole::Owner, 2), Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap();
+    assert_eq!(["va", "vb"].map(|name| text(&folders.volume(name).data())), ["restored", "old"]);
+}
