@@ -142,7 +142,7 @@ pub(super) async fn enter(inner: &Inner, id: &str, order: &EnterOrder) -> Result
         Some(_) if is_of_files => {}
         Some(_) => return Err(ExecError::NotRunning(id.to_owned())),
     }
-    if matches!(order, EnterOrder::Run(_)) && inner.hierarchies.is_frozen(&inner.cgroup(id)) {
+    if matches!(order, EnterOrder::Run(_)) && inner.stays_frozen(id).await {
         // The helper would be paused too.
         return Err(ExecError::Other(format!(
             "container {id} is paused\n       unpause it first: rswarm unpause {id}"

@@ -10,6 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use rswarm_types::limits::MAX_PAUSE_RANGE_MS;
 use rswarm_types::sort::SortExt;
 
 use super::{ContainerState, Inner, Runtime, StartError, gone, lock};
@@ -22,6 +23,8 @@ const LEASES: &str = ".leases";
 const CLOSED_WAIT: Duration = Duration::from_secs(10);
 /// Maximum time that a pause waits for starts in progress, and for another pause.
 const TURN_WAIT: Duration = Duration::from_secs(60);
+/// Time between two looks at a frozen container. A watchdog may thaw it without telling the daemon.
+const THAW_LOOK: Duration = Duration::from_millis(20);
 
 /// The rules for managed volumes, by volume name.
 #[derive(Default)]
@@ -261,6 +264,26 @@ impl Inner {
         }
         rules.starting.insert(id.clone(), volumes);
         Ok(Admitted(self, id))
+    }
+
+    /// Waits for the end of a pause that rswarm has made itself. Returns whether the container is still frozen.
+    pub(super) async fn stays_frozen(&self, id: &str) -> bool {
+        let volumes = self.table().get(id).map(|entry| entry.volumes.clone()).unwrap_or_default();
+        let is_ours = || {
+            self.dir(id).join(HELD).exists() || volumes.iter().any(|name| lock(&self.gates.rules).paused.contains(name))
+        };
+        let deadline = uptime() + Duration::from_millis(MAX_PAUSE_RANGE_MS.1);
+        loop {
+            // A pause may begin or end during the look at the cgroup.
+            let was_ours = is_ours();
+            if !self.hierarchies.is_frozen(&self.cgroup(id)) {
+                return false;
+            }
+            if !(was_ours || is_ours()) || uptime() > deadline {
+                return true;
+            }
+            tokio::time::sleep(THAW_LOOK).await;
+        }
     }
 
     fn running_with(&self, volumes: &[String]) -> Vec<String> {

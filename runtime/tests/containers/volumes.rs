@@ -351,6 +351,18 @@ async fn start_writer(lab: &Lab, all: &Volumes) -> [String; 1] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn exec_waits_for_the_end_of_a_copys_pause() {
+    let (lab, mut tasks) = (Lab::embedded(), JoinSet::new());
+    let names = start_writer(&lab, &volumes(&lab, &mut tasks)).await;
+    let runtime = lab.runtime();
+    let frozen = runtime.freeze_writers(&names, PATIENCE).unwrap();
+    let exec = runtime.exec("db", ["sh", "-c", ":"].map(String::from).into(), Vec::new(), None, PATIENCE);
+    // The first poll of `exec` comes before the thaw.
+    let (outcome, _) = tokio::join!(exec, async { frozen.thaw().unwrap() });
+    assert_eq!(outcome.unwrap().code, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watchdog_ends_a_pause_that_lasts_too_long() {
     let (lab, mut tasks) = (Lab::embedded(), JoinSet::new());
     let names = start_writer(&lab, &volumes(&lab, &mut tasks)).await;

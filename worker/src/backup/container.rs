@@ -8,16 +8,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::future::BoxFuture;
 use rswarm_image::{ImageConfig, ImageStore};
 use rswarm_metrics::host_file;
 use rswarm_runtime::{
-    ContainerState, EnterOrder, ExecOrder, MountSource, NetNs, NodePaths, Outward, PlannedMount, Runtime, Sandbox,
-    blocking, container_plan,
+    ContainerState, EnterOrder, Entered, ExecOrder, Inward, MountSource, NetNs, NodePaths, Outward, PlannedMount,
+    Runtime, Sandbox, blocking, container_plan,
 };
 use rswarm_types::errors::chain;
 use rswarm_types::spec::ServiceSpec;
 use tokio::sync::broadcast::error::RecvError;
 
+use super::interrupt::Guard;
 use super::output::{Output, ResticError, is_new_enough};
 use super::program::{Call, Watch};
 
@@ -103,7 +105,7 @@ impl Containers {
             Ok(version) => format!("\"restic version\" prints {:?}", version.trim()),
             Err(error) => chain(&error),
         };
-        container.remove().await;
+        Arc::new(container).remove().await;
         Err(failed(problem))
     }
 
@@ -147,33 +149,53 @@ impl Containers {
 }
 
 impl Container {
-    /// Runs restic until it exits, and returns its exit code. If the future is dropped, restic is killed.
-    pub async fn run(&self, call: Call<'_>, output: &mut Output, watch: Watch<'_>) -> Result<i32, ResticError> {
+    /// Runs restic until it exits, and returns its exit code. If the future is dropped, restic is stopped.
+    pub async fn run(
+        self: &Arc<Self>,
+        call: Call<'_>,
+        output: &mut Output,
+        watch: Watch<'_>,
+    ) -> Result<i32, ResticError> {
         let failed = |why: String| ResticError::Failed(format!("restic's container failed: {why}"));
+        let mut guard = Guard::new(&call.arguments, interrupt);
         let order = EnterOrder::Run(ExecOrder {
             argv: ["restic".to_owned()].into_iter().chain(call.arguments).collect(),
             env: call.env.to_vec(),
             dir: Some(call.dir.display().to_string()),
             ..ExecOrder::default()
         });
-        let mut entered = self.all.runtime.enter(&self.id, &order).await.map_err(|error| failed(chain(&error)))?;
+        let entered = self.all.runtime.enter(&self.id, &order).await.map_err(|error| failed(chain(&error)))?;
+        let (entered, _) = guard.hold((entered, Arc::clone(self)));
         loop {
             match entered.outward.next().await.map_err(|error| failed(chain(&error)))? {
                 Some(Outward::Started { .. }) => {}
                 Some(Outward::Output(bytes)) => output.take(false, &bytes),
                 Some(Outward::Errors(bytes)) => output.take(true, &bytes),
-                Some(Outward::Ended(code)) => return Ok(code),
+                Some(Outward::Ended(code)) => {
+                    guard.release();
+                    return Ok(code);
+                }
                 None => return Err(failed("it ended without an exit code".to_owned())),
             }
             watch(output)?;
         }
     }
 
-    pub async fn remove(self) {
+    pub async fn remove(self: Arc<Self>) {
         let all = self.all.clone();
         drop(self);
         all.clean().await;
     }
+}
+
+/// Interrupts restic. Its container lives until it has ended.
+fn interrupt((mut entered, container): (Entered, Arc<Container>)) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if entered.inward.send(&Inward::Signal(libc::SIGINT)).await.is_ok() {
+            while !matches!(entered.outward.next().await, Ok(None | Some(Outward::Ended(_))) | Err(_)) {}
+        }
+        container.remove().await;
+    })
 }
 
 impl Drop for Container {

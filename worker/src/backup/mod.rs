@@ -4,6 +4,7 @@
 //! restic in its environment, and are never logged or written to the data folder.
 
 mod container;
+mod interrupt;
 mod output;
 mod program;
 mod repository;

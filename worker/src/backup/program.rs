@@ -4,6 +4,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -14,6 +15,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 
 use super::container::{Container, Containers};
+use super::interrupt::{self, Guard};
 use super::output::{Output, ResticError, is_new_enough};
 use super::repository::Repository;
 
@@ -65,7 +67,7 @@ pub(super) type Watch<'a> = &'a (dyn Fn(&Output) -> Result<(), ResticError> + Se
 /// A restic that is ready to run commands.
 pub(super) enum Runner {
     Host { exe: PathBuf, restic: PathBuf },
-    Container(Container),
+    Container(Arc<Container>),
 }
 
 impl Program {
@@ -110,6 +112,7 @@ impl Restic {
         access: &pb::RepositoryAccess,
         files: Files<'_>,
     ) -> Result<Repository, ResticError> {
+        interrupt::ended().await;
         let target = Some(PathBuf::from(&access.target_url)).filter(|path| path.is_absolute());
         let (own, checked) = (self.folder.clone(), target.clone());
         let prepared = blocking(move || prepare(&own, checked.as_deref())).await;
@@ -137,7 +140,7 @@ impl Restic {
                 env.extend(CERTIFICATES.into_iter().filter_map(inherited));
                 Runner::Host { exe: self.exe.clone(), restic: restic.clone() }
             }
-            Program::Image(image) => Runner::Container(self.containers.start(image, mounts).await?),
+            Program::Image(image) => Runner::Container(Arc::new(self.containers.start(image, mounts).await?)),
         };
         Ok(Repository::new(runner, env, dir.to_owned()))
     }
@@ -160,7 +163,7 @@ impl Runner {
     /// Runs restic until it exits, and returns its exit code.
     ///
     /// # Cancel safety
-    /// If the future is dropped, restic is killed.
+    /// If the future is dropped, restic is stopped.
     pub async fn run(&self, call: Call<'_>, output: &mut Output, watch: Watch<'_>) -> Result<i32, ResticError> {
         let (exe, restic) = match self {
             Self::Host { exe, restic } => (exe, restic),
@@ -171,8 +174,9 @@ impl Runner {
         command.arg("tied").arg(std::process::id().to_string()).arg(restic).args(&call.arguments);
         command.env_clear().envs(call.env.iter().filter_map(|variable| variable.split_once('=')));
         command.current_dir(call.dir).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
-        let (Some(mut stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
+        let mut guard = Guard::new(&call.arguments, interrupt::child);
+        let child = guard.hold(command.kill_on_drop(true).spawn().map_err(failed)?);
+        let (Some(stdout), Some(stderr)) = (&mut child.stdout, &mut child.stderr) else {
             return Err(failed(io::Error::other("it has no output")));
         };
         let (mut out, mut errors, mut is_open) = (vec![0; 16 << 10], vec![0; 16 << 10], [true; 2]);
@@ -188,6 +192,7 @@ impl Runner {
             watch(output)?;
         }
         let status = child.wait().await.map_err(failed)?;
+        guard.release();
         Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(libc::SIGKILL)))
     }
 }

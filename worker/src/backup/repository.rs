@@ -27,7 +27,7 @@ const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 /// Receives the bytes that are done, and the bytes in total.
 pub type OnProgress<'a> = &'a (dyn Fn(Bytes, Bytes) + Send + Sync);
 
-/// A restic repository, which may not exist yet. If the future of a method is dropped, restic is killed.
+/// A restic repository, which may not exist yet. If the future of a method is dropped, restic is stopped.
 pub struct Repository {
     runner: Runner,
     env: Vec<String>,

@@ -90,7 +90,7 @@ async fn look(daemon: &Daemon, own: NodeId, consensus: Consensus, watch: &mut Wa
         Ok(folder) => {
             let saved = tokio::select! {
                 saved = Box::pin(save(daemon, &snapshot, &target, &folder, &mut result)) => Some(saved),
-                // restic is killed, which leaves the repository intact.
+                // restic is stopped, which leaves the repository intact.
                 () = cancelled(daemon, &name, own) => None,
             };
             remove_folder(folder).await;

@@ -284,14 +284,16 @@ impl VolumeHost for RealHost {
 
     async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String> {
         let (runtime, volumes) = (self.runtime.clone(), self.managed.marks.volumes(group));
-        let released = self.managed.change(group, move |folders| {
+        let detached = self.managed.change(group, move |folders| {
             let is_owner = folders.marked(group)?.is_some_and(|marked| marked.mark.role != MarkRole::Standby);
             match runtime.writers(&volumes).first().filter(|_| removes_data && is_owner) {
                 Some(id) => Err(io::Error::other(format!("container {id} still uses a volume; stop it"))),
-                None => folders.release(group, removes_data),
+                None => folders.detach(group, removes_data),
             }
         });
-        released.await
+        detached.await?;
+        self.managed.work(move |folders| folders.purge(group)).await?;
+        self.managed.change(group, move |folders| folders.release(group, removes_data)).await
     }
 
     async fn remove_kept(&self, group: GroupId, id: KeptId) -> Result<(), String> {

@@ -378,6 +378,17 @@ impl Folders {
 
     /// Deletes everything of a group except its kept copies. Its volumes become ordinary ones, or are deleted.
     pub fn release(&self, group: GroupId, removes_data: bool) -> io::Result<()> {
+        self.detach(group, removes_data)?;
+        self.purge(group)?;
+        // Remove only a half-written file of the hook. The hook in a complete file must still run.
+        found(fs::remove_file(self.hook(group).with_extension(durable::UNFINISHED)))?;
+        self.remove_file(group, CHANGE)?;
+        self.remove_file(group, MARK)?;
+        self.remove_if_empty(group)
+    }
+
+    /// The first part of a release: takes the volumes out of the group, and deletes no data yet.
+    pub fn detach(&self, group: GroupId, removes_data: bool) -> io::Result<()> {
         self.complete_change(group)?;
         for name in self.marked(group)?.map(|marked| marked.mark.volumes).unwrap_or_default() {
             if self.placed(&name)?.is_none_or(|(own, _)| own != group) {
@@ -393,6 +404,11 @@ impl Folders {
                 sync(&volume.0)?;
             }
         }
+        Ok(())
+    }
+
+    /// The slow part of a release. It touches no mark and no volume, so other groups may change meanwhile.
+    pub fn purge(&self, group: GroupId) -> io::Result<()> {
         let former = self.of(group).join("former");
         for name in names(&former)? {
             VolumeFolder(former.join(name)).remove().map_err(|error| io::Error::other(chain(&error)))?;
@@ -402,11 +418,7 @@ impl Folders {
         for folder in [former, self.of(group).join("sent"), self.of(group).join("new")] {
             remove_folder(&folder).map_err(io::Error::other)?;
         }
-        // Remove only a half-written file of the hook. The hook in a complete file must still run.
-        found(fs::remove_file(self.hook(group).with_extension(durable::UNFINISHED)))?;
-        self.remove_file(group, CHANGE)?;
-        self.remove_file(group, MARK)?;
-        self.remove_if_empty(group)
+        Ok(())
     }
 
     /// Removes a file of a group, and the unfinished version that a killed daemon may have left.

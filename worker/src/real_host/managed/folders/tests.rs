@@ -232,3 +232,15 @@ fn a_restore_leaves_the_volumes_that_it_does_not_contain() {
     folders.change(&mark(MarkRole::Owner, 2), Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap();
     assert_eq!(["va", "vb"].map(|name| text(&folders.volume(name).data())), ["restored", "old"]);
 }
+
+#[test]
+fn a_removal_deletes_files_only_in_the_part_that_needs_no_lock() {
+    let (_dir, folders) = disk();
+    fill(&folders.volume("va").data(), "many");
+    folders.write_mark(&mark(MarkRole::Owner, 1)).unwrap();
+    folders.detach(GROUP, true).unwrap();
+    assert_eq!(text(&folders.of(GROUP).join("former/va/_data")), "many");
+    folders.purge(GROUP).unwrap();
+    assert!(!folders.of(GROUP).join("former").exists());
+    assert!(holding(&folders).invalid_mark.is_some(), "the next daemon would not complete the removal");
+}
