@@ -405,7 +405,7 @@ fn slots<'a>(view: &ServiceView, tasks: &'a [Task]) -> BTreeMap<Slot, SlotView<'
 fn total(view: &ServiceView, slots: &BTreeMap<Slot, SlotView<'_>>) -> u64 {
     match view.service.spec.mode {
         // A service with a schedule has no tasks before its first run.
-        _ if view.service.spec.schedule.is_some() && view.service.last_run == TimestampMs(0) => 0,
+        _ if view.service.is_idle_job() => 0,
         ServiceMode::Replicated { replicas } => view.service.canary().map_or(replicas, |canary| canary.count(replicas)),
         ServiceMode::ReplicatedJob { completions, .. } => completions,
         ServiceMode::Global => view.desired.max(slots.len() as u64),

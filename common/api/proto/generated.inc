@@ -3058,6 +3058,8 @@ pub struct Service {
     pub image_port: u32,
     #[prost(message, repeated, tag = "1720")]
     pub scalings: ::prost::alloc::vec::Vec<Scaling>,
+    #[prost(bool, tag = "2500")]
+    pub skips_run: bool,
     #[prost(message, repeated, tag = "6")]
     pub ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, repeated, tag = "7")]

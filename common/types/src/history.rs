@@ -62,7 +62,7 @@ pub enum DeployState {
     RolledBack,
     /// The deploy has failed, and the stack could not be rolled back.
     Failed,
-    /// Another deploy or a rollback came before the verdict.
+    /// Another deploy or a rollback came before the verdict, or a version of this entry never got all requests.
     Replaced,
 }
 

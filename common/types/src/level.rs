@@ -131,6 +131,9 @@ pub const BASIS_LEVEL: u32 = 4;
 /// Level from which services can scale automatically.
 pub const AUTOSCALE_LEVEL: u32 = 4;
 
+/// Level from which rollbacks skip unfinished updates, keep later changes, and run no job.
+pub const ROLLBACK_LEVEL: u32 = 5;
+
 /// Level from which nodes know the stack of each service, and tasks prefer the names of their own stack.
 pub const STACK_NAMES_LEVEL: u32 = 5;
 
@@ -224,7 +227,11 @@ impl Body {
             Self::Volume(change) if matches!(&**change, VolumeChange::SetPolicy(own) if own.settings.writers.is_some()) => DATA_LEVEL,
             Self::Volume(change) => change.needs_level(),
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
-            Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(v) if v.needs_level() == DATA_LEVEL)) => DATA_LEVEL,
+            Self::Reconcile(changes)
+                if changes.iter().any(|c| matches!(c, Change::Volume(v) if v.needs_level() == DATA_LEVEL)) =>
+            {
+                DATA_LEVEL
+            }
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Scale { .. })) => AUTOSCALE_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::Volume(_))) => VOLUMES_LEVEL,
             Self::Reconcile(changes)

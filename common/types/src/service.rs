@@ -140,7 +140,7 @@ pub struct SlotFailure {
     pub at: TimestampMs,
 }
 
-/// Earlier spec of a service.
+/// Earlier spec of a service. It also gets the settings that users change during the update that replaces it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
     /// Sequence number within the service, starting with 1.
@@ -191,7 +191,8 @@ pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
     pub spec: Arc<ServiceSpec>,
-    /// Spec before the last change. `rollback` returns to it unless the user chooses a revision.
+    /// Spec before the last change, or before the update during which that change was made. `rollback` returns to it
+    /// unless the user chooses a revision.
     pub previous: Option<Arc<ServiceSpec>>,
     /// Log index of the last change that requires new tasks. Tasks contain the value for which they were created.
     pub spec_version: u64,
@@ -204,6 +205,8 @@ pub struct Service {
     pub revisions: Vec<Revision>,
     /// Wall time at which the last run of a scheduled job started; 0 = no run since the last change of the spec.
     pub last_run: TimestampMs,
+    /// A rollback has restored this version of a job, so it does not run again.
+    pub skips_run: bool,
     /// The latest automatic changes of the number of tasks, oldest first. They do not change the service's version.
     pub scalings: Vec<Scaling>,
     /// Published ports with their allocated numbers, in the order of the spec.
@@ -221,6 +224,16 @@ pub struct Service {
 }
 
 impl Service {
+    /// Returns whether an update is in progress or paused. A rollback does not count.
+    pub fn has_open_update(&self) -> bool {
+        self.update.as_ref().is_some_and(|status| matches!(status.state, UpdateState::Updating | UpdateState::Paused))
+    }
+
+    /// Returns whether this is a job that starts no task until its schedule or a user asks for a run.
+    pub fn is_idle_job(&self) -> bool {
+        self.skips_run || self.spec.schedule.is_some() && self.last_run == TimestampMs(0)
+    }
+
     /// Returns the settings and the progress of the canaries, until they are promoted or rolled back.
     pub fn trial(&self) -> Option<(&Canary, &Trial)> {
         let trial = self.update.as_ref()?.trial.as_ref().filter(|trial| !trial.is_promoted)?;

@@ -117,8 +117,8 @@ impl Look<'_> {
 
     fn service(&mut self, service: &Service) {
         let (state, spec) = (self.state, &service.spec);
-        // A scheduled job does not run until its time has come.
-        if spec.schedule.is_some() {
+        // A scheduled job does not run until its time has come, and a restored job does not run at all.
+        if spec.schedule.is_some() || service.skips_run {
             return;
         }
         let config = spec.update.unwrap_or_default();

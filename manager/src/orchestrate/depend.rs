@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
-use rswarm_types::service::{Service, UpdateState, UpdateStatus};
+use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Dependency, DependencyCondition, ServiceMode};
 use rswarm_types::task::{Task, WAITS_FOR_SERVICES};
 use rswarm_types::task_state::TaskState;
 
-/// Returns what a service must wait for. `None`: all conditions are met, or a task of the current version has already
-/// started.
+/// Returns what a service must wait for. `None`: all conditions are met, a task of the current version has already
+/// started, or a rollback has restored that version.
 pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
     let unmet: Vec<String> = service
         .spec
@@ -22,10 +22,8 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
         .map(|Dependency { service, condition }| format!("{service} ({condition})"))
         .collect();
     // The history may have lost the tasks that started.
-    let is_updated =
-        |status: &UpdateStatus| matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let has_started =
-        || service.update.as_ref().is_some_and(is_updated) || present_tasks(state, service).any(was_started);
+        || service.update.is_some() && !service.has_open_update() || present_tasks(state, service).any(was_started);
     (!unmet.is_empty() && !has_started()).then(|| format!("{WAITS_FOR_SERVICES}{}", unmet.join(", ")))
 }
 
@@ -51,6 +49,7 @@ fn is_met(state: &State, dependency: &Dependency) -> bool {
     let found = state.find_service(&dependency.service).ok();
     let Some(service) = found.filter(|service| service.spec.name == dependency.service) else { return true };
     match dependency.condition {
+        _ if service.skips_run => true,
         DependencyCondition::Started | DependencyCondition::Healthy if service.spec.is_asleep() => true,
         DependencyCondition::Started => present_tasks(state, service).any(was_started),
         // If a task has a health check, its worker reports it as running only after the check has succeeded.

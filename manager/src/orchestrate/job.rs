@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_types::TimestampMs;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task::Slot;
@@ -27,7 +26,7 @@ pub(super) fn open(
         }
     }
     end_former_runs(p, service, slots);
-    if awaits_its_time(service) {
+    if service.is_idle_job() {
         return;
     }
     let mut room = if max_concurrent == 0 { usize::MAX } else { usize::try_from(max_concurrent).unwrap_or(usize::MAX) };
@@ -42,18 +41,13 @@ pub(super) fn open(
     slots.extend(new.map(SlotView::vacant));
 }
 
-/// Returns whether a scheduled job has not run yet since its spec changed.
-fn awaits_its_time(service: &Service) -> bool {
-    service.spec.schedule.is_some() && service.last_run == TimestampMs(0)
-}
-
 /// Stops tasks from earlier runs of the job.
 pub(super) fn end_former_runs(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
     let views = slots.iter_mut().flat_map(|slot| &mut slot.views);
     for view in views.filter(|view| view.is_live() && is_of_former_run(service, view)) {
         p.stop(view, DesiredState::Shutdown, "the job was started again");
     }
-    if awaits_its_time(service) {
+    if service.is_idle_job() {
         slots.iter_mut().for_each(|slot| slot.can_fill = false);
     }
 }

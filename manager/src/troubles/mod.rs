@@ -152,7 +152,7 @@ fn finding(code: &'static str, is_fault: bool, service: &Service, problem: &str,
 
 fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding> {
     let (name, status) = (&service.spec.name, service.update.as_ref()?);
-    // A plain rollback only undoes the last change, which may be a scaling or another broken version.
+    // Below feature level 5, a plain rollback may undo only a scaling, or return to another broken version.
     let good =
         service.revisions.iter().rfind(|revision| revision.was_up && !makes_same_tasks(&revision.spec, &service.spec));
     let good = good.filter(|revision| service.previous.as_ref() != Some(&revision.spec));
@@ -184,6 +184,10 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
 }
 
 fn failed_run(state: &State, service: &Service) -> Option<Finding> {
+    // The failure belongs to the version that was rolled back, and the advice would run the old one.
+    if service.skips_run {
+        return None;
+    }
     let (name, spec) = (&service.spec.name, &service.spec);
     let task = runs::of(state, service)?.failed.filter(|_| spec.mode.is_job() || spec.is_periodic())?;
     let node = name_of(state, task.node);

@@ -173,7 +173,7 @@ fn a_job_that_finds_no_node_is_reported() {
 }
 
 #[test]
-fn the_advice_names_the_last_good_revision_if_a_plain_rollback_would_miss_it() {
+fn the_advice_is_a_plain_rollback_also_after_scaling() {
     let mut lab = Lab::new(1);
     let web = lab.create(50, replicated("web", 2));
     lab.settle();
@@ -183,7 +183,7 @@ fn the_advice_names_the_last_good_revision_if_a_plain_rollback_would_miss_it() {
     assert!(advice(&lab).ends_with("rollback web"), "{}", advice(&lab));
     lab.scale(web, 3);
     lab.run_for(40 * SECOND);
-    assert!(advice(&lab).ends_with("rollback --to 1 web"), "{}", advice(&lab));
+    assert!(advice(&lab).ends_with("rollback web"), "{}", advice(&lab));
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl State {
     }
 
     /// Returns the entry that a rollback to `number` restores. 0 stands for the newest entry that differs from the
-    /// latest one, and was neither rolled back after a failure nor replaced before its verdict.
+    /// latest one, and was neither rolled back after a failure nor replaced before it was complete.
     ///
     /// # Errors
     /// Returns an error that lists the entries that exist.

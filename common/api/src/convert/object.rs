@@ -87,7 +87,7 @@ wire_struct!(Scaling => pb::Scaling { at, from, to, reason });
 wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
 wire_struct!(Service => pb::Service {
     id, previous, spec_version, revision, revisions, last_run, scalings, ports, vips, update, rebalance, removing,
-    image_port, registry_auth, author; meta, spec
+    image_port, registry_auth, author, skips_run; meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port

@@ -213,7 +213,7 @@ fn during_a_trial_replacements_and_new_replicas_get_the_old_version() {
 }
 
 #[test]
-fn a_rollback_skips_scalings_and_canaries_that_were_never_promoted() {
+fn a_rollback_keeps_scalings_and_skips_canaries_that_were_never_promoted() {
     let (mut lab, web) = trying("tasks=1");
     deploy(&mut lab, web, "newer");
     lab.scale(web, 4);
@@ -222,7 +222,7 @@ fn a_rollback_skips_scalings_and_canaries_that_were_never_promoted() {
     assert!(lab.tasks(web).iter().all(|task| task.spec.task.container.image != "new"));
     lab.rollback(web);
     lab.run_for(MINUTE);
-    assert_eq!((running(&lab, web), lab.status(web).state), ((3, 0), UpdateState::RollbackCompleted));
+    assert_eq!((running(&lab, web), lab.status(web).state), ((4, 0), UpdateState::RollbackCompleted));
 }
 
 #[test]

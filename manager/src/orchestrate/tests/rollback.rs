@@ -6,12 +6,14 @@ use std::time::Duration;
 use rswarm_types::command::Body;
 use rswarm_types::parse::parse_publish;
 use rswarm_types::service::{UpdateState, UpdateStatus};
-use rswarm_types::spec::{FailureAction, ServiceSpec, UpdateConfig, UpdateOrder};
+use rswarm_types::spec::{
+    Dependency, DependencyCondition, FailureAction, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
+};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NanoCpus, Ratio, ServiceId};
 
 use super::update::{bump, extremes, lab, with_update};
-use crate::orchestrate::harness::{Fate, Lab};
+use crate::orchestrate::harness::{Fate, Lab, replicated};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -194,4 +196,25 @@ fn an_unschedulable_new_task_does_not_stop_the_old_one() {
     lab.run_for(60 * SECOND);
     assert_eq!(lab.running(web).len(), 2);
     lab.assert_converged();
+}
+
+#[test]
+fn a_rollback_runs_no_job_and_waits_for_none() {
+    let mut lab = Lab::new(1);
+    lab.fate = Box::new(|task| if task.spec.mode.is_job() { Fate::Ends(100, TaskState::Complete) } else { Fate::Runs });
+    let mode = ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 0 };
+    let job = lab.create(50, ServiceSpec { mode, ..replicated("migrate", 1) });
+    let depends_on = vec![Dependency { service: "migrate".into(), condition: DependencyCondition::Completed }];
+    let web = lab.create(51, ServiceSpec { depends_on, ..replicated("web", 1) });
+    lab.run_for(30 * SECOND);
+    bump(&mut lab, job);
+    bump(&mut lab, web);
+    lab.run_for(30 * SECOND);
+    lab.rollback(job);
+    lab.rollback(web);
+    lab.run_for(30 * SECOND);
+    assert_eq!((lab.tasks(job).len(), lab.status(web).state), (2, UpdateState::RollbackCompleted));
+    bump(&mut lab, job);
+    lab.run_for(30 * SECOND);
+    assert_eq!(lab.tasks(job).len(), 3);
 }

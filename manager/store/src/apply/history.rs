@@ -11,11 +11,12 @@ use rswarm_types::command::NetworkSpecWithId;
 use rswarm_types::history::{Deploy, DeployState, DeployedService, FATE_FIELD, IMAGE_FIELD, Origin};
 use rswarm_types::level::HISTORY_LEVEL;
 use rswarm_types::limits::{DEPLOY_BYTES_MAX, DEPLOYS_KEPT, STACK_HISTORY_BYTES_MAX};
+use rswarm_types::service::Service;
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
 use rswarm_types::{NetworkId, Refusal, ServiceId};
 
-use super::{Draft, revisions};
+use super::{Draft, makes_same_tasks, revisions};
 use crate::canonical::Canonical;
 
 /// The command that has changed a stack.
@@ -62,6 +63,33 @@ impl Draft {
             if let Some(former) = service.and_then(|service| revisions::former(service, 0).ok()) {
                 own.spec = former;
             }
+        }
+    }
+
+    /// Marks the entries with a service's current version, which ends before it has had all requests.
+    pub(super) fn abandon_entries(&mut self, service: &Service) {
+        let Some(stack) = service.spec.stack() else { return };
+        let has_version = |entry: &&Arc<Deploy>| {
+            entry.state == DeployState::Unwatched
+                && entry.index >= service.spec_version
+                && entry.spec(&service.spec.name).is_some_and(|spec| makes_same_tasks(spec, &service.spec))
+        };
+        let entries: Vec<Arc<Deploy>> = self.state.deploys_of(stack).into_iter().filter(has_version).cloned().collect();
+        for entry in entries {
+            self.state.put_deploy(Deploy { state: DeployState::Replaced, ..entry.as_ref().clone() });
+        }
+    }
+
+    /// Returns the services of a stack whose versions have not had all requests yet.
+    pub(super) fn unproven_services(&self, stack: &str) -> Vec<Service> {
+        self.services_of_stack(stack).into_iter().filter(|service| self.is_unproven(service)).collect()
+    }
+
+    /// Like [`Self::abandon_entries`], for the stack before this command, which has no entry in the history yet.
+    pub(super) fn abandon_before(&self, before: &mut Deploy, unproven: &[Service]) {
+        let is_current = |old: &Service| self.service(old.id).is_ok_and(|now| now.spec_version == old.spec_version);
+        if unproven.iter().any(|old| before.has(&old.spec) && !is_current(old)) {
+            before.state = DeployState::Replaced;
         }
     }
 

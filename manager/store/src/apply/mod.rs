@@ -9,6 +9,7 @@ mod container_networks;
 mod edge;
 mod edge_network;
 mod history;
+mod later_changes;
 mod network;
 mod node;
 mod payload;

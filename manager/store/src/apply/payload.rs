@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, Fate, NewPayload, StackOutcome};
 use rswarm_types::conflict::NameInUse;
-use rswarm_types::level::KEPT_PAYLOADS_LEVEL;
+use rswarm_types::level::{KEPT_PAYLOADS_LEVEL, ROLLBACK_LEVEL};
 use rswarm_types::limits::{PAYLOAD_VERSIONS_KEPT, PAYLOAD_VERSIONS_MAX};
 use rswarm_types::payload::{Content, Payload, PayloadKind, Version};
 use rswarm_types::service::Service;
@@ -13,7 +13,7 @@ use rswarm_types::spec::{FileRef, OnUpdate, STACK_LABEL, ServiceSpec};
 use rswarm_types::{PayloadId, Refusal, ServiceId};
 use sha2::{Digest as _, Sha256};
 
-use super::{Draft, check_version};
+use super::{Draft, check_version, later_changes, revisions};
 use crate::State;
 
 /// Maximum number of services listed in an error message.
@@ -143,6 +143,29 @@ impl Draft {
             let mut spec = spec.as_ref().clone();
             spec.task.container.files.iter_mut().filter(|file| lags(file)).for_each(|file| file.version = latest);
             self.change_service(service, &Arc::new(spec), None, None)?;
+            self.keep_rotation(service, id, latest)?;
+        }
+        Ok(())
+    }
+
+    /// Lets a new version outlast the rollback of another update that is open. A config that needs new tasks does not,
+    /// because it may be the reason why they fail.
+    fn keep_rotation(&mut self, service: ServiceId, id: PayloadId, version: u64) -> Result<(), Refusal> {
+        let mut service = self.service(service)?;
+        let stays = |file: &&FileRef| {
+            (file.id, file.version) == (id, version)
+                && (file.kind == PayloadKind::Secret || file.on_update != OnUpdate::Restart)
+        };
+        if self.state.level() >= ROLLBACK_LEVEL
+            && service.has_open_update()
+            && let Some(file) = service.spec.task.container.files.iter().find(stays).cloned()
+        {
+            let is_previous = service.previous == revisions::last_good(&service);
+            let good = revisions::amend_last_good(&mut service, &|spec| later_changes::copy_version(spec, &file));
+            if is_previous {
+                service.previous = good;
+            }
+            self.put_service(service);
         }
         Ok(())
     }

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use rswarm_types::level::ALERTS_LEVEL;
+use rswarm_types::level::{ALERTS_LEVEL, ROLLBACK_LEVEL};
 use rswarm_types::limits::REVISIONS_KEPT;
 use rswarm_types::service::{ROLLED_BACK, Revision, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
-use rswarm_types::{Refusal, ServiceId, TimestampMs};
+use rswarm_types::{Refusal, ServiceId};
 
-use super::Draft;
 use super::service::makes_same_tasks;
+use super::{Draft, later_changes};
 
 /// Returns the spec of a revision; 0 = the spec before the last change.
 pub(super) fn former(service: &Service, number: u64) -> Result<Arc<ServiceSpec>, Refusal> {
@@ -36,23 +36,84 @@ pub(super) fn former(service: &Service, number: u64) -> Result<Arc<ServiceSpec>,
 
 /// Returns the last spec with other tasks that was fully running, or else the last one with other tasks.
 pub(crate) fn last_good(service: &Service) -> Option<Arc<ServiceSpec>> {
-    let others = || service.revisions.iter().rev().filter(|r| !makes_same_tasks(&r.spec, &service.spec));
-    let former = others().find(|revision| revision.was_up).or_else(|| others().next());
-    former.map(|revision| Arc::clone(&revision.spec))
+    last_good_at(service).map(|at| Arc::clone(&service.revisions[at].spec))
+}
+
+fn last_good_at(service: &Service) -> Option<usize> {
+    let differs = |revision: &Revision| !makes_same_tasks(&revision.spec, &service.spec);
+    let all = || service.revisions.iter();
+    all().rposition(|revision| revision.was_up && differs(revision)).or_else(|| all().rposition(differs))
+}
+
+/// Changes the spec to which the service's open update would roll back, and returns it. Drops a change that would leave
+/// the rollback nothing to undo.
+pub(super) fn amend_last_good(service: &mut Service, change: &dyn Fn(&mut ServiceSpec)) -> Option<Arc<ServiceSpec>> {
+    let at = last_good_at(service)?;
+    let mut spec = Arc::clone(&service.revisions[at].spec);
+    change(Arc::make_mut(&mut spec));
+    if !makes_same_tasks(&spec, &service.spec) {
+        service.revisions[at].spec = spec;
+    }
+    Some(Arc::clone(&service.revisions[at].spec))
+}
+
+fn is_promoted(status: &UpdateStatus) -> bool {
+    status.state == UpdateState::Updating && status.trial.is_some_and(|trial| trial.is_promoted)
 }
 
 impl Draft {
-    /// Adds the current spec to the service's revisions, before a new spec replaces it.
-    pub(super) fn remember_revision(&self, service: &mut Service) {
-        let was_up = match &service.update {
-            Some(UpdateStatus { state, .. }) => {
-                matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted)
-            }
-            None => self
-                .state
-                .tasks_of_service(service.id)
-                .any(|task| task.spec_version == service.spec_version && task.running_since > TimestampMs(0)),
+    /// Returns whether the service's update was neither promoted nor has given all requests to its version.
+    pub(super) fn is_unproven(&self, service: &Service) -> bool {
+        let Some(status) = service.update.as_ref().filter(|_| service.has_open_update()) else { return false };
+        let has_all_requests = || {
+            let mut live = self.state.tasks_of_service(service.id).filter(|task| task.is_live()).peekable();
+            status.state == UpdateState::Updating
+                && service.canary().is_none()
+                && live.peek().is_some()
+                && live.all(|task| task.spec_version == service.spec_version && task.has_run())
         };
+        self.state.level() >= ROLLBACK_LEVEL && !is_promoted(status) && !has_all_requests()
+    }
+
+    /// Decides where a rollback leads after `new` has replaced the service's spec.
+    pub(super) fn remember_previous(&mut self, service: &mut Service, new: &ServiceSpec) {
+        let old = Arc::clone(&service.spec);
+        service.previous = Some(Arc::clone(&old));
+        if self.state.level() < ROLLBACK_LEVEL || !service.has_open_update() {
+            return;
+        }
+        if makes_same_tasks(&old, new) {
+            let good = amend_last_good(service, &|target| later_changes::copy_settings(target, &old, new));
+            service.previous = good.or(Some(old));
+        } else if self.is_unproven(service)
+            && let Some(good) = service.revisions.iter().rfind(|revision| revision.was_up)
+        {
+            service.previous = Some(Arc::clone(&good.spec)).filter(|good| !makes_same_tasks(good, new));
+            self.abandon_entries(service);
+        }
+    }
+
+    /// Returns whether a failure of the update to `new` may return to the service's current version.
+    fn was_up(&self, service: &Service, new: &ServiceSpec) -> bool {
+        let Some(status) = &service.update else {
+            let mut tasks = self.state.tasks_of_service(service.id);
+            return tasks.any(|task| task.spec_version == service.spec_version && task.has_run());
+        };
+        match status.state {
+            UpdateState::Completed | UpdateState::RollbackCompleted => true,
+            _ if self.state.level() < ROLLBACK_LEVEL => false,
+            // Rejecting canaries must not replace the tasks beside which they ran.
+            UpdateState::Updating => is_promoted(status) || new.canary.is_some() && !self.is_unproven(service),
+            UpdateState::RollbackStarted => {
+                service.revisions.iter().any(|old| old.was_up && makes_same_tasks(&old.spec, &service.spec))
+            }
+            UpdateState::Paused | UpdateState::RollbackPaused => false,
+        }
+    }
+
+    /// Adds the current spec to the service's revisions, before `new` replaces it.
+    pub(super) fn remember_revision(&self, service: &mut Service, new: &ServiceSpec) {
+        let was_up = self.was_up(service, new);
         let number = service.revision.max(1);
         let spec = Arc::clone(&service.spec);
         let author = std::mem::replace(&mut service.author, self.author.clone());

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
+use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::service::{ROLLED_BACK, Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
@@ -98,6 +99,7 @@ impl Draft {
             author: self.author.clone(),
             revisions: Vec::new(),
             last_run: TimestampMs(0),
+            skips_run: false,
             scalings: Vec::new(),
             ports,
             vips,
@@ -191,26 +193,31 @@ impl Draft {
         self.check_replicas_names(id, &spec)?;
         service.ports = self.published_ports(id, &spec, &service.ports)?;
         service.vips = self.virtual_ips(&spec, &service.vips)?;
+        self.remember_previous(&mut service, &spec);
         if !makes_same_tasks(&service.spec, &spec) {
             let rejected = self.rejected_versions(&service);
             if self.state.level() >= 2 {
-                self.remember_revision(&mut service);
+                self.remember_revision(&mut service, &spec);
                 self.keep_alike_tasks(&service, &spec);
             }
             service.spec_version = self.index;
+            let is_restored = rollback.is_some() && self.state.level() >= ROLLBACK_LEVEL;
+            service.skips_run = is_restored && spec.mode.is_job();
             // After a change, a scheduled job waits for its next scheduled time. A forced update counts as a run that
             // starts now.
-            let is_forced = service.spec.task.force_update != spec.task.force_update;
+            let is_forced = service.spec.task.force_update != spec.task.force_update && !is_restored;
             service.last_run = if spec.schedule.is_some() && is_forced { self.wall } else { TimestampMs(0) };
             let has_tasks = self.state.tasks_of_service(id).any(|task| task.is_live());
+            // The failed version may have left no live task, but its rollback still needs a status.
+            let is_watched = has_tasks || is_restored && service.has_open_update();
             // Jobs have no rolling update: the new version starts a new run.
-            service.update = (has_tasks && !spec.mode.is_job()).then(|| self.started_update(rollback, rejected));
+            service.update = (is_watched && !spec.mode.is_job()).then(|| self.started_update(rollback, rejected));
             service.update.iter_mut().for_each(|status| self.begin_trial(id, &spec, status));
             self.stop_rejected(&service);
         } else if service.canary().is_some() && spec.canary.is_none() {
             service.update.iter_mut().for_each(|status| status.promote(self.at));
         }
-        service.previous = Some(std::mem::replace(&mut service.spec, spec));
+        service.spec = spec;
         self.touch(&mut service.meta);
         self.put_service(service);
         Ok(true)
@@ -238,7 +245,7 @@ impl Draft {
             && service.meta.version == version
             && service.spec.schedule.is_some()
         {
-            self.put_service(Service { spec_version: self.index, last_run: self.wall, ..service });
+            self.put_service(Service { spec_version: self.index, last_run: self.wall, skips_run: false, ..service });
         }
     }
 
@@ -264,6 +271,9 @@ impl Draft {
     /// task is gone.
     pub(super) fn remove_service(&mut self, id: ServiceId) -> Result<(), Refusal> {
         let mut service = self.service(id)?;
+        if self.is_unproven(&service) {
+            self.abandon_entries(&service);
+        }
         service.removing = true;
         self.touch(&mut service.meta);
         self.put_service(service);

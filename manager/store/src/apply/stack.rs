@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, Fate, StackChange, StackOutcome, StackService};
 use rswarm_types::conflict::NameInUse;
+use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 use rswarm_types::network::Network;
 use rswarm_types::payload::Payload;
@@ -34,7 +35,9 @@ impl Draft {
         if stack.rolls_back_on_failure && self.state.pending_rollback(&stack.name).is_none() {
             self.leave_out_canaries(&mut before);
         }
+        let unproven = self.unproven_services(&stack.name);
         let outcomes = self.change_stack(stack, None)?;
+        self.abandon_before(&mut before, &unproven);
         self.deploy_policies(&stack.name, &stack.volumes)?;
         self.record(before, if stack.rolls_back_on_failure { Cause::WatchedDeploy } else { Cause::Deploy })?;
         Ok(Answer::Stack(outcomes))
@@ -117,6 +120,9 @@ impl Draft {
                 }
                 None => {
                     self.create_service(wanted.id, &spec, &wanted.auth)?;
+                    if rollback.is_some() && spec.mode.is_job() && self.state.level() >= ROLLBACK_LEVEL {
+                        self.put_service(Service { skips_run: true, ..self.service(wanted.id)? });
+                    }
                     StackOutcome::ServiceCreated { name, id: wanted.id }
                 }
             });

@@ -6,27 +6,29 @@ use std::sync::Arc;
 
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::{Answer, NetworkSpecWithId, StackChange, StackOutcome, StackService};
-use rswarm_types::history::{Deploy, DeployState, DeployedService, StackRollback};
+use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
+use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::service::{ROLLED_BACK, Service};
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::{NetworkId, Refusal, ServiceId};
 use sha2::{Digest as _, Sha256};
 
-use super::Draft;
 use super::history::Cause;
 use super::stack::is_of_stack;
+use super::{Draft, later_changes};
 use crate::rules::registry;
 
 impl Draft {
     pub(super) fn roll_back_stack(&mut self, rollback: &StackRollback) -> Result<Answer, Refusal> {
         let StackRollback { name, to, basis } = rollback;
         self.check_basis(name, basis)?;
-        let before = self.present_entry(name);
+        let (mut before, unproven) = (self.present_entry(name), self.unproven_services(name));
         if before.services.is_empty() {
             return Err(Refusal::not_found("stack", name));
         }
         let target = Arc::clone(self.state.rollback_target(name, *to)?);
         let outcomes = self.restore_entry(&target, &format!("rollback of the stack to deploy {}", target.number))?;
+        self.abandon_before(&mut before, &unproven);
         self.record(before, Cause::Rollback(target.number))?;
         Ok(Answer::Stack(outcomes))
     }
@@ -42,9 +44,9 @@ impl Draft {
         }
         let (failure, before, changed) = (printable(failure), self.state.clone(), self.changed.clone());
         self.state.put_deploy(ended(DeployState::RolledBack, failure.clone()));
-        let result = match before.deploy(stack, deploy.restores) {
+        let result = match before.deploy(stack, deploy.restores).map(|target| self.with_later_changes(target)) {
             Some(target) => self
-                .restore_entry(target, &format!("{ROLLED_BACK} with deploy {number} of its stack: {failure}"))
+                .restore_entry(&target, &format!("{ROLLED_BACK} with deploy {number} of its stack: {failure}"))
                 .and_then(|_| self.check_domains(&before))
                 // Services that rolled themselves back meanwhile are no state that anybody wants to return to.
                 .and_then(|()| self.record(deploy.as_ref().clone(), Cause::Rollback(target.number))),
@@ -56,6 +58,25 @@ impl Draft {
             self.state
                 .put_deploy(ended(DeployState::Failed, format!("{failure}; the stack was not rolled back: {why}")));
         }
+    }
+
+    /// Returns an entry with the changes that commands other than deploys have made since.
+    fn with_later_changes(&self, entry: &Deploy) -> Deploy {
+        let mut target = entry.clone();
+        if self.state.level() < ROLLBACK_LEVEL {
+            return target;
+        }
+        let mut later = self.state.deploys_of(&entry.stack);
+        later.retain(|other| other.number > entry.number);
+        for (old, new) in later.iter().zip(later.iter().skip(1)) {
+            if new.origin == Origin::Other {
+                later_changes::copy_to_entry(&mut target, old, new);
+            }
+        }
+        if let Some(latest) = later.last() {
+            later_changes::copy_to_entry(&mut target, latest, &self.present_entry(&entry.stack));
+        }
+        target
     }
 
     /// Gives the stack exactly the services of an entry. `reason` becomes the message of their updates.

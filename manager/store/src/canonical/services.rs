@@ -71,6 +71,7 @@ impl Canonical for WithSpec<'_, Service> {
             author,
             revisions,
             last_run,
+            skips_run,
             scalings,
             ports,
             vips,
@@ -106,6 +107,9 @@ impl Canonical for WithSpec<'_, Service> {
         if !scalings.is_empty() {
             "scalings".write(out);
             scalings.write(out);
+        }
+        if *skips_run {
+            "skips_run".write(out);
         }
     }
 }

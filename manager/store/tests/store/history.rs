@@ -11,6 +11,7 @@ use rswarm_types::limits::{DEPLOYS_KEPT, PAYLOAD_VERSIONS_KEPT};
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{FileRef, NetworkSpec, OnUpdate, STACK_LABEL, ServiceMode, ServiceSpec};
+use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{DrainPolicy, VolumePolicy, VolumeSettings};
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId};
 
@@ -304,4 +305,104 @@ fn the_history_ends_with_the_stack_or_its_last_service_and_needs_level_4() {
     deploy(&mut cell, "web:1");
     assert!(numbers(&cell).is_empty());
     assert_eq!(StackChange { rolls_back_on_failure: true, ..StackChange::default() }.needs_level(), 4);
+}
+
+/// Deploys `web` with canaries and a secret, and starts a task of this version in a slot of its own.
+fn try_version(cell: &mut Cell, number: u8, on_update: OnUpdate) -> ServiceId {
+    let mut web = ServiceSpec { canary: Some(Default::default()), ..service("web", &format!("web:{number}")) };
+    web.task.container.files = vec![FileRef { on_update, ..FileRef::new(PayloadKind::Secret, "key") }];
+    web.labels.insert("version".into(), number.to_string());
+    let spec = PayloadSpec { kind: PayloadKind::Secret, name: "key".into(), labels: labels() };
+    let content = Content { bytes: [number].into(), is_template: false };
+    deploy_with(cell, vec![web], |change| change.payloads = vec![NewPayload { id: KEY, spec, content }]);
+    let (web, node) = (named(cell, "web").id, cell.worker(10 + u128::from(number)));
+    let task = cell.assigned(number.into(), web, number.into(), node);
+    cell.report(task, TaskState::Running, false);
+    web
+}
+
+fn rotate(cell: &mut Cell) {
+    let version = cell.state.payload(KEY).expect("the secret exists").meta.version;
+    let content = Some(Content { bytes: "rotated".as_bytes().into(), is_template: false });
+    cell.run(Body::UpdatePayload { id: KEY, version, labels: labels(), content, is_deploy: false }).expect("accepted");
+}
+
+fn limit_and_scale(spec: &mut ServiceSpec) {
+    spec.labels.insert("allow".into(), "office".into());
+    spec.mode = ServiceMode::Replicated { replicas: 2 };
+}
+
+fn fail_update(cell: &mut Cell) {
+    let web = named(cell, "web");
+    cell.reconcile(vec![Change::RollBack { service: web.id, version: web.meta.version, reason: "errors".into() }]);
+}
+
+#[test]
+fn failed_canaries_undo_only_their_own_update() {
+    for on_update in [OnUpdate::Exchange { signal: None }, OnUpdate::Restart] {
+        let mut cell = Cell::new();
+        let web = try_version(&mut cell, 1, on_update.clone());
+        let mut expected = named(&cell, "web").spec.as_ref().clone();
+        try_version(&mut cell, 2, on_update);
+        cell.update(web, limit_and_scale).unwrap();
+        rotate(&mut cell);
+        fail_update(&mut cell);
+        limit_and_scale(&mut expected);
+        expected.task.container.files[0].version = 3;
+        assert_eq!(*named(&cell, "web").spec, expected);
+    }
+}
+
+#[test]
+fn a_rotation_that_fails_by_itself_is_undone() {
+    let mut cell = Cell::new();
+    try_version(&mut cell, 1, OnUpdate::Restart);
+    rotate(&mut cell);
+    fail_update(&mut cell);
+    assert_eq!(named(&cell, "web").spec.task.container.files[0].version, 1);
+}
+
+#[test]
+fn no_rollback_returns_to_canaries_that_were_not_promoted() {
+    for is_of_stack in [false, true] {
+        let mut cell = Cell::new();
+        let id = try_version(&mut cell, 1, OnUpdate::Restart);
+        for number in [2, 3] {
+            try_version(&mut cell, number, OnUpdate::Restart);
+            cell.update(id, limit_and_scale).unwrap();
+        }
+        cell.run(Body::PromoteService { id, spec_version: named(&cell, "web").spec_version }).unwrap();
+        for expected in ["web:1", "web:3"] {
+            if is_of_stack { roll_back(&mut cell, 0) } else { cell.rollback(id) }.unwrap();
+            assert_eq!(image(&cell), expected);
+        }
+    }
+}
+
+#[test]
+fn a_failed_deploy_keeps_what_other_commands_have_changed() {
+    let mut cell = Cell::new();
+    for image in ["web:1", "web:2"] {
+        let specs = vec![service("web", image), service("api", "api:1"), service("old", "old")];
+        deploy_with(&mut cell, specs, |change| change.rolls_back_on_failure = image == "web:2");
+    }
+    cell.update(named(&cell, "web").id, limit_and_scale).unwrap();
+    cell.update(named(&cell, "api").id, |spec| spec.task.container.image = "api:2".into()).unwrap();
+    cell.service(9, service("extra", "extra"));
+    end(&mut cell, 2, "it crashed");
+    let images = ["web", "api", "old", "extra"].map(|name| named(&cell, name).spec.task.container.image.clone());
+    assert_eq!(images, ["web:1", "api:2", "old", "extra"]);
+    assert!(named(&cell, "web").spec.labels.contains_key("allow"));
+}
+
+#[test]
+fn a_rollback_restores_changed_and_pruned_jobs_without_a_run() {
+    let job = |name, image| ServiceSpec { mode: ServiceMode::GlobalJob, ..service(name, image) };
+    let mut cell = Cell::new();
+    deploy_with(&mut cell, vec![job("web", "1"), job("seed", "1")], |_| {});
+    deploy_with(&mut cell, vec![job("web", "2")], |_| {});
+    roll_back(&mut cell, 0).unwrap();
+    assert!(image(&cell) == "1" && named(&cell, "web").is_idle_job() && named(&cell, "seed").is_idle_job());
+    deploy_with(&mut cell, vec![job("web", "2")], |_| {});
+    assert!(!named(&cell, "web").is_idle_job());
 }

@@ -108,12 +108,12 @@ fn a_rollback_restores_the_previous_version_and_unused_versions_are_removed() {
     cell.report(task, TaskState::Running, false);
     update(&mut cell, "two").unwrap();
     update(&mut cell, "three").unwrap();
-    assert_eq!(versions(&cell), [1, 2, 3], "what ran last, the way back, and the latest");
+    assert_eq!(versions(&cell), [1, 3], "what ran last, and the latest");
     cell.desire(task, DesiredState::Shutdown);
     cell.report(task, TaskState::Shutdown, true);
-    assert_eq!(versions(&cell), [1, 2, 3], "an update that fails goes back to what ran last");
+    assert_eq!(versions(&cell), [1, 3], "an update that fails goes back to what ran last");
     cell.rollback(web).unwrap();
-    assert_eq!(used(&cell, web), 2);
+    assert_eq!(used(&cell, web), 1, "version 2 never ran");
     cell.run(Body::RemoveService { id: web }).unwrap();
     cell.reconcile(vec![
         rswarm_types::command::Change::RemoveTask { task: TaskId(100) },

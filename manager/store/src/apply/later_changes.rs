@@ -1,0 +1,97 @@
+//! Copies the changes that users make during an update or a deploy to the specs that its rollback restores. The
+//! rollback thus undoes only that update, and not an allow list or a new password.
+
+use std::sync::Arc;
+
+use rswarm_types::history::{Deploy, DeployedService};
+use rswarm_types::spec::{FileRef, OnUpdate, Placement, ServiceSpec};
+
+/// Gives `target` the settings that differ between `old` and `new`, except those that need new tasks.
+pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
+    #[rustfmt::skip]
+    let ServiceSpec {
+        name: _, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
+        is_stateful, as_given: _, shows_uname: _,
+    } = new;
+    target.labels.retain(|key, _| labels.contains_key(key) || !old.labels.contains_key(key));
+    for (key, value) in labels.iter().filter(|(key, value)| old.labels.get(*key) != Some(value)) {
+        target.labels.insert(key.clone(), value.clone());
+    }
+    copy_items(&mut target.depends_on, &old.depends_on, depends_on);
+    let Placement { constraints, preferences, max_replicas_per_node, platforms: _, volume_wait } = &task.placement;
+    let (placement, former) = (&mut target.task.placement, &old.task.placement);
+    copy_items(&mut placement.constraints, &former.constraints, constraints);
+    copy(&mut placement.volume_wait, &former.volume_wait, volume_wait);
+    // The remaining settings are not valid for every kind of service.
+    if (target.mode.is_global(), target.mode.is_job()) != (mode.is_global(), mode.is_job()) {
+        return;
+    }
+    copy_items(&mut placement.preferences, &former.preferences, preferences);
+    copy(&mut placement.max_replicas_per_node, &former.max_replicas_per_node, max_replicas_per_node);
+    copy(&mut target.schedule, &old.schedule, schedule);
+    if autoscale.is_none() {
+        copy(&mut target.mode, &old.mode, mode);
+    }
+    if target.is_stateful == *is_stateful {
+        copy(&mut target.autoscale, &old.autoscale, autoscale);
+        copy(&mut target.update, &old.update, update);
+        copy(&mut target.rollback, &old.rollback, rollback);
+    }
+    if target.canary.is_some() {
+        copy(&mut target.canary, &old.canary, canary);
+    }
+    if target.endpoint.mode == endpoint.mode {
+        copy(&mut target.endpoint.balance, &old.endpoint.balance, &endpoint.balance);
+    }
+    // If the update has brought its own version of a file, further versions may not suit the old program either.
+    for file in target.task.container.files.iter_mut().filter(|file| old.task.container.files.contains(file)) {
+        file.version = version_in(new, file).unwrap_or(file.version);
+    }
+}
+
+/// Gives `target` this version of a secret or config, unless it keeps its version.
+pub(super) fn copy_version(target: &mut ServiceSpec, new: &FileRef) {
+    let follows = |file: &&mut FileRef| file.id == new.id && file.on_update != OnUpdate::Keep;
+    target.task.container.files.iter_mut().filter(follows).for_each(|file| file.version = new.version);
+}
+
+/// Gives `target` the changes that other commands have made to a stack between `old` and `new`.
+pub(super) fn copy_to_entry(target: &mut Deploy, old: &Deploy, new: &Deploy) {
+    target.services.retain(|own| new.spec(&own.spec.name).is_some() || old.spec(&own.spec.name).is_none());
+    for service in &new.services {
+        let is_same = |own: &DeployedService| own.spec.name == service.spec.name;
+        let deployed = old.spec(&service.spec.name).filter(|spec| !target.has(spec));
+        match (target.services.iter_mut().find(|own| is_same(own)), deployed) {
+            (None, None) => target.services.push(service.clone()),
+            (Some(own), None) => own.clone_from(service),
+            (Some(own), Some(deployed)) => {
+                let spec = Arc::make_mut(&mut own.spec);
+                copy_settings(spec, deployed, &service.spec);
+                let is_rotated = |file: &&FileRef| version_in(deployed, file).is_some_and(|was| was < file.version);
+                service.spec.task.container.files.iter().filter(is_rotated).for_each(|file| copy_version(spec, file));
+            }
+            // The deploy has created this service.
+            (None, Some(_)) => {}
+        }
+    }
+}
+
+fn version_in(spec: &ServiceSpec, file: &FileRef) -> Option<u64> {
+    let mut files = spec.task.container.files.iter();
+    files.find(|other| (other.id, &other.target) == (file.id, &file.target)).map(|other| other.version)
+}
+
+fn copy<T: Clone + PartialEq>(target: &mut T, old: &T, new: &T) {
+    if old != new {
+        target.clone_from(new);
+    }
+}
+
+fn copy_items<T: Clone + PartialEq>(target: &mut Vec<T>, old: &[T], new: &[T]) {
+    target.retain(|item| new.contains(item) || !old.contains(item));
+    for item in new {
+        if !old.contains(item) && !target.contains(item) {
+            target.push(item.clone());
+        }
+    }
+}
