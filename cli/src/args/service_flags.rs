@@ -103,6 +103,9 @@ pub struct SpecFlags {
     /// Give each replica its own name, hostname and volumes (db-1, db-2, …), and start and stop them one after another
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub stateful: Option<bool>,
+    /// Start the replicas of a stateful service together instead of one after another
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub parallel_start: Option<bool>,
     /// Schedule of a job in crontab format, e.g. '30 3 * * *' or @daily; '' = run once
     #[arg(long, value_name = "TIMES")]
     pub schedule: Option<String>,

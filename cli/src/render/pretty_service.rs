@@ -107,6 +107,9 @@ fn mode(page: &mut Page, service: &Service, now: TimestampMs) {
     if spec.is_stateful {
         page.line(" Stateful:", "each replica has its own name and data");
     }
+    if spec.starts_in_parallel {
+        page.line(" Start:", "in parallel");
+    }
     let awaited = spec.depends_on.iter().map(|d| format!("{} ({})", d.service, d.condition));
     page.some("Depends On:", awaited.collect::<Vec<_>>().join(", "));
 }

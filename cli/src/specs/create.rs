@@ -57,6 +57,7 @@ pub fn service_spec(args: &Create, around: &Surroundings<'_>) -> Result<ServiceS
     spec.task.networks = problems.each("--network", &args.network, parse_network);
     spec.endpoint.ports = problems.each("--publish", &args.publish, parse_publish).concat();
     flags::apply(&args.flags, &mut spec, &mut problems);
+    spec.starts_in_parallel = args.flags.parallel_start == Some(true);
     if args.flags.stateful == Some(true) {
         spec.make_stateful(&args.name);
     }

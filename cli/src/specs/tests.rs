@@ -620,6 +620,9 @@ fn a_stateful_service_has_volumes_for_each_replica_and_keeps_those_that_it_has()
     let old = created("--mount src=data,dst=/data");
     let now = update(&old, "--stateful").unwrap();
     assert!(now.is_stateful && sources(&now) == ["data"], "{:?}", sources(&now));
+    let parallel = update(&db, "--parallel-start").unwrap();
+    assert!(parallel.starts_in_parallel && !update(&parallel, "--stateful=false").unwrap().starts_in_parallel);
+    assert!(update(&db, "--stateful=false --parallel-start").is_err());
     assert!(!update(&db, "--stateful=false").unwrap().is_stateful);
     let error = create("--name web --stateful --mode global nginx").unwrap_err().to_string();
     assert!(error.contains("invalid stateful: this service is global"), "{error}");

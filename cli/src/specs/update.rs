@@ -68,6 +68,7 @@ pub fn change_service(
 /// otherwise start without their data.
 fn stateful(args: &Update, spec: &mut ServiceSpec) {
     spec.is_stateful = args.flags.stateful.unwrap_or(spec.is_stateful);
+    spec.starts_in_parallel = args.flags.parallel_start.unwrap_or(spec.starts_in_parallel && spec.is_stateful);
     if !spec.is_stateful {
         return;
     }

@@ -2579,6 +2579,8 @@ pub struct ServiceSpec {
     pub depends_on: ::prost::alloc::vec::Vec<Dependency>,
     #[prost(message, optional, tag = "1700")]
     pub canary: ::core::option::Option<Canary>,
+    #[prost(bool, tag = "2500")]
+    pub starts_in_parallel: bool,
     #[prost(message, optional, tag = "71")]
     pub schedule: ::core::option::Option<Schedule>,
     #[prost(bool, tag = "600")]
@@ -3032,6 +3034,15 @@ pub struct VirtualIp {
     pub addresses: ::core::option::Option<Addresses>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptAddresses {
+    #[prost(message, optional, tag = "1")]
+    pub slot: ::core::option::Option<Slot>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub network: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub addresses: ::core::option::Option<Addresses>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Scaling {
     #[prost(uint64, tag = "1")]
     pub at: u64,
@@ -3060,6 +3071,8 @@ pub struct Service {
     pub scalings: ::prost::alloc::vec::Vec<Scaling>,
     #[prost(bool, tag = "2500")]
     pub skips_run: bool,
+    #[prost(message, repeated, tag = "2501")]
+    pub kept_addresses: ::prost::alloc::vec::Vec<KeptAddresses>,
     #[prost(message, repeated, tag = "6")]
     pub ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, repeated, tag = "7")]

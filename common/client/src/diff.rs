@@ -82,7 +82,7 @@ impl Settings {
         #[rustfmt::skip]
         let ServiceSpec {
             name, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule, is_stateful,
-            as_given: _, shows_uname: _,
+            starts_in_parallel, as_given: _, shows_uname: _,
         } = spec;
         let TaskSpec {
             container,
@@ -106,6 +106,7 @@ impl Settings {
         all.list("Autoscaling", autoscale.iter().map(ToString::to_string).collect());
         all.when("Concurrent tasks", at_once > 0, &at_once);
         all.flag("Stateful", *is_stateful);
+        all.flag("Parallel start", *starts_in_parallel);
         all.list(
             "Schedule",
             schedule.iter().map(|s| format!("{} {}", s.cron, s.time_zone).trim().to_owned()).collect(),

@@ -134,6 +134,9 @@ pub const AUTOSCALE_LEVEL: u32 = 4;
 /// Level from which rollbacks skip unfinished updates, keep later changes, and run no job.
 pub const ROLLBACK_LEVEL: u32 = 5;
 
+/// Level from which stateful replicas keep their addresses, and can start in parallel.
+pub const REPLICAS_LEVEL: u32 = 5;
+
 /// Level from which nodes know the stack of each service, and tasks prefer the names of their own stack.
 pub const STACK_NAMES_LEVEL: u32 = 5;
 
@@ -291,7 +294,7 @@ impl ServiceSpec {
         #[rustfmt::skip]
         let ServiceSpec {
             name: _, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule: _,
-            is_stateful, as_given, shows_uname: _,
+            is_stateful, starts_in_parallel, as_given, shows_uname: _,
         } = self;
         #[rustfmt::skip]
         let TaskSpec {
@@ -366,6 +369,7 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if *starts_in_parallel => REPLICAS_LEVEL,
             _ if domain::of_labels(labels).iter().any(domain::Domain::is_extended) => EXTENDED_LEVEL,
             _ if autoscale.is_some() => AUTOSCALE_LEVEL,
             _ if canary.is_some() => CANARY_LEVEL,
@@ -443,7 +447,7 @@ mod tests {
     fn new_fields_of_a_service_wait_for_nodes_that_know_them() {
         type Edit = fn(&mut ServiceSpec);
         let secret = |s: &mut ServiceSpec| s.task.container.files.push(FileRef::new(PayloadKind::Secret, "key"));
-        let cases: [(Edit, u32); 21] = [
+        let cases: [(Edit, u32); 22] = [
             (|_| {}, 1),
             (|s| s.task.container.command = vec!["sh".into()], 1),
             (|s| s.task.container.command = no_entrypoint(), 2),
@@ -454,6 +458,7 @@ mod tests {
             (|s| s.canary = Some(Default::default()), 4),
             (|s| s.task.resources.swappiness = Some(0), 2),
             (secret, 2),
+            (|s| s.starts_in_parallel = true, 5),
             (|s| s.is_stateful = true, 2),
             (|s| s.task.container.devices = vec!["a.com/b=c".into()], 2),
             (|s| s.task.container.privileges.selinux_disabled = true, 2),

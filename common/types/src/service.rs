@@ -179,6 +179,14 @@ pub struct Scaling {
     pub reason: String,
 }
 
+/// Addresses of a stateful replica on one network, while none of its tasks has them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptAddresses {
+    pub slot: Slot,
+    pub network: NetworkId,
+    pub addresses: Addresses,
+}
+
 /// Virtual IPs of a service on one network, one for each address family of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VirtualIp {
@@ -213,6 +221,8 @@ pub struct Service {
     pub ports: Vec<PortConfig>,
     /// Virtual IPs in the order of the networks. Empty in endpoint mode dnsrr.
     pub vips: Vec<VirtualIp>,
+    /// Addresses that wait for the next tasks of stateful replicas.
+    pub kept_addresses: Vec<KeptAddresses>,
     /// Port that the image of the last removed task exposed; 0 = none. Only services that can sleep record it.
     pub image_port: u16,
     pub update: Option<UpdateStatus>,

@@ -175,13 +175,16 @@ fn not_replaced(state: &State, service: &Service) -> Option<pb::Explanation> {
 fn unopened(state: &State, service: &Service) -> Option<pb::Explanation> {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return None };
     let is_open = |number: &u64| state.tasks_of_slot(service.id, Slot::Number(*number)).next().is_some();
-    let next = (1..=replicas).find(|number| !is_open(number)).filter(|_| service.spec.is_stateful)?;
+    let takes_turns = service.spec.is_stateful && !service.spec.starts_in_parallel;
+    let next = (1..=replicas).find(|number| !is_open(number)).filter(|_| takes_turns)?;
     let name = &service.spec.name;
     Some(pb::Explanation {
         task: format!("{name}.{next}"),
         summary: "waits for the replicas before it: a stateful service starts them one after another".into(),
         details: Vec::new(),
-        advice: Vec::new(),
+        advice: vec![format!(
+            "if they need each other, start them together: rswarm service update --parallel-start {name}"
+        )],
         shortages: Vec::new(),
     })
 }
@@ -257,6 +260,11 @@ impl About<'_> {
     }
 
     fn live(&self, task: &Arc<Task>) -> Option<Said> {
+        if let Some(old) = self.state.address_holder(task) {
+            let summary =
+                format!("waits for the addresses of its previous task, which is stopping on {}", self.node(old.node));
+            return Some((summary, Vec::new(), Vec::new()));
+        }
         let plain = |summary: String| Some((summary, Vec::new(), Vec::new()));
         let service = self.state.service(task.service)?;
         // The replacement of an old task does not wait for other services, although the update does.

@@ -50,8 +50,8 @@ pub struct Memory {
     pub(super) unallocated: Waitlist,
     /// Whether an address may have become free since the last allocation.
     pub(super) has_free_addresses: bool,
-    /// New tasks that may not be needed, by service: the node of the task that they replace has just come back. They
-    /// get no node until the next pass over their service.
+    /// New tasks that may not be needed, by service: the node of the task that they replace has just come back. Also
+    /// tasks that wait for that task's addresses. They get no node until the next pass over their service.
     pub(super) undecided: BTreeMap<ServiceId, BTreeSet<TaskId>>,
     /// Live tasks that replace another live task, with that task.
     replacing: BTreeMap<(ServiceId, TaskId), TaskId>,
@@ -249,7 +249,8 @@ impl Memory {
         // If a host has joined again as another node, tasks no longer wait for the old node.
         let former = old.iter().chain(new).flat_map(|node| &node.description.former);
         for task in former.chain([&id]).flat_map(|node| state.tasks_on_node(*node)) {
-            if !task.status.state.is_terminal() {
+            // A replacement may wait for the addresses of a stateful task that has ended.
+            if !task.status.state.is_terminal() || task.spec.is_stateful && !task.status.sandbox_gone {
                 self.agenda.add(task.service, Some(task.slot));
             }
         }

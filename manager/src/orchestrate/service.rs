@@ -37,7 +37,9 @@ pub(super) fn reconcile(
     let state = p.state;
     stop_misplaced(p, service, overload, slots);
     match service.spec.mode {
-        ServiceMode::Replicated { replicas } if service.spec.is_stateful => stateful::scale(p, replicas, slots),
+        ServiceMode::Replicated { replicas } if service.spec.is_stateful => {
+            stateful::scale(p, service, replicas, slots)
+        }
         ServiceMode::Replicated { replicas } => replicated::scale(p, service, replicas, slots),
         ServiceMode::Global => global::cover(p, service, slots, &mut state.nodes()),
         ServiceMode::ReplicatedJob { completions, max_concurrent } => {
@@ -122,6 +124,7 @@ fn keep_filled(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_
         }
         acknowledge_ends(p, slot);
         promote(p, service, slot);
+        stateful::await_addresses(p, slot);
     }
     p.slot = None;
 }

@@ -1,10 +1,14 @@
 //! Manages the slots of stateful services. Slots open one after another, starting with 1, when the tasks in all lower
-//! slots are running. They close in reverse order, when the task in the slot above has stopped.
+//! slots are running. They close in reverse order, when the task in the slot above has stopped. With
+//! `--parallel-start`, all slots open at once.
 //!
 //! This order only applies to new slots and to closing ones. If several tasks are lost together, they are replaced
 //! together, because programs that need each other may not start one by one.
 
-use rswarm_types::sort::SortExt;
+use std::collections::BTreeSet;
+
+use rswarm_types::service::Service;
+use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::DesiredState;
 
@@ -19,7 +23,7 @@ fn number(slot: &SlotView<'_>) -> u64 {
 }
 
 /// Opens the next slot or closes the last one, if the other slots are ready for it.
-pub(super) fn scale(p: &mut Proposal<'_>, replicas: u64, slots: &mut Vec<SlotView<'_>>) {
+pub(super) fn scale(p: &mut Proposal<'_>, service: &Service, replicas: u64, slots: &mut Vec<SlotView<'_>>) {
     let mut is_turn = true;
     for slot in slots.iter_mut().rev() {
         let is_surplus = number(slot) > replicas;
@@ -31,6 +35,12 @@ pub(super) fn scale(p: &mut Proposal<'_>, replicas: u64, slots: &mut Vec<SlotVie
         }
         is_turn &= !slot.is_stopping();
     }
+    if service.spec.starts_in_parallel {
+        let open: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect_tree();
+        slots.extend((1..=replicas).map(Slot::Number).filter(|slot| !open.contains(slot)).map(SlotView::vacant));
+        slots.order_by_key(|slot| slot.slot);
+        return;
+    }
     let next = slots.iter().fold(1, |next, slot| if number(slot) == next { next + 1 } else { next });
     if next <= replicas
         && slots.iter().filter(|slot| number(slot) < next).all(|slot| slot.live().any(TaskView::is_running))
@@ -40,12 +50,18 @@ pub(super) fn scale(p: &mut Proposal<'_>, replicas: u64, slots: &mut Vec<SlotVie
     }
 }
 
+/// Keeps a replacement from getting a node until the slot's old task has released its addresses.
+pub(super) fn await_addresses(p: &mut Proposal<'_>, slot: &SlotView<'_>) {
+    let state = p.state;
+    p.undecided.extend(slot.live().filter(|view| state.address_holder(view.task).is_some()).map(|view| view.task.id));
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use rswarm_types::service::UpdateState;
-    use rswarm_types::spec::{Availability, ServiceSpec};
+    use rswarm_types::spec::{Availability, NetworkAttachment, NetworkSpec, ServiceSpec};
     use rswarm_types::task_state::TaskState;
     use rswarm_types::{NodeId, ServiceId};
 
@@ -71,6 +87,38 @@ mod tests {
             before = now;
         }
         turns
+    }
+
+    #[test]
+    fn parallel_replicas_do_not_wait_for_the_first() {
+        let mut lab = Lab::new(3);
+        let first = rswarm_types::task::Slot::Number(1);
+        lab.fate = Box::new(move |task| if task.slot == first { Fate::FailsAtOnce } else { Fate::Runs });
+        let db = lab.create(50, ServiceSpec { starts_in_parallel: true, ..stateful(3) });
+        lab.run_for(Duration::from_secs(20));
+        assert_eq!(lab.running_slots(db), [2, 3]);
+    }
+
+    #[test]
+    fn replicas_keep_their_addresses_through_an_update_and_a_power_failure() {
+        let (mut lab, mut spec) = (Lab::new(3), stateful(3));
+        lab.network(9, NetworkSpec { name: "back".into(), ..NetworkSpec::default() });
+        spec.task.networks = vec![NetworkAttachment { target: "back".into(), ..NetworkAttachment::default() }];
+        let db = lab.create(50, spec);
+        let addresses = |lab: &mut Lab| {
+            lab.run_for(Duration::from_secs(60));
+            lab.running(db).iter().map(|task| task.attachments[0].addresses).collect::<Vec<_>>()
+        };
+        let first = addresses(&mut lab);
+        lab.update(db, |spec| spec.task.force_update = 1);
+        assert_eq!((addresses(&mut lab), lab.status(db).state), (first.clone(), UpdateState::Completed));
+        let old: Vec<_> = lab.running(db).iter().map(|task| task.id).collect();
+        (2..5).for_each(|node| lab.lose(NodeId(node)));
+        lab.run_for(Duration::from_secs(600));
+        lab.fate =
+            Box::new(move |task| if old.contains(&task.id) { Fate::Ends(0, TaskState::Failed) } else { Fate::Runs });
+        (2..5).for_each(|node| lab.connect(NodeId(node)));
+        assert_eq!(addresses(&mut lab), first);
     }
 
     #[test]

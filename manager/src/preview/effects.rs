@@ -102,7 +102,7 @@ fn add_the_rest(effects: &mut pb::TaskEffects, service: &Service) {
         _ => present,
     };
     let lacking = wanted.saturating_sub(present);
-    if is_held_up && service.spec.is_stateful {
+    if is_held_up && service.spec.is_stateful && !service.spec.starts_in_parallel {
         effects.started += lacking;
         effects.waiting += lacking;
     } else if effects.is_estimate {

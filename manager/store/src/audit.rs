@@ -12,7 +12,7 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::{NetworkId, ServiceId, TaskId};
 
 use crate::allocate::clash;
-use crate::indexes::{Holder, fixed_addresses, held_addresses, held_vips, in_ingress};
+use crate::indexes::{Holder, fixed_addresses, held_addresses, held_by_service, in_ingress};
 use crate::state::State;
 
 /// Descriptions of all problems found; empty if the state is valid.
@@ -109,8 +109,8 @@ impl State {
             out.extend(held.map(|(network, address)| (network, address, Holder::Node(node.id))));
         }
         for service in self.services() {
-            let held = held_vips(service);
-            out.extend(held.map(|(network, address)| (network, address, Holder::Vip(service.id))));
+            let held = held_by_service(service);
+            out.extend(held.map(|(network, address)| (network, address, Holder::Service(service.id))));
         }
         out.into_iter().chain(self.tasks().flat_map(move |task| {
             let holder = Holder::Task(task.id);

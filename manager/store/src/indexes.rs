@@ -30,8 +30,8 @@ pub enum Holder {
     Reserved,
     /// A node's address in the ingress network.
     Node(NodeId),
-    /// A virtual address (VIP) of a service.
-    Vip(ServiceId),
+    /// A virtual address (VIP) of a service, or an address that it keeps for a stateful replica.
+    Service(ServiceId),
     Task(TaskId),
 }
 
@@ -175,8 +175,8 @@ impl Indexes {
         old.into_iter().flat_map(specs).for_each(|spec| self.leave_files(spec));
         self.tags.replace_service(old, new);
         let is_held_alike = |(old, new): (&Service, &Service)| {
-            (&old.spec.name, old.removing, &old.ports, &old.vips)
-                == (&new.spec.name, new.removing, &new.ports, &new.vips)
+            (&old.spec.name, old.removing, &old.ports, &old.vips, &old.kept_addresses)
+                == (&new.spec.name, new.removing, &new.ports, &new.vips, &new.kept_addresses)
         };
         if old.zip(new).is_some_and(is_held_alike) {
             return;
@@ -188,7 +188,7 @@ impl Indexes {
                     self.ports.remove(&port);
                 }
             }
-            for held in held_vips(service) {
+            for held in held_by_service(service) {
                 self.addresses.remove(&held);
             }
         }
@@ -197,8 +197,8 @@ impl Indexes {
                 self.service_names.insert(service.spec.name.clone(), service.id);
                 self.ports.extend(published(service));
             }
-            for held in held_vips(service) {
-                self.addresses.insert(held, Holder::Vip(service.id));
+            for held in held_by_service(service) {
+                self.addresses.insert(held, Holder::Service(service.id));
             }
         }
     }
@@ -370,9 +370,11 @@ pub(crate) fn fixed_addresses(network: &Network) -> Vec<(IpAddr, Holder)> {
     out
 }
 
-/// Returns the service's virtual addresses with their networks.
-pub(crate) fn held_vips(service: &Service) -> impl Iterator<Item = (NetworkId, IpAddr)> {
-    service.vips.iter().flat_map(|vip| vip.addresses.iter().map(|address| (vip.network, address)))
+/// Returns the service's virtual and kept addresses with their networks.
+pub(crate) fn held_by_service(service: &Service) -> impl Iterator<Item = (NetworkId, IpAddr)> {
+    let vips = service.vips.iter().flat_map(|vip| vip.addresses.iter().map(|address| (vip.network, address)));
+    let kept = service.kept_addresses.iter();
+    vips.chain(kept.flat_map(|kept| kept.addresses.iter().map(|address| (kept.network, address))))
 }
 
 /// Pairs the addresses with the id of the ingress network. Returns nothing if there is no ingress network.

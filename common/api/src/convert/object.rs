@@ -8,8 +8,8 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::service::{
-    Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, Tally, Trial, UpdateState, UpdateStatus,
-    VirtualIp,
+    KeptAddresses, Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, Tally, Trial, UpdateState,
+    UpdateStatus, VirtualIp,
 };
 use rswarm_types::task::{Attachment, EndpointState, Slot, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -85,9 +85,10 @@ wire_struct!(Rebalance => pb::Rebalance { started, limit, moved, is_over, messag
 wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spec });
 wire_struct!(Scaling => pb::Scaling { at, from, to, reason });
 wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
+wire_struct!(KeptAddresses => pb::KeptAddresses { network, addresses; slot });
 wire_struct!(Service => pb::Service {
     id, previous, spec_version, revision, revisions, last_run, scalings, ports, vips, update, rebalance, removing,
-    image_port, registry_auth, author, skips_run; meta, spec
+    image_port, registry_auth, author, skips_run, kept_addresses; meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port
@@ -183,7 +184,8 @@ impl Wire for NodeDescription {
             feature_max: self.feature_range.1,
             is_leaving: self.is_leaving,
             manager_trouble: self.manager_trouble.clone(),
-            volume_plugins: self.volume_plugins.clone(), volumes: self.volumes.as_ref().map(|all| pb::HeldVolumes { all: all.to_pb() }),
+            volume_plugins: self.volume_plugins.clone(),
+            volumes: self.volumes.as_ref().map(|all| pb::HeldVolumes { all: all.to_pb() }),
             images: self.images.to_pb(),
             generic_resources: self.generic_resources.to_pb(),
             devices: self.devices.clone(),
@@ -211,7 +213,8 @@ impl Wire for NodeDescription {
             feature_range: (pb.feature_min, pb.feature_max),
             is_leaving: pb.is_leaving,
             manager_trouble: pb.manager_trouble,
-            volume_plugins: pb.volume_plugins, volumes: pb.volumes.map(|held| Wire::from_pb(held.all)).transpose()?,
+            volume_plugins: pb.volume_plugins,
+            volumes: pb.volumes.map(|held| Wire::from_pb(held.all)).transpose()?,
             images: Wire::from_pb(pb.images)?,
             generic_resources: Wire::from_pb(pb.generic_resources)?,
             devices: pb.devices,

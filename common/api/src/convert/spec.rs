@@ -72,7 +72,8 @@ wire_struct!(Schedule => pb::Schedule { cron, time_zone, overlap });
 wire_struct!(ScheduledMin => pb::ScheduledMin { cron, min });
 wire_struct!(Autoscale => pb::Autoscale { min, max, cpu, requests, active, at, time_zone, idle });
 wire_struct!(ServiceSpec => pb::ServiceSpec {
-    name, labels, autoscale, update, rollback, canary, depends_on, schedule, is_stateful, as_given, shows_uname;
+    name, labels, autoscale, update, rollback, canary, depends_on, schedule, is_stateful, starts_in_parallel,
+    as_given, shows_uname;
     task, mode, endpoint
 });
 

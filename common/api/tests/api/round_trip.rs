@@ -170,6 +170,7 @@ fn full_spec() -> ServiceSpec {
         depends_on: vec![Dependency { service: text("db"), condition: DependencyCondition::Completed }],
         schedule: Some(Schedule { cron: text("@daily"), time_zone: text("Asia/Tokyo"), overlap: Overlap::Replace }),
         is_stateful: true,
+        starts_in_parallel: true,
         as_given: text("[]"),
         shows_uname: true,
     }
@@ -783,8 +784,9 @@ fn managed_volumes_survive_a_round_trip() {
     ];
     let steps = steps.map(|step| VolumeChange::Step { group: GroupId(9), after: entry, step });
     for change in steps.into_iter().chain(others).map(Box::new) {
+        let level = if matches!(*change, VolumeChange::Step { step: Step::Split { .. }, .. }) { 5 } else { 4 };
         for body in [Body::Volume(change.clone()), Body::Reconcile(vec![Change::Volume(change)])] {
-            assert_eq!(body.needs_level(), 4);
+            assert_eq!(body.needs_level(), level);
             check(&command(body));
         }
     }

@@ -109,6 +109,7 @@ pub fn service(
     }
     spec.rollback = deploy.rollback;
     spec.canary = own.canary;
+    spec.starts_in_parallel = own.starts_in_parallel;
     if own.is_stateful {
         // Other services use the name within the stack.
         spec.make_stateful(&entry.key);
@@ -152,13 +153,14 @@ struct Extension {
     canary: Option<Canary>,
     schedule: Option<Schedule>,
     is_stateful: bool,
+    starts_in_parallel: bool,
     /// Texts for the labels with domains.
     domains: Vec<String>,
 }
 
 /// Reads `{affinity: none|client-ip|cookie, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
 /// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL, domain: DOMAINS,
-/// drain: DURATION, autoscale: SETTINGS, canary: SETTINGS}`.
+/// drain: DURATION, autoscale: SETTINGS, canary: SETTINGS, parallel_start: BOOL}`.
 fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
     const KEYS: &[&str] = &[
         "affinity",
@@ -166,6 +168,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
         "canary",
         "domain",
         "drain",
+        "parallel_start",
         "prefer",
         "progress_deadline",
         "schedule",
@@ -191,6 +194,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
             "canary" => own.canary = canary::canary(&path, value, report),
             "schedule" => schedule.cron = report.text(&path, value).unwrap_or_default(),
             "schedule_overlap" => schedule.overlap = report.choice(&path, value).unwrap_or_default(),
+            "parallel_start" => own.starts_in_parallel = report.boolean(&path, value).unwrap_or_default(),
             "stateful" => own.is_stateful = report.boolean(&path, value).unwrap_or_default(),
             "time_zone" => schedule.time_zone = report.text(&path, value).unwrap_or_default(),
             "volume_wait" => {
@@ -277,6 +281,7 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "rollback-config" => &["deploy", "rollback_config"],
         "domain" => &[EXTENSION, "domain"],
         "schedule" => &[EXTENSION, "schedule"],
+        "parallel-start" => &[EXTENSION, "parallel_start"],
         "stateful" => &[EXTENSION, "stateful"],
         "update-canary" => &[EXTENSION, "canary"],
         "update-order" => &["deploy", "update_config", "order"],

@@ -234,6 +234,7 @@ fn replicas_of_a_stateful_service_have_names_and_volumes_of_their_own() {
     let named = service("x-rswarm: {stateful: true}\nhostname: node{{.Task.Slot}}");
     assert_eq!(named.task.container.hostname, "node{{.Task.Slot}}");
     assert!(!service("x-rswarm: {stateful: false}").is_stateful);
+    assert!(service("x-rswarm: {stateful: true, parallel_start: true}").starts_in_parallel);
 }
 
 #[test]

@@ -47,11 +47,12 @@ impl Fields {
         #[rustfmt::skip]
         let ServiceSpec {
             name: _, labels: _, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
-            is_stateful, as_given: _, shows_uname: _,
+            is_stateful, starts_in_parallel, as_given: _, shows_uname: _,
         } = old;
         let has_same_settings = (mode, autoscale, update) == (&new.mode, &new.autoscale, &new.update)
             && (rollback, canary, endpoint) == (&new.rollback, &new.canary, &new.endpoint)
-            && (depends_on, schedule, is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful);
+            && (depends_on, schedule, is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful)
+            && *starts_in_parallel == new.starts_in_parallel;
         let has_same_task = *task == new.task;
         [old, new].map(|spec| {
             let shown = hide::spec(spec);
@@ -97,6 +98,7 @@ impl Fields {
             fields.show("Overlap", &schedule.overlap);
         }
         fields.switch("Stateful", spec.is_stateful);
+        fields.switch("Parallel start", spec.starts_in_parallel);
         fields
     }
 

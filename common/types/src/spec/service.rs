@@ -33,6 +33,8 @@ pub struct ServiceSpec {
     pub schedule: Option<Schedule>,
     /// Gives each replica its own hostname and data, and starts and stops replicas one after another.
     pub is_stateful: bool,
+    /// New replicas of a stateful service do not wait for each other.
+    pub starts_in_parallel: bool,
     /// Original form of values that rswarm stores in another form, as a client of Docker's API sent them. Only that API
     /// reads this field, to return the same values. Empty = it returns rswarm's form.
     pub as_given: String,

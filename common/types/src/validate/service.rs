@@ -84,6 +84,9 @@ fn mode(found: &mut Found, spec: &ServiceSpec) {
 
 fn stateful(found: &mut Found, spec: &ServiceSpec) {
     if !spec.is_stateful {
+        found.check(!spec.starts_in_parallel, "parallel-start", || {
+            "this service is not stateful, so its tasks already start in parallel; remove the setting".into()
+        });
         return;
     }
     found.check(matches!(spec.mode, ServiceMode::Replicated { .. }), "stateful", || {

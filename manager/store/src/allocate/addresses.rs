@@ -112,7 +112,7 @@ impl Draft {
             if network.spec.driver != NetworkDriver::Overlay || is_twice {
                 continue;
             }
-            let addresses = self.next_addresses(id)?;
+            let addresses = self.state.kept_addresses(task, id).map_or_else(|| self.next_addresses(id), Ok)?;
             attachments.push(Attachment { network: id, addresses, aliases: wanted.aliases.clone() });
         }
         attachments.extend(self.edge_attachment(task)?);

@@ -11,7 +11,7 @@ pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &S
     #[rustfmt::skip]
     let ServiceSpec {
         name: _, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
-        is_stateful, as_given: _, shows_uname: _,
+        is_stateful, starts_in_parallel, as_given: _, shows_uname: _,
     } = new;
     target.labels.retain(|key, _| labels.contains_key(key) || !old.labels.contains_key(key));
     for (key, value) in labels.iter().filter(|(key, value)| old.labels.get(*key) != Some(value)) {
@@ -34,6 +34,7 @@ pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &S
     }
     if target.is_stateful == *is_stateful {
         copy(&mut target.autoscale, &old.autoscale, autoscale);
+        copy(&mut target.starts_in_parallel, &old.starts_in_parallel, starts_in_parallel);
         copy(&mut target.update, &old.update, update);
         copy(&mut target.rollback, &old.rollback, rollback);
     }

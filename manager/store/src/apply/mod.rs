@@ -14,6 +14,7 @@ mod network;
 mod node;
 mod payload;
 mod reconcile;
+mod replica_addresses;
 mod report;
 mod revisions;
 mod service;
@@ -334,7 +335,11 @@ impl Draft {
         self.touch(&mut task.meta);
         self.note_task(&task);
         self.locate_task(&task);
+        let old = task.status.sandbox_gone.then(|| self.state.task(task.id).cloned()).flatten();
         self.state.put_task(task);
+        if let Some(old) = old {
+            self.keep_addresses(&old);
+        }
     }
 
     fn note_task(&mut self, task: &Task) {

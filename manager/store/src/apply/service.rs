@@ -15,6 +15,7 @@ use rswarm_types::service::{ROLLED_BACK, Rebalance, RegistryAuth, Scaling, Servi
 use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceMode, ServiceSpec, TaskSpec};
 use rswarm_types::{Refusal, ServiceId, TimestampMs};
 
+use super::replica_addresses::keeps_addresses;
 use super::{Draft, check_version, revisions};
 
 /// The spec that an update requests.
@@ -103,6 +104,7 @@ impl Draft {
             scalings: Vec::new(),
             ports,
             vips,
+            kept_addresses: Vec::new(),
             image_port: 0,
             update: None,
             rebalance: None,
@@ -193,6 +195,7 @@ impl Draft {
         self.check_replicas_names(id, &spec)?;
         service.ports = self.published_ports(id, &spec, &service.ports)?;
         service.vips = self.virtual_ips(&spec, &service.vips)?;
+        service.kept_addresses.retain(|kept| keeps_addresses(&spec, kept.network));
         self.remember_previous(&mut service, &spec);
         if !makes_same_tasks(&service.spec, &spec) {
             let rejected = self.rejected_versions(&service);

@@ -110,6 +110,7 @@ impl Draft {
             Ok(addresses) => {
                 task.attachments = addresses.attachments;
                 task.ingress = addresses.ingress;
+                self.hand_over_addresses(&mut task);
                 task.allocated = true;
                 task.status.state = TaskState::Pending;
                 task.status.message = "pending task scheduling".into();
@@ -139,6 +140,10 @@ impl Draft {
         if !self.state.node(node_id).is_some_and(|node| self.takes(node, &task)) {
             return;
         }
+        if self.state.address_holder(&task).is_some() {
+            return;
+        }
+        self.hand_over_addresses(&mut task);
         task.node = Some(node_id);
         task.status.state = TaskState::Assigned;
         task.status.message = "scheduler assigned task to node".into();
@@ -224,6 +229,7 @@ impl Draft {
         }
         self.note_task(&task);
         self.state.remove_task(id);
+        self.keep_addresses(&task);
         self.remember_home(&task);
         self.remember_run(&task);
         self.remember_image_port(&task);

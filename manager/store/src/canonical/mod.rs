@@ -57,16 +57,20 @@ wrappers!(
     UnlockKey
 );
 
-/// The options after a semicolon have no bytes if they are `None`, so that older states keep their digests.
+/// The options after a semicolon have no bytes if they are `None`, so that older states keep their digests. The
+/// flags after a second semicolon have none if they are `false`.
 macro_rules! records {
-    ($($type:ty { $($field:ident),* $(,)? $(; $($option:ident),*)? })*) => { $(impl Canonical for $type {
+    ($($type:ty { $($field:ident),* $(,)? $(; $($option:ident),* $(; $($flag:ident),*)?)? })*) => { $(impl Canonical for $type {
         fn write(&self, out: &mut Vec<u8>) {
-            let Self { $($field,)* $($($option),*)? } = self;
+            let Self { $($field,)* $($($option,)* $($($flag),*)?)? } = self;
             $($field.write(out);)*
             $($(if let Some(value) = $option {
                 stringify!($option).write(out);
                 value.write(out);
             })*)?
+            $($($(if *$flag {
+                stringify!($flag).write(out);
+            })*)?)?
         }
     })* };
 }

@@ -1,7 +1,9 @@
 //! The bytes of services and tasks, without their specs.
 
 use rswarm_types::command::{Home, RestartHistory};
-use rswarm_types::service::{Rebalance, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp};
+use rswarm_types::service::{
+    KeptAddresses, Rebalance, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp,
+};
 use rswarm_types::task::{Attachment, Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -18,6 +20,7 @@ records! {
     SlotFailure { slot, at }
     Rebalance { started, limit, moved, is_over, message }
     VirtualIp { network, addresses }
+    KeptAddresses { slot, network, addresses }
     Attachment { network, addresses, aliases }
     TaskStatus { state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port }
     Home { node, at, sources }
@@ -75,6 +78,7 @@ impl Canonical for WithSpec<'_, Service> {
             scalings,
             ports,
             vips,
+            kept_addresses,
             image_port,
             update,
             rebalance,
@@ -107,6 +111,10 @@ impl Canonical for WithSpec<'_, Service> {
         if !scalings.is_empty() {
             "scalings".write(out);
             scalings.write(out);
+        }
+        if !kept_addresses.is_empty() {
+            "kept_addresses".write(out);
+            kept_addresses.write(out);
         }
         if *skips_run {
             "skips_run".write(out);

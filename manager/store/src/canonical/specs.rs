@@ -58,7 +58,7 @@ records! {
     Autoscale { min, max, cpu, requests, active, at, time_zone, idle }
     ServiceSpec {
         name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
-        autoscale, canary
+        autoscale, canary; starts_in_parallel
     }
 }
 

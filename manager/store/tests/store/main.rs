@@ -12,6 +12,7 @@ mod network;
 mod node;
 mod payload;
 mod random;
+mod replica_addresses;
 mod rules;
 mod service;
 mod tags;

@@ -125,6 +125,7 @@ pub(super) fn spec(spec: &ServiceSpec, defaults: Defaults) -> Object {
         .with("EndpointSpec", endpoint_spec(spec))
         .with_some("Autoscale", spec.autoscale.as_ref().map(ToString::to_string))
         .with_some("Stateful", spec.is_stateful)
+        .with_some("ParallelStart", spec.starts_in_parallel)
         .with_some(
             "Schedule",
             spec.schedule.as_ref().map(|schedule| {

@@ -72,7 +72,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     #[rustfmt::skip]
     let ServiceSpec {
         name: _, labels: _, task, mode: _, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
-        is_stateful, as_given: _, shows_uname: _,
+        is_stateful, starts_in_parallel, as_given: _, shows_uname: _,
     } = now;
     #[rustfmt::skip]
     let TaskSpec {
@@ -105,6 +105,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     spec.depends_on.clone_from(depends_on);
     spec.canary.clone_from(canary);
     spec.is_stateful = *is_stateful;
+    spec.starts_in_parallel = *starts_in_parallel;
     let container = &mut spec.task.container;
     container.devices.clone_from(devices);
     container.privileges.shares_users = *shares_users;
@@ -613,7 +614,7 @@ mod tests {
         spec.update.as_mut().unwrap().progress_deadline = Duration::from_secs(90);
         spec.canary = Some(Default::default());
         (spec.task.container.files[0].version, spec.task.container.files[0].on_update) = (3, OnUpdate::Keep);
-        spec.is_stateful = true;
+        (spec.is_stateful, spec.starts_in_parallel) = (true, true);
         spec.autoscale = rswarm_types::parse::parse_autoscale("max=3,cpu=70").unwrap();
         spec.task.container.devices = vec!["nvidia.com/gpu=0".into()];
         assert_eq!(sent_back(&spec, Some(&spec)), spec);

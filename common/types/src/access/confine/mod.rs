@@ -123,7 +123,7 @@ impl<'a> Review<'a> {
         #[rustfmt::skip]
         let ServiceSpec {
             name, labels, task, mode: _, autoscale: _, update: _, rollback: _, canary: _, endpoint, depends_on,
-            schedule: _, is_stateful: _, as_given: _, shows_uname: _,
+            schedule: _, is_stateful: _, starts_in_parallel: _, as_given: _, shows_uname: _,
         } = spec;
         self.owned(name, labels);
         self.domain_labels(labels);
