@@ -14,7 +14,6 @@
 //!   release closes the session when it receives an unknown message.
 //! - **A new level** gets an entry in `VERSIONS`, once per release.
 
-use crate::volume::VolumeChange;
 use crate::Refusal;
 use crate::command::{Body, Change, StackChange};
 use crate::constraint::Spread;
@@ -31,6 +30,7 @@ use crate::spec::{
     VolumeOptions,
 };
 use crate::template;
+use crate::volume::VolumeChange;
 
 /// First version that supports each level, starting with level 1.
 const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
@@ -137,6 +137,9 @@ pub const ROLLBACK_LEVEL: u32 = 5;
 /// Level from which stateful replicas keep their addresses, and can start in parallel.
 pub const REPLICAS_LEVEL: u32 = 5;
 
+/// Level from which a sleeping service is updated like a running one.
+pub const SLEEP_LEVEL: u32 = 5;
+
 /// Level from which nodes know the stack of each service, and tasks prefer the names of their own stack.
 pub const STACK_NAMES_LEVEL: u32 = 5;
 
@@ -227,7 +230,9 @@ impl Body {
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::PromoteService { .. } => CANARY_LEVEL,
-            Self::Volume(change) if matches!(&**change, VolumeChange::SetPolicy(own) if own.settings.writers.is_some()) => DATA_LEVEL,
+            Self::Volume(change) if matches!(&**change, VolumeChange::SetPolicy(own) if own.settings.writers.is_some()) => {
+                DATA_LEVEL
+            }
             Self::Volume(change) => change.needs_level(),
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
             Self::Reconcile(changes)

@@ -60,3 +60,13 @@ fn nobody_waits_for_a_sleeping_service_to_start() {
         assert_eq!(lab.running(web).len(), 1, "{condition}");
     }
 }
+
+#[test]
+fn the_canary_of_a_sleeping_service_runs_beside_the_old_version() {
+    let mut lab = Lab::new(1);
+    let web = drowsy(&mut lab, ServiceSpec { canary: Some(Default::default()), ..replicated("web", 1) });
+    lab.update(web, |spec| spec.task.force_update = 1);
+    lab.settle();
+    let versions: Vec<_> = lab.running(web).iter().map(|task| task.spec.task.force_update).collect();
+    assert_eq!(versions, [0, 1]);
+}

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use rswarm_types::command::Answer;
+use rswarm_types::command::{Answer, NewTask};
 use rswarm_types::service::{NOT_PROMOTED, Service, Trial, UpdateState, UpdateStatus};
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
-use rswarm_types::task::Task;
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{Refusal, ServiceId};
+use rswarm_types::{Refusal, ServiceId, TaskId};
 
-use super::Draft;
+use super::{Draft, kept_spec};
 use crate::state::State;
 
 impl State {
@@ -42,8 +42,33 @@ impl Draft {
         versions
     }
 
+    /// Gives a sleeping service a task of its current version, before the update to `new`. Its canaries would otherwise
+    /// get all requests. The reconcilers cannot do this, because they copy old versions from existing tasks.
+    pub(super) fn wake_old_version(&mut self, service: &Service, new: &ServiceSpec) {
+        if self
+            .state
+            .tasks_of_service(service.id)
+            .any(|task| task.desired < DesiredState::Remove && !service.has_rejected(task.spec_version))
+        {
+            return;
+        }
+        let is_free = |slot: &Slot| self.state.tasks_of_slot(service.id, *slot).next().is_none();
+        let id = TaskId(self.new_id("task", &service.spec.name));
+        self.create_task(&NewTask {
+            id,
+            service: service.id,
+            spec_version: service.spec_version,
+            slot: (1..=u64::MAX).map(Slot::Number).find(is_free).unwrap_or_default(),
+            desired: DesiredState::Running,
+            ..NewTask::default()
+        });
+        if let Some(task) = self.task(id) {
+            self.put_task(Task { spec: kept_spec(&service.spec, new), ..task });
+        }
+    }
+
     /// Lets a new update begin with canaries, if `spec` asks for them and there is something to compare them with.
-    pub(super) fn begin_trial(&self, id: ServiceId, spec: &ServiceSpec, status: &mut UpdateStatus) {
+    pub(super) fn begin_trial(&self, id: ServiceId, spec: &ServiceSpec, is_on_demand: bool, status: &mut UpdateStatus) {
         if spec.canary.is_none() || status.state != UpdateState::Updating {
             return;
         }
@@ -51,7 +76,8 @@ impl Draft {
         // Tasks of the new version exist if the update undoes another one.
         let is_known = tasks().any(|task| task.spec_version == self.index && task.is_live());
         // An old task that is being restarted counts, or its crash would let the new version skip the trial.
-        let has_old = tasks().any(|task| task.has_run() && !status.rejected.contains(&task.spec_version));
+        let serves = |task: &Task| task.has_run() || is_on_demand && task.is_live();
+        let has_old = tasks().any(|task| serves(task) && !status.rejected.contains(&task.spec_version));
         if has_old && !is_known {
             status.trial = Some(Trial::default());
             status.message = "update in progress; starting canaries".into();

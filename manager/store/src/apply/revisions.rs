@@ -97,7 +97,9 @@ impl Draft {
     fn was_up(&self, service: &Service, new: &ServiceSpec) -> bool {
         let Some(status) = &service.update else {
             let mut tasks = self.state.tasks_of_service(service.id);
-            return tasks.any(|task| task.spec_version == service.spec_version && task.has_run());
+            // Sleep removes the tasks, but the service remembers that it fell asleep.
+            let has_slept = self.runs_on_demand(service) && service.scalings.iter().any(|scaling| scaling.to == 0);
+            return has_slept || tasks.any(|task| task.spec_version == service.spec_version && task.has_run());
         };
         match status.state {
             UpdateState::Completed | UpdateState::RollbackCompleted => true,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
-use rswarm_types::level::ROLLBACK_LEVEL;
+use rswarm_types::level::{ROLLBACK_LEVEL, SLEEP_LEVEL};
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::service::{ROLLED_BACK, Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
@@ -203,6 +203,10 @@ impl Draft {
                 self.remember_revision(&mut service, &spec);
                 self.keep_alike_tasks(&service, &spec);
             }
+            let is_on_demand = self.runs_on_demand(&service);
+            if is_on_demand && spec.canary.is_some() && rollback.is_none() {
+                self.wake_old_version(&service, &spec);
+            }
             service.spec_version = self.index;
             let is_restored = rollback.is_some() && self.state.level() >= ROLLBACK_LEVEL;
             service.skips_run = is_restored && spec.mode.is_job();
@@ -210,12 +214,12 @@ impl Draft {
             // starts now.
             let is_forced = service.spec.task.force_update != spec.task.force_update && !is_restored;
             service.last_run = if spec.schedule.is_some() && is_forced { self.wall } else { TimestampMs(0) };
-            let has_tasks = self.state.tasks_of_service(id).any(|task| task.is_live());
+            let has_tasks = is_on_demand || self.state.tasks_of_service(id).any(|task| task.is_live());
             // The failed version may have left no live task, but its rollback still needs a status.
             let is_watched = has_tasks || is_restored && service.has_open_update();
             // Jobs have no rolling update: the new version starts a new run.
             service.update = (is_watched && !spec.mode.is_job()).then(|| self.started_update(rollback, rejected));
-            service.update.iter_mut().for_each(|status| self.begin_trial(id, &spec, status));
+            service.update.iter_mut().for_each(|status| self.begin_trial(id, &spec, is_on_demand, status));
             self.stop_rejected(&service);
         } else if service.canary().is_some() && spec.canary.is_none() {
             service.update.iter_mut().for_each(|status| status.promote(self.at));
@@ -224,6 +228,11 @@ impl Draft {
         self.touch(&mut service.meta);
         self.put_service(service);
         Ok(true)
+    }
+
+    /// Returns whether the service counts as running even without tasks, because a request would start one.
+    pub(super) fn runs_on_demand(&self, service: &Service) -> bool {
+        self.state.level() >= SLEEP_LEVEL && service.spec.can_sleep()
     }
 
     /// Changes the number of tasks of a service that scales automatically. The version and the previous spec stay, so

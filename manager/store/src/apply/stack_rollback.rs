@@ -154,9 +154,9 @@ impl Draft {
         Ok(())
     }
 
-    /// Returns the id for an object that a rollback creates again. Only `apply` knows which objects these are, so the
+    /// Returns the id for an object that no command has named. Only `apply` knows which objects these are, so the
     /// command cannot bring their ids.
-    fn new_id(&self, kind: &str, name: &str) -> u128 {
+    pub(super) fn new_id(&self, kind: &str, name: &str) -> u128 {
         let hash = Sha256::digest(format!("{} {} {kind} {name}", self.index, self.wall.0));
         hash.iter().take(16).fold(0, |id, byte| (id << 8) | u128::from(*byte))
     }

@@ -406,3 +406,22 @@ fn a_rollback_restores_changed_and_pruned_jobs_without_a_run() {
     deploy_with(&mut cell, vec![job("web", "2")], |_| {});
     assert!(!named(&cell, "web").is_idle_job());
 }
+
+#[test]
+fn the_update_of_a_sleeping_service_has_its_trial_and_its_rollback() {
+    for canary in [None, Some(Default::default())] {
+        let (mut cell, has_canary) = (Cell::new(), canary.is_some());
+        let autoscale = rswarm_types::parse::parse_autoscale("min=0,idle=1m").unwrap();
+        let id = cell.service(5, ServiceSpec { autoscale, canary, ..service("web", "web:1") });
+        let version = named(&cell, "web").meta.version;
+        cell.reconcile(vec![Change::Scale { service: id, version, from: 1, to: 0, reason: "idle".into() }]);
+        for image in ["web:2", "web:3"] {
+            cell.update(id, |spec| spec.task.container.image = image.into()).unwrap();
+            assert_eq!(named(&cell, "web").canary().is_some(), has_canary);
+        }
+        let old = cell.state.tasks().filter(|task| task.spec.task.container.image == "web:1");
+        assert_eq!(old.count(), usize::from(has_canary));
+        fail_update(&mut cell);
+        assert_eq!(image(&cell), "web:1");
+    }
+}
