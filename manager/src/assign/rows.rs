@@ -12,7 +12,7 @@ use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, OnUpdate, PublishMode, Role, ServiceSpec};
+use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, PublishMode, Role};
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
@@ -56,7 +56,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         id: task.id,
         service: task.service,
         slot: task.slot,
-        spec: service.map_or_else(|| Arc::clone(&task.spec), |service| with_newest_files(&task.spec, &service.spec)),
+        spec: state.running_spec(task),
         desired: task.desired,
         state: task.status.state,
         stop_at: task.stop_at,
@@ -66,22 +66,6 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         registry_auth: service.map_or_else(Default::default, |s| s.registry_auth.clone()),
         host: Arc::default(),
     })
-}
-
-/// Returns the task's spec. Secrets and configs that can be replaced while the task runs get the version that the
-/// service uses now.
-fn with_newest_files(spec: &Arc<ServiceSpec>, of_service: &ServiceSpec) -> Arc<ServiceSpec> {
-    let newest = |file: &FileRef| {
-        let is_exchanged = matches!(file.on_update, OnUpdate::Exchange { .. });
-        let same = |other: &&FileRef| (other.id, &other.target) == (file.id, &file.target);
-        of_service.task.container.files.iter().find(same).filter(|_| is_exchanged).map_or(file.version, |f| f.version)
-    };
-    if spec.task.container.files.iter().all(|file| newest(file) == file.version) {
-        return Arc::clone(spec);
-    }
-    let mut spec = spec.as_ref().clone();
-    spec.task.container.files.iter_mut().for_each(|file| file.version = newest(file));
-    Arc::new(spec)
 }
 
 /// Returns the contents of all secrets and configs that unfinished tasks on the node use. A node must not receive any
@@ -208,7 +192,12 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         aliases: joined.collect(),
         ports: ports.copied().collect(),
         is_stateful: service.spec.is_stateful,
-        stack: service.spec.stack().filter(|_| state.level() >= level::STACK_NAMES_LEVEL).unwrap_or_default().to_owned(),
+        stack: service
+            .spec
+            .stack()
+            .filter(|_| state.level() >= level::STACK_NAMES_LEVEL)
+            .unwrap_or_default()
+            .to_owned(),
     };
     (is_published(service) || !assigned.aliases.is_empty()).then_some(assigned)
 }

@@ -12,9 +12,10 @@ use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::parse::format_duration;
+use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{ROLLED_BACK, Service, UpdateState};
 use rswarm_types::sort::{CollectExt, SortExt};
-use rswarm_types::spec::{RestartCondition, STACK_LABEL};
+use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs, shell};
@@ -38,7 +39,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     let of_service = |service: &Arc<Service>| {
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service));
-        [left_data(state, service), update(state, service, now), ended]
+        [left_data(state, service), update(state, service, now), old_secret(state, service), ended]
     };
     let stacks: BTreeSet<&String> =
         services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();
@@ -181,6 +182,34 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
         _ => return None,
     };
     Some(finding(code, false, service, &problem, advice))
+}
+
+/// Reports a secret whose latest version has not reached the tasks, unless a rolling update is delivering it.
+fn old_secret(state: &State, service: &Service) -> Option<Finding> {
+    let name = &service.spec.name;
+    let outdated = |spec: &ServiceSpec| {
+        let follows = |file: &&FileRef| file.kind == PayloadKind::Secret && file.on_update != OnUpdate::Keep;
+        spec.task.container.files.iter().filter(follows).find_map(|file| {
+            let latest = state.payload(file.id)?.latest();
+            (file.version < latest).then(|| (file.source.clone(), file.version, latest))
+        })
+    };
+    let ((secret, version, latest), advice) = if let Some(found) = outdated(&service.spec) {
+        let advice = format!("set the value that all services should use: rswarm secret update {} FILE", found.0);
+        (found, advice)
+    } else {
+        let advice = match service.update.as_ref()?.state {
+            UpdateState::Paused | UpdateState::RollbackPaused => {
+                format!("find out why: rswarm service ps --explain {name}")
+            }
+            _ if service.canary().is_some() => format!("its update waits for promotion: rswarm service promote {name}"),
+            _ => return None,
+        };
+        let mut live = state.tasks_of_service(service.id).filter(|task| task.is_live());
+        (live.find_map(|task| outdated(&state.running_spec(task)))?, advice)
+    };
+    let problem = format!("tasks still use version {version} of secret {secret}; the latest is {latest}");
+    Some(finding("secret-outdated", false, service, &problem, advice))
 }
 
 fn failed_run(state: &State, service: &Service) -> Option<Finding> {

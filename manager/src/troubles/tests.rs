@@ -1,4 +1,6 @@
-use rswarm_types::command::{Body, Change};
+use rswarm_types::PayloadId;
+use rswarm_types::command::{Body, Change, NewPayload};
+use rswarm_types::payload::{Content, PayloadSpec};
 use rswarm_types::spec::{
     Availability, Dependency, DependencyCondition, FailureAction, RestartCondition, Schedule, ServiceMode, ServiceSpec,
 };
@@ -135,6 +137,9 @@ fn a_task_that_started_without_its_data_is_reported_until_the_service_is_updated
     lab.update(db, |spec| spec.task.force_update += 1);
     lab.run_for(10 * SECOND);
     assert_eq!(told(&lab), [""; 0]);
+    let mut description = Box::new(lab.node(NodeId(2)).description.clone());
+    description.volumes = Some(vec![rswarm_types::volume::HeldVolume { name: "pgdata".into(), covered: Vec::new() }]);
+    lab.run(Body::DescribeNode { node: NodeId(2), description }).expect("described");
     lab.avail(NodeId(2), Availability::Active);
     lab.lose(NodeId(3));
     lab.run_for(60 * SECOND);
@@ -196,4 +201,23 @@ fn the_advice_to_return_to_the_data_removes_constraints_that_exclude_its_node() 
     lab.run_for(10 * SECOND);
     let advice = all(&lab.state, TimestampMs(lab.now)).remove(0).advice;
     assert!(advice.contains("update --constraint-rm 'node.hostname==n3' --constraint-add node.id=="), "{advice}");
+}
+
+#[test]
+fn a_rotation_that_waits_behind_canaries_is_reported_until_their_promotion() {
+    let (mut lab, id) = (Lab::new(1), PayloadId(7));
+    let content = |byte: u8| Content { bytes: [byte].into(), is_template: false };
+    let spec = PayloadSpec { kind: PayloadKind::Secret, name: "key".into(), labels: Default::default() };
+    lab.run(Body::CreatePayload(Box::new(NewPayload { id, spec, content: content(1) }))).unwrap();
+    let mut spec = ServiceSpec { canary: Some(Default::default()), ..replicated("web", 1) };
+    spec.task.container.files = vec![FileRef::new(PayloadKind::Secret, "key")];
+    let web = lab.create(50, spec);
+    lab.settle();
+    let (version, labels) = (lab.state.payload(id).unwrap().meta.version, Default::default());
+    lab.run(Body::UpdatePayload { id, version, labels, content: Some(content(2)), is_deploy: false }).unwrap();
+    lab.settle();
+    assert_eq!(told(&lab), ["secret-outdated service web: tasks still use version 1 of secret key; the latest is 2"]);
+    lab.run(Body::PromoteService { id: web, spec_version: lab.service(web).spec_version }).unwrap();
+    lab.settle();
+    assert!(told(&lab).is_empty());
 }

@@ -244,6 +244,11 @@ impl Catalog {
 fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> bool {
     old.zip(new).is_some_and(|(old, new)| {
         let files = (&old.spec.task.container.files, &new.spec.task.container.files);
-        files.0 == files.1 && old.ports == new.ports && old.registry_auth == new.registry_auth
+        // During a trial, the old tasks get their files from a revision.
+        let has_same_trial = match (old.canary(), new.canary()) {
+            (Some(_), Some(_)) => old.meta.version == new.meta.version,
+            (was, is) => was == is,
+        };
+        files.0 == files.1 && has_same_trial && old.ports == new.ports && old.registry_auth == new.registry_auth
     })
 }

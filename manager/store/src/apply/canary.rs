@@ -3,16 +3,22 @@
 use std::sync::Arc;
 
 use rswarm_types::command::{Answer, NewTask};
+use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::service::{NOT_PROMOTED, Service, Trial, UpdateState, UpdateStatus};
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{Refusal, ServiceId, TaskId};
 
-use super::{Draft, kept_spec};
+use super::{Draft, kept_spec, last_good};
 use crate::state::State;
 
 impl State {
+    /// Returns the spec from which the old tasks get their secrets and configs while the service tries canaries.
+    pub fn spec_beside_canaries(&self, service: &Service) -> Option<Arc<ServiceSpec>> {
+        service.canary().filter(|_| self.level() >= ROLLBACK_LEVEL).and_then(|_| last_good(service))
+    }
+
     /// Returns whether the service tries canaries, and all of them are running.
     pub fn are_canaries_running(&self, service: &Service) -> bool {
         let (Some(canary), ServiceMode::Replicated { replicas }) = (service.canary(), service.spec.mode) else {

@@ -10,6 +10,7 @@ use rswarm_types::limits::{PAYLOAD_VERSIONS_KEPT, PAYLOAD_VERSIONS_MAX};
 use rswarm_types::payload::{Content, Payload, PayloadKind, Version};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{FileRef, OnUpdate, STACK_LABEL, ServiceSpec};
+use rswarm_types::task::Task;
 use rswarm_types::{PayloadId, Refusal, ServiceId};
 use sha2::{Digest as _, Sha256};
 
@@ -20,6 +21,15 @@ use crate::State;
 const USERS_NAMED: usize = 5;
 
 impl State {
+    /// Returns a task's spec with the versions of secrets and configs that its container has. Old tasks get no version
+    /// that belongs to an update on trial.
+    pub fn running_spec(&self, task: &Task) -> Arc<ServiceSpec> {
+        let Some(service) = self.service(task.service) else { return Arc::clone(&task.spec) };
+        let is_old = task.spec_version != service.spec_version && !task.spec.task.container.files.is_empty();
+        let old = is_old.then(|| self.spec_beside_canaries(service)).flatten();
+        with_newest_files(&task.spec, old.as_ref().unwrap_or(&service.spec))
+    }
+
     /// Returns whether a deploy leaves this secret or config as it is, because somebody has updated it by hand and the
     /// stack's file has not changed since the last deploy.
     #[must_use]
@@ -27,6 +37,22 @@ impl State {
         let known = self.indexes.payload_names.get(&(new.spec.kind, new.spec.name.clone()));
         known.and_then(|id| self.payload(*id)).is_some_and(|payload| is_replaced_deploy(payload, &new.content))
     }
+}
+
+/// Returns the task's spec. Secrets and configs that can be replaced while the task runs get the version that the
+/// service uses now.
+fn with_newest_files(spec: &Arc<ServiceSpec>, of_service: &ServiceSpec) -> Arc<ServiceSpec> {
+    let newest = |file: &FileRef| {
+        let is_exchanged = matches!(file.on_update, OnUpdate::Exchange { .. });
+        let same = |other: &&FileRef| (other.id, &other.target) == (file.id, &file.target);
+        of_service.task.container.files.iter().find(same).filter(|_| is_exchanged).map_or(file.version, |f| f.version)
+    };
+    if spec.task.container.files.iter().all(|file| newest(file) == file.version) {
+        return Arc::clone(spec);
+    }
+    let mut spec = spec.as_ref().clone();
+    spec.task.container.files.iter_mut().for_each(|file| file.version = newest(file));
+    Arc::new(spec)
 }
 
 fn is_replaced_deploy(payload: &Payload, content: &Content) -> bool {

@@ -13,7 +13,7 @@ use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{FileRef, NetworkSpec, OnUpdate, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{DrainPolicy, VolumePolicy, VolumeSettings};
-use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId};
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TaskId};
 
 const KEY: PayloadId = PayloadId(70);
 
@@ -424,4 +424,17 @@ fn the_update_of_a_sleeping_service_has_its_trial_and_its_rollback() {
         fail_update(&mut cell);
         assert_eq!(image(&cell), "web:1");
     }
+}
+
+#[test]
+fn old_tasks_get_a_rotated_secret_but_not_that_of_a_deploy_on_trial() {
+    let mut cell = Cell::new();
+    for number in [1, 2] {
+        try_version(&mut cell, number, OnUpdate::Exchange { signal: None });
+    }
+    let used =
+        |cell: &Cell| [1, 2].map(|id| cell.state.running_spec(cell.task(TaskId(id))).task.container.files[0].version);
+    assert_eq!(used(&cell), [1, 2]);
+    rotate(&mut cell);
+    assert_eq!(used(&cell), [3, 3]);
 }
