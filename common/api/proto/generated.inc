@@ -2766,7 +2766,7 @@ pub struct VolumeLocation {
     #[prost(bool, tag = "6")]
     pub has_run: bool,
     #[prost(uint64, tag = "7")]
-    pub spec_version: u64,
+    pub force_update: u64,
     #[prost(bytes = "bytes", optional, tag = "8")]
     pub left: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(bool, tag = "9")]

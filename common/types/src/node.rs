@@ -245,6 +245,11 @@ impl Node {
         self.status.state == NodeState::Ready && is_active
     }
 
+    /// Returns whether the node has said that its host or its daemon stops, and has opened no session since.
+    pub fn has_announced_stop(&self) -> bool {
+        self.description.is_leaving || self.status.grace_until > TimestampMs(0)
+    }
+
     /// Returns whether the node is down or has left. Its tasks then do not count as running.
     ///
     /// During an announced restart of its daemon, a node is `Unknown` and therefore not lost.

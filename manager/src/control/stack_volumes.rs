@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_types::volume::Writers;
-use rswarm_types::task::Slot;
-use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::{Role, ServiceSpec};
+use rswarm_types::task::Slot;
+use rswarm_types::volume::Writers;
 use rswarm_types::{Refusal, TimestampMs};
 
 use crate::volumes::{requests, usage};
@@ -20,8 +20,11 @@ pub(super) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> 
     if !violations.is_empty() {
         return Err(Refusal::Invalid(violations));
     }
-    let copied =
-        change.volumes.iter().filter(|policy| policy.settings.backup.is_some() || policy.settings.standby.is_some() || policy.settings.writers == Some(Writers::One));
+    let copied = change.volumes.iter().filter(|policy| {
+        policy.settings.backup.is_some()
+            || policy.settings.standby.is_some()
+            || policy.settings.writers == Some(Writers::One)
+    });
     let new: Vec<&String> =
         copied.map(|policy| &policy.name).filter(|name| state.group_of_volume(name).is_none()).collect();
     if new.is_empty() {
@@ -31,16 +34,52 @@ pub(super) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> 
     requests::try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
     new.into_iter().try_for_each(|name| match usage::unmanaged(&after, name) {
         Ok(_) => Ok(()),
-        Err(why) => Err(Refusal::Conflict(format!("volume {name} cannot have backups or standby copies, or a single writer: {why}"))),
+        Err(why) => Err(Refusal::Conflict(format!(
+            "volume {name} cannot have backups or standby copies, or a single writer: {why}"
+        ))),
     })
+}
+
+/// Refuses a service that is renamed without `--prune`, because the same program would then write its data twice.
+pub(super) fn check_renames(state: &State, change: &StackChange) -> Result<(), Refusal> {
+    let is_listed = |name: &str| change.prune || change.services.iter().any(|listed| listed.spec.name == name);
+    let own = state.services().filter(|old| old.spec.stack() == Some(&change.name) && !old.removing);
+    let program = |spec: &ServiceSpec| {
+        let container = &spec.task.container;
+        let image = container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
+        (image.map(str::to_owned), container.command.clone(), container.args.clone(), container.env.clone())
+    };
+    let allows_many = |name: &String| {
+        let listed = change.volumes.iter().find(|policy| policy.name == *name);
+        listed.and_then(|policy| policy.settings.writers).or(state.writers(name)) == Some(Writers::Many)
+    };
+    let first = Slot::Number(1);
+    for old in own.filter(|old| !is_listed(&old.spec.name) && old.spec.tasks_at_most() > 0 && !old.spec.mode.is_job()) {
+        let twin = change.services.iter().find(|new| {
+            program(&new.spec) == program(&old.spec)
+                && new.spec.writes_with((new.id, first), &old.spec, (old.id, first))
+                && !state.find_service(&new.spec.name).is_ok_and(|known| known.spec.name == new.spec.name)
+        });
+        let names = old.spec.volume_names(old.id, first);
+        if let Some(new) = twin.filter(|_| names.is_empty() || !names.iter().all(allows_many)) {
+            return Err(Refusal::Conflict(format!(
+                "service {} would write the data of {}, which is not in the file but keeps running\n       \
+                 to rename it, deploy with --prune; to run both, put both in the file",
+                new.spec.name, old.spec.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a deployer's service whose data is on a manager, now that its tasks must run on workers.
 pub(super) fn check_off_managers(state: &State, stack: &str, spec: &ServiceSpec) -> Result<(), Refusal> {
     let id = state.find_service(&spec.name).map(|service| service.id).unwrap_or_default();
-    let slots: BTreeSet<Slot> = state.tasks_of_service(id).map(|task| task.slot).chain([Slot::Number(1)]).collect_tree();
+    let slots: BTreeSet<Slot> =
+        state.tasks_of_service(id).map(|task| task.slot).chain([Slot::Number(1)]).collect_tree();
     for slot in slots.into_iter().filter(|_| !spec.mode.is_global()) {
-        let home = state.home(id, slot, spec).or_else(|| state.folder_home(slot, spec)).and_then(|home| state.node(home));
+        let home =
+            state.home(id, slot, spec).or_else(|| state.folder_home(slot, spec)).and_then(|home| state.node(home));
         if let Some(node) = home.filter(|node| node.membership.role == Role::Manager) {
             let other = match spec.located_volumes(id, slot).first() {
                 Some((volume, _)) => format!("move the data: rswarm volume move {volume} WORKER"),

@@ -12,12 +12,12 @@ use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, Subn
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, validate};
 use tonic::{Request, Status};
 
-use crate::troubles::data;
 use super::authorize::Permit;
 use super::deployers::lock_warnings;
 use super::services::prepare;
 use super::{ControlService, refuse, stack_volumes, unexpected};
 use crate::environment::Environment;
+use crate::troubles::data;
 use crate::volumes::requests::try_out;
 
 impl ControlService {
@@ -37,8 +37,8 @@ impl ControlService {
         });
         let (version, answer) = answer.await?;
         let after = self.state_at(version).await;
-warnings.extend(lock_warnings(&before, &after, Some(&name)));
-warnings.extend(data::of_stack(&before, &after, &name));
+        warnings.extend(lock_warnings(&before, &after, Some(&name)));
+        warnings.extend(data::of_stack(&before, &after, &name));
         Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
     }
 
@@ -73,7 +73,7 @@ warnings.extend(data::of_stack(&before, &after, &name));
         };
         permit.check_plan(before, &after, wall, &body)?;
         warnings.extend(lock_warnings(before, &after, Some(name)));
-warnings.extend(data::of_stack(before, &after, name));
+        warnings.extend(data::of_stack(before, &after, name));
         // A new version of a secret or config also changes the services of other stacks that may use it.
         let service_of = |id: ServiceId| after.service(id).or(before.service(id));
         let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));
@@ -225,6 +225,7 @@ fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -
         let spec = prepare(state, spec, &|name| own.get(name).cloned(), &change.payloads)?;
         service.spec = Arc::new(spec);
     }
+    stack_volumes::check_renames(state, change).map_err(refuse)?;
     stack_volumes::check(state, change).map_err(refuse)
 }
 

@@ -310,12 +310,14 @@ fn set_state(node: &Node, state: NodeState, message: String, grace_until: Timest
 
 fn after_goodbye(node: &Node, leaving: Leaving, now: TimestampMs) -> Option<Body> {
     match leaving {
-        Leaving::Shutdown => {
-            Some(set_state(node, NodeState::Down, "it left, or its host shut down".into(), now))
-        }
+        Leaving::Shutdown => Some(set_state(node, NodeState::Down, "it left, or its host shut down".into(), now)),
         Leaving::Restart if node.status.state == NodeState::Ready && may_be_excused(node, now) => {
             let until = now.after(Duration::from_millis(RESTART_GRACE_MS));
             Some(set_state(node, NodeState::Unknown, "the daemon is restarting".into(), until))
+        }
+        // The node gets no more time, but its volumes must not fail over.
+        Leaving::Restart if node.status.grace_until == TimestampMs(0) => {
+            Some(set_state(node, node.status.state, node.status.message.clone(), now))
         }
         Leaving::Restart => None,
     }

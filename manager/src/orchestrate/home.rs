@@ -1,20 +1,21 @@
 //! Decides where a slot's tasks should run, depending on the node that has the slot's data, and how long they wait for
 //! that node.
 
-use std::time::Duration;
 use std::sync::Arc;
+use std::time::Duration;
 
-use rswarm_store::rules::WORKERS_ONLY;
-use rswarm_types::spec::{Availability, ServiceSpec};
-use rswarm_types::constraint::Constraint;
-use rswarm_types::volume::VolumeLocation;
 use rswarm_store::State;
+use rswarm_store::rules::WORKERS_ONLY;
+use rswarm_types::constraint::Constraint;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
+use rswarm_types::spec::Availability;
+use rswarm_types::spec::ServiceMode;
 use rswarm_types::spec::{FOREVER, format_wait};
 use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::DesiredState;
+use rswarm_types::volume::VolumeLocation;
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
 
 use super::health;
@@ -33,14 +34,17 @@ pub(crate) enum Bond {
 
 /// Returns the restriction for a task that was created at `created`.
 pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Slot, created: TimestampMs) -> Bond {
-    let Some(spec) = state.service(service).map(|service| &service.spec) else { return Bond::Free };
+    let Some(whole) = state.service(service) else { return Bond::Free };
+    let spec = &whole.spec;
     let Some(home) = state.home(service, slot, spec).and_then(|id| state.node(id)) else {
         // The folder may be on a file server, so it is no reason to wait.
-        return state.folder_home(slot, spec).map_or(Bond::Free, Bond::Prefers);
+        return state.folder_home(slot, spec).filter(|_| whole.rebalance.is_none()).map_or(Bond::Free, Bond::Prefers);
     };
-    let located = state.data_locations(service, slot, spec).into_iter().find(|one| state.host_of(one.node) == Some(home.id));
+    let located =
+        state.data_locations(service, slot, spec).into_iter().find(|one| state.host_of(one.node) == Some(home.id));
     // A task that could not even start has left only an empty folder.
-    let has_failed = || state.restarts(service, slot).is_some_and(|all| all.failures.iter().any(|(on, _)| *on == home.id));
+    let has_failed =
+        || state.restarts(service, slot).is_some_and(|all| all.failures.iter().any(|(on, _)| *on == home.id));
     if located.is_some_and(|one| one.service.is_empty() && is_since(state, service, one.at)) && has_failed() {
         return Bond::Free;
     }
@@ -48,15 +52,13 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
         "" => state.locations_of(&one.volume).nth(1).is_none(),
         name => one.has_run || name != spec.name,
     };
-    // Replicas with a volume per node are made to work without each other's data.
-    let has_own_data = spec.tasks_at_most() <= 1 || spec.volume_names(service, slot) != spec.volume_names(service, Slot::Number(0));
-    let must_stay = has_own_data && located.is_some_and(is_only_data) && !is_sent_away(spec, home);
+    let must_stay = has_own_data(whole) && located.is_some_and(is_only_data) && !is_sent_away(state, whole, home);
     let (since, wait) = match home.status.state {
         NodeState::Disconnected => return Bond::Free,
-        NodeState::Ready if home.description.is_leaving => (created, wait_for(spec, home)),
+        NodeState::Ready if home.description.is_leaving => (created, wait_for(state, whole, home)),
         // The node is available, but may be full or paused.
         NodeState::Ready => (created, spec.asked_wait().unwrap_or(if must_stay { FOREVER } else { Duration::ZERO })),
-        NodeState::Unknown | NodeState::Down => (home.status.since, wait_for(spec, home)),
+        NodeState::Unknown | NodeState::Down => (home.status.since, wait_for(state, whole, home)),
     };
     let until = since.after(wait);
     if until <= now {
@@ -67,12 +69,19 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
 }
 
 /// Returns how long a task waits for a node that is away. A reboot takes longer than the default, and is no failure.
-fn wait_for(spec: &ServiceSpec, node: &Node) -> Duration {
-    let has_only_copy = spec.tasks_at_most() <= 1 && spec.named_volumes().any(|mount| mount.is_plain_volume());
-    match node.description.is_leaving && has_only_copy && !is_sent_away(spec, node) {
+fn wait_for(state: &State, service: &Service, node: &Node) -> Duration {
+    let spec = &service.spec;
+    match node.has_announced_stop() && has_own_data(service) && !is_sent_away(state, service, node) {
         true => spec.asked_wait().unwrap_or(FOREVER),
         false => spec.volume_wait(),
     }
+}
+
+/// Returns whether each slot has volumes of its own. Replicas with a volume per node can do without each other's data.
+fn has_own_data(service: &Service) -> bool {
+    let [first, second] = [1, 2].map(|slot| service.spec.located_volumes(service.id, Slot::Number(slot)));
+    let is_alone = service.spec.tasks_at_most() <= 1 || service.spec.mode == ServiceMode::Replicated { replicas: 1 };
+    !first.is_empty() && (is_alone || first != second)
 }
 
 /// Returns whether a service had a task at this cluster time.
@@ -81,17 +90,22 @@ fn is_since(state: &State, service: ServiceId, at: TimestampMs) -> bool {
 }
 
 /// Returns whether the user has asked that a service leave a node: with a drain, or with a constraint. rswarm itself adds
-/// the constraint for deployers, so that one does not count.
-pub(crate) fn is_sent_away(spec: &ServiceSpec, node: &Node) -> bool {
-    let mut own = spec.task.placement.constraints.iter().filter(|text| *text != WORKERS_ONLY);
-    node.spec.availability == Availability::Drain || own.any(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(node)))
+/// the constraint for deployers, so that one does not count for a worker that has become a manager.
+pub(crate) fn is_sent_away(state: &State, service: &Service, node: &Node) -> bool {
+    let was_worker = || {
+        let mut here = state.tasks_on_node(node.id).filter(|task| task.service == service.id);
+        here.any(|task| task.spec.task.placement.constraints.iter().any(|text| text == WORKERS_ONLY))
+    };
+    let mut own = service.spec.task.placement.constraints.iter().filter(|text| *text != WORKERS_ONLY || !was_worker());
+    node.spec.availability == Availability::Drain
+        || own.any(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(node)))
 }
 
 /// Returns the time until which a task stays on its node although the node is down. `None`: the task is replaced
 /// immediately.
 pub(super) fn held_until(state: &State, service: &Service, task: &Task) -> Option<TimestampMs> {
     let node = state.node(task.node?)?;
-    let wait = Some(wait_for(&service.spec, node)).filter(|wait| !wait.is_zero())?;
+    let wait = Some(wait_for(state, service, node)).filter(|wait| !wait.is_zero())?;
     let home = || state.home(service.id, task.slot, &service.spec);
     let is_at_home = task.running_since > TimestampMs(0) || home() == Some(node.id);
     // If the host has joined again as another node, this node will not come back.
@@ -120,12 +134,19 @@ pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Str
     if let Some(reason) = health::reason(node) {
         let is_tied = Tie::of(state, task).is_some();
         let is_held = is_tied || held_until(state, service, task).is_some_and(|until| until > now);
-        let wait = up_to(if is_tied { FOREVER } else { wait_for(&service.spec, node) });
+        let wait = up_to(if is_tied { FOREVER } else { wait_for(state, service, node) });
         return Some(if is_held { format!("{reason}; waiting {wait}{WAITS_FOR_DATA}") } else { reason });
     }
     let home = match state.locates_all(service.id, task.slot, &task.spec) {
-        true => state.home(service.id, task.slot, &task.spec).filter(|home| *home != node.id).or_else(|| Some(recorded_loss(state, task)?.home))?,
-        false => state.home_of_tasks(service.id, task.slot, &task.spec, task.created).filter(|home| *home != node.id).or_else(|| earlier_home(state, task))?,
+        true => state
+            .home(service.id, task.slot, &task.spec)
+            .filter(|home| *home != node.id)
+            .or_else(|| Some(recorded_loss(state, task)?.home))
+            .or_else(|| earlier_home(state, task))?,
+        false => state
+            .home_of_tasks(service.id, task.slot, &task.spec, task.created)
+            .filter(|home| *home != node.id)
+            .or_else(|| earlier_home(state, task))?,
     };
     let home = state.node(home).filter(|_| !volumes::has_its_data(state, task))?;
     Some(format!("data on {}: {}", home.display_name(), task.data_on(home).join(", ")))
@@ -189,7 +210,8 @@ pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Optio
 fn recorded_loss(state: &State, task: &Task) -> Option<LeftBehind> {
     let volumes = task.spec.located_volumes(task.service, task.slot).into_iter();
     let own = volumes.filter_map(|(name, _)| state.location(&name, &task.spec.name, task.slot));
-    let lacking: Vec<&VolumeLocation> = own.filter(|one| one.left.is_some() && task.desired < DesiredState::Remove).collect();
+    let lacking: Vec<&VolumeLocation> =
+        own.filter(|one| one.left.is_some() && task.desired < DesiredState::Remove).collect();
     let first = lacking.first().filter(|_| !volumes::has_its_data(state, task))?;
     Some(LeftBehind {
         runs_on: first.node,

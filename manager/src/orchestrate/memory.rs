@@ -87,10 +87,11 @@ pub(super) struct Known {
 }
 
 /// The parts of a group's record that matter to tasks. Most changes of a record are only reports about copies.
-type Gist = (EntryId, Option<NodeId>, bool, bool, usize);
+type Gist = (EntryId, Option<NodeId>, bool, bool, usize, bool);
 
 fn gist(group: &VolumeGroup) -> Gist {
-    (group.entry, group.owner, group.may_start(), group.is_marked, group.volumes.len())
+    let delays_split = group.volumes.len() > 1 && group.backup.running.is_some();
+    (group.entry, group.owner, group.may_start(), group.is_marked, group.volumes.len(), delays_split)
 }
 
 /// Returns whether two records of a node lead to the same decisions. Most changes of a node, such as a new session or
@@ -293,6 +294,10 @@ impl Memory {
     fn note_service(&mut self, state: &State, id: ServiceId) {
         let spec = state.service(id).map(|service| &service.spec);
         include(&mut self.globals, id, spec.is_some_and(|spec| spec.mode.is_global()));
+        // The volumes that the service has tied together may be free to part.
+        if !spec.is_some_and(|spec| has_data(spec)) && self.with_data.remove(&id) && !self.groups.is_empty() {
+            self.with_data.first().into_iter().for_each(|other| self.agenda.add(*other, None));
+        }
         include(&mut self.with_data, id, spec.is_some_and(|spec| has_data(spec)));
     }
 

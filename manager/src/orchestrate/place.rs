@@ -5,10 +5,10 @@ use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_types::level::DATA_LEVEL;
 use rswarm_scheduler::{Cluster, Decision, Group, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::RestartHistory;
+use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::limits::FAULT_THRESHOLD;
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::ServiceSpec;
@@ -16,11 +16,11 @@ use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 
-use super::sharing::{self, Sharing};
 use super::budget::{self, CHEAP_WORK};
 use super::home::{self, Bond};
 use super::memory::Memory;
 use super::proposal::{Born, Proposal};
+use super::sharing::{self, Sharing};
 use super::volumes::Tie;
 use super::waitlist::Batch;
 
@@ -170,7 +170,10 @@ impl<'a> Round<'a> {
             return;
         }
         let mut bond = home::bond(p.state, p.now, service, slot, created);
-        if matches!(bond, Bond::Free) && p.state.level() >= DATA_LEVEL && !spec.located_volumes(service, slot).is_empty() {
+        if matches!(bond, Bond::Free)
+            && p.state.level() >= DATA_LEVEL
+            && !spec.located_volumes(service, slot).is_empty()
+        {
             bond = self.bond_of_sharers(p, cluster, (id, service), slot).unwrap_or(bond);
         }
         let group = self.groups.entry(batch).or_insert_with(|| empty_group(service, Arc::clone(spec)));
@@ -189,7 +192,13 @@ impl<'a> Round<'a> {
     }
 
     /// Ties the first task of a new volume to the node of the services that share it.
-    fn bond_of_sharers(&mut self, p: &Proposal<'a>, cluster: &mut Cluster, (task, id): (TaskId, ServiceId), slot: Slot) -> Option<Bond> {
+    fn bond_of_sharers(
+        &mut self,
+        p: &Proposal<'a>,
+        cluster: &mut Cluster,
+        (task, id): (TaskId, ServiceId),
+        slot: Slot,
+    ) -> Option<Bond> {
         let (state, first) = (p.state, Slot::Number(1));
         let service = state.service(id)?;
         let spec = &service.spec;
@@ -214,7 +223,7 @@ impl<'a> Round<'a> {
             self.together.extend(circle.keys().map(|member| (*member, chosen)));
         }
         let node = state.node(self.together[&id]?)?;
-        if spec.tasks_at_most() > 1 || home::is_sent_away(spec, node) || node.is_lost() {
+        if spec.tasks_at_most() > 1 || home::is_sent_away(p.state, service, node) || node.is_lost() {
             return Some(Bond::Prefers(node.id));
         }
         let why = format!("waits for node {}, where the services with its volume are", node.display_name());
@@ -223,7 +232,15 @@ impl<'a> Round<'a> {
 }
 
 fn empty_group(service: ServiceId, spec: Arc<ServiceSpec>) -> Group {
-    Group { service, spec, tasks: Vec::new(), preassigned: Vec::new(), homes: BTreeMap::new(), replaced: Vec::new(), failures: Vec::new() }
+    Group {
+        service,
+        spec,
+        tasks: Vec::new(),
+        preassigned: Vec::new(),
+        homes: BTreeMap::new(),
+        replaced: Vec::new(),
+        failures: Vec::new(),
+    }
 }
 
 /// Returns what a task waits for, if a removed service has a task on its data that was not told to stop yet. From then
@@ -231,7 +248,8 @@ fn empty_group(service: ServiceId, spec: Arc<ServiceSpec>) -> Group {
 fn awaited_removal(p: &Proposal<'_>, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<String> {
     let home = p.state.home(service, slot, spec).or_else(|| p.state.folder_home(slot, spec))?;
     let is_removed = |task: &&Arc<Task>| p.state.service(task.service).is_some_and(|service| service.removing);
-    let mut old = p.state.tasks_on_node(home).filter(|task| task.is_live() && !p.stopped.contains(&task.id)).filter(is_removed);
+    let mut old =
+        p.state.tasks_on_node(home).filter(|task| task.is_live() && !p.stopped.contains(&task.id)).filter(is_removed);
     let old = old.find(|task| spec.writes_with((service, slot), &task.spec, (task.service, task.slot)))?;
     Some(format!("waits until {} has stopped", old.short_name()))
 }

@@ -47,7 +47,10 @@ pub(crate) fn objection(service: &Service) -> Option<&'static str> {
     match service.spec.mode {
         ServiceMode::Global | ServiceMode::GlobalJob => Some("it has a task on each node"),
         ServiceMode::ReplicatedJob { .. } => Some("it is a job, so its tasks end on their own"),
-        ServiceMode::Replicated { .. } if service.spec.data().next().is_some() => {
+        ServiceMode::Replicated { replicas }
+            if service.spec.data().next().is_some()
+                || replicas == 1 && service.spec.written_folders().next().is_some() =>
+        {
             Some("its tasks must stay with their data")
         }
         _ if service.update.as_ref().is_some_and(|status| is_updated(status.state)) => {

@@ -44,7 +44,12 @@ pub(super) fn close(
     let is_promoted = |status: &UpdateStatus| status.trial.is_some_and(|trial| trial.is_promoted);
     let has_promoted = service.update.as_ref().is_some_and(is_promoted);
     let is_replaced = |slot: &SlotView<'_>| has_promoted && slot.version() != Some(service.spec_version);
-    for at in worth_least_first(slots, selects, &is_replaced).into_iter().take(surplus) {
+    let mut order = worth_least_first(slots, selects, &is_replaced);
+    // The first slot has the data from the time when the service had one replica, even if its task is down now.
+    if service.spec.writes_data() {
+        order.sort_by_key(|at| slots[*at].slot == Slot::Number(1) && !is_replaced(&slots[*at]));
+    }
+    for at in order.into_iter().take(surplus) {
         let slot = &mut slots[at];
         let reason = if is_replaced(slot) { update::reason(service) } else { SCALED_DOWN };
         slot.is_wanted = false;

@@ -1,6 +1,6 @@
 //! Tells users when tasks do not have the data that they seem to have: in the command's answer, and later in `status`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_store::State;
 use rswarm_types::constraint::Constraint;
@@ -22,6 +22,7 @@ const SLOTS_MAX: u64 = 100;
 /// Returns the lasting problems with the volumes of the selected services.
 pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> Vec<Finding> {
     let (sharing, mut found) = (Sharing::of(state), Vec::new());
+    let mut written: BTreeMap<String, BTreeSet<BTreeSet<NodeId>>> = BTreeMap::new();
     for service in services.iter().filter(|service| service.spec.named_volumes().next().is_some()) {
         for (problem, advice) in second_writers(state, service) {
             found.push(finding("volume-writers", false, service, &problem, advice));
@@ -29,11 +30,12 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
         let own = nodes(state, service);
         for (name, _) in service.spec.located_volumes(service.id, Slot::Number(1)) {
             let others = sharing.0.get(&name).into_iter().flatten().filter(|other| writes(other, &name));
-            let apart =
-                others.map(|other| nodes(state, other)).find(|theirs| !theirs.is_empty() && !own.is_subset(theirs));
+            let places =
+                written.entry(name.clone()).or_insert_with(|| others.map(|other| nodes(state, other)).collect());
+            let apart = places.iter().find(|theirs| !theirs.is_empty() && !own.is_subset(theirs));
             if let Some(theirs) = apart.filter(|_| !service.spec.is_stateful && state.group_of_volume(&name).is_none())
             {
-                let (own, theirs) = (list(state, &(&own - &theirs)), list(state, &theirs));
+                let (own, theirs) = (list(state, &(&own - theirs)), list(state, theirs));
                 let problem = format!(
                     "volume {name} is split: this service has one on {own}, and another service writes one on {theirs}"
                 );
@@ -93,7 +95,7 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
                     {
                         continue;
                     }
-                    () if is_sent_away(spec, node) => "its tasks may not run there",
+                    () if is_sent_away(after, service, node) => "its tasks may not run there",
                     () => continue,
                 };
                 let node = node.display_name();

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rswarm_types::Refusal;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::task::Slot;
-use rswarm_types::Refusal;
 use rswarm_types::volume::Writers;
 use rswarm_types::volume::{BackupTarget, Purpose, VolumeGroup, VolumePolicy, VolumeSettings};
 use rswarm_types::{GroupId, NodeId};
@@ -51,7 +51,8 @@ impl State {
                 max_pause: first.max_pause.or(next.max_pause),
                 backup: first.backup.or_else(|| next.backup.clone()),
                 standby: first.standby.or_else(|| next.standby.clone()),
-                failover: first.failover.or(next.failover), writers: None,
+                failover: first.failover.or(next.failover),
+                writers: None,
             }
         })
     }
@@ -61,30 +62,44 @@ impl State {
         self.volume_policy(name)?.settings.writers
     }
 
-    /// Refuses a state in which services can have two tasks that write a volume with `writers: one`.
-    pub(crate) fn check_writers(&self) -> Result<(), Refusal> {
-        if self.volume_policies().all(|policy| policy.settings.writers != Some(Writers::One)) {
-            return Ok(());
+    /// Refuses a further writer of a volume with `writers: one`. An automatic rollback may have added one before, which
+    /// must not block all other commands.
+    pub(crate) fn check_writers(&self, before: &Self) -> Result<(), Refusal> {
+        let known = std::cell::LazyCell::new(|| before.second_writers());
+        match self.second_writers().into_iter().find(|conflict| !known.contains(conflict)) {
+            None => Ok(()),
+            Some([name, other, task]) => Err(Refusal::Conflict(format!(
+                "volume {name} allows one writer, but {other} and {task} would both write to it\n       \
+                 remove one of them or mount the volume read-only; or: rswarm volume update --writers many {name}"
+            ))),
         }
-        let mut taken = BTreeMap::new();
+    }
+
+    /// Returns each volume with `writers: one` that two tasks can write, with the names of these tasks.
+    fn second_writers(&self) -> Vec<[String; 3]> {
+        if self.volume_policies().all(|policy| policy.settings.writers != Some(Writers::One)) {
+            return Vec::new();
+        }
+        let (mut taken, mut found) = (BTreeMap::new(), Vec::new());
         for service in self.services().filter(|service| !service.removing && service.spec.writes_data()) {
             let spec = &service.spec;
-            let slots = if spec.named_volumes().any(|mount| mount.source.contains("{{")) { VOLUME_GROUPS_MAX as u64 } else { 2 };
+            let slots = if spec.named_volumes().any(|mount| mount.source.contains("{{")) {
+                VOLUME_GROUPS_MAX as u64
+            } else {
+                2
+            };
             for slot in (1..=spec.tasks_at_most().min(slots)).map(Slot::Number) {
                 let written = spec.named_volumes().filter(|mount| !mount.read_only);
                 let names = written.filter_map(|mount| spec.volume_name(mount, service.id, slot));
                 for name in names.filter(|name| self.writers(name) == Some(Writers::One)) {
                     let task = format!("{}.{slot}", spec.name);
                     if let Some(other) = taken.insert(name.clone(), task.clone()).filter(|other| *other != task) {
-                        return Err(Refusal::Conflict(format!(
-                            "volume {name} allows one writer, but {other} and {task} would both write to it\n       \
-                             remove one of them or mount the volume read-only; or: rswarm volume update --writers many {name}"
-                        )));
+                        found.push([name, other, task]);
                     }
                 }
             }
         }
-        Ok(())
+        found
     }
 
     /// Returns the name of a node for messages, or its id if it was removed.

@@ -53,6 +53,20 @@ pub(super) fn add(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own
         if let Some(back) = return_address(network, version) {
             host.neighbours.insert((names::INGRESS.into(), back), Mac::RETURN);
             lead(host, version, (MARK, MARK_MASK), (priorities.back, TABLE), back);
+            // firewalld's own check of IPv6 packets asks for the way back as if this host sent the reply.
+            if version == Version::V6 {
+                let (priority, input) = (priorities.back, "lo".into());
+                host.rules.insert(RoutingRule {
+                    version,
+                    priority,
+                    input,
+                    from: None,
+                    to: None,
+                    mark: MARK,
+                    mask: u32::MAX,
+                    table: TABLE,
+                });
+            }
         }
     }
     if view.facts.has_egress_hook {

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::foreign_rule::{Interface, ReadRule, Scope, Sides, Verdict, is_our_interface, read};
-use crate::desired::rules::accepts;
 use super::dump::{hook, is_in, number, rest, table_name, text};
+use super::foreign_rule::{Interface, ReadRule, Scope, Sides, Verdict, is_our_interface, read};
 use super::nftables;
-use super::transaction::{GET_CHAIN, GET_ELEMENTS, GET_RULE, GET_TABLE,};
+use super::transaction::{GET_CHAIN, GET_ELEMENTS, GET_RULE, GET_TABLE};
+use crate::desired::rules::accepts;
 use crate::model::Version;
 use crate::model::ruleset::{ChainKind, Family, Hook, TableName};
 use crate::netlink::{Attributes, NetlinkError, Socket, Writer, attribute};
@@ -231,7 +231,9 @@ impl Reader<'_> {
             self.about_us(rule.clone(), &mut BTreeSet::new(), &mut about_us)?;
             knows_us |= !about_us.is_empty();
             for inner in about_us {
-                let is_narrow = inner.scope == Scope::Few || inner.is_for_protocol;
+                let is_narrow = inner.scope == Scope::Few
+                    || inner.is_for_protocol
+                    || inner.interfaces.len() > usize::from(inner.named.input) + usize::from(inner.named.output);
                 let is_accept = inner.verdict == Verdict::Accept;
                 let lists = is_accept && is_narrow && !inner.is_for_known;
                 // An earlier rule of ours takes nothing away from a rule that accepts everything.

@@ -220,7 +220,9 @@ fn outlook(id: TaskId, local: &Local, assignments: &Assignments, tasks: &Locals,
 /// Returns whether the task's container will write data that outlives it.
 fn writes_data(task: &AssignedTask) -> bool {
     let spec = &task.spec;
-    let writes = spec.writes_data() || spec.named_volumes().any(|mount| !mount.read_only) || spec.written_folders().next().is_some();
+    let writes = spec.writes_data()
+        || spec.named_volumes().any(|mount| !mount.read_only)
+        || spec.written_folders().next().is_some();
     task.desired == DesiredState::Running && !task.is_standalone() && writes
 }
 
@@ -235,11 +237,12 @@ fn is_data_in_use(task: &AssignedTask, assignments: &Assignments, tasks: &Locals
     };
     let is_in_the_way = |other: &AssignedTask| {
         is_mate(other) && task.spec.writes_data() && shares(other)
-            || other.desired >= DesiredState::Shutdown && task.spec.writes_with((task.service, task.slot), &other.spec, (other.service, other.slot))
+            || other.desired >= DesiredState::Shutdown
+                && task.spec.writes_with((task.service, task.slot), &other.spec, (other.service, other.slot))
     };
     // The managers have forgotten a container without a task, so its volumes are unknown. It is stopping too.
     let mut running = tasks.iter().filter(|(_, local)| local.is_running() || local.work == Some(Work::Start));
-    running.any(|(id, _)| assignments.tasks.get(id).is_none_or(is_in_the_way))
+    running.any(|(id, local)| assignments.tasks.get(id).map_or(local.killed_ms.is_none(), is_in_the_way))
 }
 
 /// Returns whether the task needs a sandbox. It needs one from shortly before its container starts until the container

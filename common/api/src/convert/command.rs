@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use rswarm_types::volume::{HeldVolume, VolumeLocation};
 use rswarm_types::command::*;
 use rswarm_types::level::version_of;
 use rswarm_types::refusal::Refusal;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::validate::Violation;
+use rswarm_types::volume::{HeldVolume, VolumeLocation};
 use rswarm_types::{NetworkId, NodeId};
 
 use crate::pb;
@@ -26,7 +26,7 @@ wire_struct!(NewTask => pb::NewTask {
 wire_struct!(Violation => pb::Violation { field, message });
 wire_struct!(HeldVolume => pb::HeldVolume { name, covered });
 wire_struct!(VolumeLocation => pb::VolumeLocation {
-    volume, service, node, at, has_run, spec_version, left, had_data, covered; slot
+    volume, service, node, at, has_run, force_update, left, had_data, covered; slot
 });
 wire_struct!(Home => pb::Home { node, at, sources });
 wire_struct!(RestartHistory => pb::RestartHistory {
@@ -544,8 +544,8 @@ impl Wire for Record {
             Self::Certificate(r) => Pb::Certificate(r.to_pb()),
             Self::EdgeKeys(r) => Pb::EdgeKeys(r.to_pb()),
             Self::VolumeGroup(r) => Pb::VolumeGroup(r.to_pb()),
-Self::VolumeLocation(r) => Pb::VolumeLocation(r.to_pb()),
-Self::VolumePolicy(r) => Pb::VolumePolicy(r.to_pb()),
+            Self::VolumeLocation(r) => Pb::VolumeLocation(r.to_pb()),
+            Self::VolumePolicy(r) => Pb::VolumePolicy(r.to_pb()),
             Self::BackupTarget(r) => Pb::BackupTarget(r.to_pb()),
             Self::Subject(r) => Pb::Subject(r.to_pb()),
             Self::Token(r) => Pb::Token(r.to_pb()),
@@ -573,8 +573,8 @@ Self::VolumePolicy(r) => Pb::VolumePolicy(r.to_pb()),
             Pb::Certificate(r) => Self::Certificate(Wire::from_pb(r)?),
             Pb::EdgeKeys(r) => Self::EdgeKeys(Wire::from_pb(r)?),
             Pb::VolumeGroup(r) => Self::VolumeGroup(Wire::from_pb(r)?),
-Pb::VolumeLocation(r) => Self::VolumeLocation(Wire::from_pb(r)?),
-Pb::VolumePolicy(r) => Self::VolumePolicy(Wire::from_pb(r)?),
+            Pb::VolumeLocation(r) => Self::VolumeLocation(Wire::from_pb(r)?),
+            Pb::VolumePolicy(r) => Self::VolumePolicy(Wire::from_pb(r)?),
             Pb::BackupTarget(r) => Self::BackupTarget(Wire::from_pb(r)?),
             Pb::Subject(r) => Self::Subject(Wire::from_pb(r)?),
             Pb::Token(r) => Self::Token(Wire::from_pb(r)?),

@@ -16,13 +16,13 @@ pub struct VolumeLocation {
     /// In a node's report, the node.
     pub slot: Slot,
     pub node: NodeId,
-    /// Cluster time at which the slot's last task got the node, or started there.
+    /// Cluster time at which the slot's last task got the node, or started there. With `left`, the time of the move.
     pub at: crate::units::TimestampMs,
     /// Whether a task has started. Until then, the slot only claims the node.
     pub has_run: bool,
-    /// See [`crate::task::Task::spec_version`].
-    pub spec_version: u64,
-    /// The node with the data that the slot lacks here. The next update of the service accepts this, and clears it.
+    /// How often the service had been updated with `--force`.
+    pub force_update: u64,
+    /// The node with the data that the slot lacks here. An update with `--force` accepts this, and clears it.
     pub left: Option<NodeId>,
     /// Whether the node had the volume before the slot came from `left`.
     pub had_data: bool,

@@ -168,7 +168,9 @@ impl Moment<'_> {
             match failover(state, group) {
                 Ok(to) => return Next::Take(Step::Revoke { to }),
                 // A change of a service may let its tasks fit on a standby.
-                Err(_) if group.can_be_fenced() && group.phase == Phase::Ready => return Next::Wait(Some(self.now.after(FIT_AGAIN_AFTER))),
+                Err(_) if group.can_be_fenced() && group.phase == Phase::Ready => {
+                    return Next::Wait(Some(self.now.after(FIT_AGAIN_AFTER)));
+                }
                 Err(_) => {}
             }
         }
@@ -314,7 +316,7 @@ fn failover(state: &State, group: &VolumeGroup) -> Result<NodeId, String> {
     let settings = state.volume_settings(group).failover.ok_or("it is turned off")?;
     let owner = group.owner.and_then(|owner| state.node(owner)).filter(|_| group.can_be_fenced());
     let owner = owner.ok_or("the node had not confirmed its lease")?;
-    if owner.description.is_leaving || owner.status.grace_until > TimestampMs(0) {
+    if owner.has_announced_stop() {
         return Err("it has announced its stop, and has writes that the copies lack".into());
     }
     // A node that is down has no session, and so gets no more leases.

@@ -49,9 +49,10 @@ impl Draft {
     }
 
     fn new_locations(&self, task: &Task, at: TimestampMs) -> Vec<VolumeLocation> {
-        let (Some(node), &Task { slot, spec_version, .. }) = (task.node, task) else { return Vec::new() };
+        let Some(node) = task.node else { return Vec::new() };
+        let (slot, force_update) = (task.slot, task.spec.task.force_update);
         let new =
-            VolumeLocation { service: task.spec.name.clone(), slot, node, at, spec_version, ..Default::default() };
+            VolumeLocation { service: task.spec.name.clone(), slot, node, at, force_update, ..Default::default() };
         let volumes = task.spec.located_volumes(task.service, slot).into_iter().map(|(name, _)| name);
         let folders = task.spec.written_folders().filter(|_| !task.spec.mode.is_global()).map(str::to_owned);
         volumes.chain(folders).map(|volume| VolumeLocation { volume, ..new.clone() }).collect()
@@ -61,7 +62,14 @@ impl Draft {
     fn note_claim(&mut self, task: &Task) {
         for new in self.new_locations(task, self.at) {
             let known = self.state.location(&new.volume, &new.service, new.slot);
-            if known.is_some_and(|known| known.has_run) {
+            if let Some(known) = known.filter(|known| known.has_run).cloned() {
+                // A task that moved and then never became ready has served nobody, so the slot still needs its old data.
+                let has_failed =
+                    [TaskState::Failed, TaskState::Shutdown].contains(&task.status.state) && !task.has_run();
+                let has_moved = known.node == new.node && known.at >= task.created && has_started(task);
+                if let Some(node) = known.left.filter(|_| has_failed && has_moved) {
+                    self.state.locations.put(VolumeLocation { node, left: None, had_data: false, ..known });
+                }
                 continue;
             }
             // An orphaned task may have started without a report.
@@ -87,7 +95,7 @@ impl Draft {
             let replaced: Vec<_> = all
                 .iter()
                 .filter(is_former)
-                .filter(|other| other.slot == new.slot && is_here(other))
+                .filter(|other| other.slot == new.slot && (is_here(other) || Some(*other) == former))
                 .map(|other| key(other))
                 .collect();
             (new.left, new.had_data) = match former.filter(|_| state.group_of_volume(&new.volume).is_none()) {
@@ -95,7 +103,8 @@ impl Draft {
                     Some(former.node),
                     state.locations_of(&new.volume).any(|other| is_here(other) && other.at < task.created),
                 ),
-                Some(former) if is_here(former) && former.spec_version == new.spec_version => {
+                Some(former) if is_here(former) && former.force_update >= new.force_update => {
+                    new.at = if former.left.is_some() { former.at } else { at };
                     (former.left, former.had_data)
                 }
                 _ => (None, false),

@@ -1,6 +1,5 @@
 //! Applies one log entry: checks it, then applies or refuses it as a whole, and remembers the answer for retries.
 
-mod locations;
 mod access;
 mod audit;
 mod canary;
@@ -10,6 +9,7 @@ mod edge;
 mod edge_network;
 mod history;
 mod later_changes;
+mod locations;
 mod network;
 mod node;
 mod payload;
@@ -148,9 +148,8 @@ impl State {
         if !never_refused {
             result = result.and_then(|answer| draft.check_domains(self).map(|()| answer));
         }
-        // An automatic rollback may have added a second writer, which must not block all other commands.
-        if author.is_some() && (draft.changed.policies || !draft.changed.services.is_empty()) && self.check_writers().is_ok() {
-            result = result.and_then(|answer| draft.state.check_writers().map(|()| answer));
+        if author.is_some() && (draft.changed.policies || !draft.changed.services.is_empty()) {
+            result = result.and_then(|answer| draft.state.check_writers(self).map(|()| answer));
         }
         let is_kept = never_refused || result.is_ok();
         let after = if is_kept { &draft.state } else { &*self };

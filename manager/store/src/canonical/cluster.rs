@@ -1,6 +1,5 @@
 //! The bytes of the cluster and its nodes.
 
-use rswarm_types::volume::{HeldVolume, VolumeLocation};
 use rswarm_types::TunnelKey;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange};
 use rswarm_types::command::RetiredNumber;
@@ -9,6 +8,7 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::spec::{Availability, ClusterSpec, Control, NodeSpec, Platform, Role};
+use rswarm_types::volume::{HeldVolume, VolumeLocation};
 
 use super::Canonical;
 
@@ -40,7 +40,7 @@ records! {
         volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max; volumes
     }
     HeldVolume { name, covered }
-    VolumeLocation { volume, service, slot, node, at, has_run, spec_version, left, had_data, covered }
+    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, covered }
     HostNetwork { routes, resolvers, gateways }
     Roots { trusted, signed_by }
     GenericResource { kind, count, names }

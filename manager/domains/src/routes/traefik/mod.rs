@@ -100,7 +100,8 @@ impl<'a> Reader<'a> {
     fn read_router(&self, router: &str, mut options: Options<'_>, entry: &mut Entry) -> Result<(), String> {
         let rule = options.text("rule").ok_or("the router has no rule")?;
         let mut budget = MIDDLEWARES_MAX;
-        let middlewares = self.middlewares(self.own.service, &options.list("middlewares"), &mut budget, &mut entry.notes);
+        let middlewares =
+            self.middlewares(self.own.service, &options.list("middlewares"), &mut budget, &mut entry.notes);
         let mut tls = options.below("tls");
         let has_options = !tls.is_empty();
         let has_tls = tls.flag("").map(|flag| flag.unwrap_or(has_options));
@@ -220,8 +221,10 @@ impl<'a> Reader<'a> {
             let plain = name.split('@').next().unwrap_or_default();
             let rule = self.context.named_rule(plain);
             let found = self.find(author, &name, |labelled| &labelled.middlewares)?;
-            // Another stack's label must not replace a rule of the cluster.
-            if let Some((owner, mut options)) = found.filter(|(owner, _)| rule.is_none() || is_same_stack(owner, author)) {
+            // Another stack's label must not replace a rule of the cluster, unless the name asks for a label.
+            if let Some((owner, mut options)) =
+                found.filter(|(owner, _)| rule.is_none() || name != plain || is_same_stack(owner, author))
+            {
                 // The owner is often Traefik itself, which the user is about to remove.
                 if owner.id != self.own.service.id {
                     notes.push(format!(
