@@ -35,6 +35,13 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
+/// Returns the paths to mask on this host. The counters of overheated processors reveal what other programs compute.
+fn masked() -> Vec<String> {
+    let processors = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
+    let counters = processors.map(|entry| entry.path().join("thermal_throttle")).filter(|path| path.exists());
+    MASKED.into_iter().map(str::to_owned).chain(counters.map(|path| path.display().to_string())).collect()
+}
+
 /// Where the content of a mount comes from on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
@@ -120,7 +127,7 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
         "rootfsPropagation": propagation,
         "sysctl": plan.sysctls,
         "devices": devices(resolved.devices, resolved.user),
-        "maskedPaths": paths(&host.masked_paths, &MASKED),
+        "maskedPaths": paths(&host.masked_paths, &masked().iter().map(String::as_str).collect::<Vec<_>>()),
         "readonlyPaths": read_only,
     });
     if plan.seccomp && !resolved.is_embedded {
@@ -296,8 +303,8 @@ fn mounts(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Vec<Value> {
         let target = format!("/etc/{name}");
         if plan.mounts.iter().all(|mount| mount.target != target) {
             let source = StateDir(resolved.dir.to_owned()).etc_files(&plan.id).join(name);
-            let mount =
-                json!({"destination": target, "type": "bind", "source": source, "options": ["bind", "rprivate"]});
+            let options = ["bind", "rprivate", if plan.read_only { "ro" } else { "rw" }];
+            let mount = json!({"destination": target, "type": "bind", "source": source, "options": options});
             later.push((target, mount));
         }
     }
@@ -572,7 +579,7 @@ mod tests {
             let host = PlannedHost { is_privileged, masked_paths: masked.map(list), ..PlannedHost::default() };
             config_of(&ContainerPlan { host, ..plan() }, true)["linux"]["maskedPaths"].clone()
         };
-        assert_eq!(with(None, false), json!(MASKED));
+        assert_eq!(with(None, false), json!(masked()));
         assert_eq!(with(Some(&[]), false), json!([]));
         assert_eq!(with(Some(&["/x"]), true), json!(["/x"]));
         let host = PlannedHost { read_only_paths: Some(Vec::new()), ..PlannedHost::default() };

@@ -97,8 +97,8 @@ fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Re
     };
     check_folder(&root, &plan.cwd)?;
     drop(root);
-    let is_privileged = wanted.is_privileged || plan.host.is_privileged;
-    let apparmor = apparmor::of_container(&plan.apparmor, is_privileged).map_err(|e| Failure::of("AppArmor", &e))?;
+    let apparmor =
+        apparmor::of_container(&plan.apparmor, plan.host.is_privileged).map_err(|e| Failure::of("AppArmor", &e))?;
     let env = environment(&plan, wanted);
     if let Some(problem) = plan.argument_problem(&wanted.argv, &env) {
         return Err(Failure { kind: FailureKind::NotExecutable, text: format!("exec: {problem}") });

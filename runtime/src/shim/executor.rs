@@ -66,6 +66,10 @@ impl<'a> Confined<'a> {
     /// The caller must not drop any open file afterwards; see [`sys::close_all_but`].
     pub fn drop_rights(&self, channel: &Channel, own: CloneFlags) -> Result<(), Failure> {
         self.process.rlimits.iter().try_for_each(set_ulimit)?;
+        // The daemon may be pinned to some processors. The kernel narrows this to the container's cpuset.
+        let mut all = rustix::thread::CpuSet::new();
+        (0..rustix::thread::CpuSet::MAX_CPU).for_each(|cpu| all.set(cpu));
+        rustix::thread::sched_setaffinity(None, &all).map_err(|e| Failure::of("cannot reset the CPU affinity", &e))?;
         if let Some(remap) = self.remap {
             let entered = remap.enter().and_then(|()| Ok(unshare(own)?));
             entered.map_err(|e| Failure::of("cannot enter the user namespace", &e))?;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use rustix::mount::{MountPropagationFlags, UnmountFlags};
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 use super::Failure;
 use super::bundle::Config;
@@ -65,12 +65,14 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
     mount_layers(dir, &plan.layers, [&dir.join("upper"), &dir.join("work"), &rootfs], writes(plan), remap.as_ref())
         .map_err(|e| Failure::of("cannot mount the root file system", &e))?;
     let root = Root::open(&rootfs)?;
-    let user = find_user(&root, plan)?;
+    let mut user = find_user(&root, plan)?;
+    add_usual_files(&root).map_err(|e| Failure::of("cannot prepare /etc and /.dockerenv", &e))?;
     root.make_dirs(&plan.cwd)
         .map_err(|e| Failure::of(&format!("cannot create the working directory \"{}\"", plan.cwd), &e))?;
     let sources = sources(dir, &root, plan, &shared, remap.as_ref())?;
     let own_dev = if is_embedded { detached::own_dev(plan, &sources)? } else { Vec::new() };
     drop(as_root);
+    user.home = mounted_home(plan, &sources, user.uid).unwrap_or(user.home);
     write_files(dir, plan)?;
     let joined = others.join(|| mount_point(dir, "shm", 0, Path::new("/")))?;
 
@@ -98,6 +100,35 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
     fs::write(dir.join("bundle/config.json"), config.to_string())?;
     let config = serde_json::from_value(config).map_err(|e| Failure::of("cannot read config.json", &e))?;
     Ok(Prepared { config, own_dev, remap })
+}
+
+/// Adds the files that programs expect in a container of Docker.
+fn add_usual_files(root: &Root) -> io::Result<()> {
+    root.make_file("/.dockerenv")?;
+    root.make_dirs("/etc")?;
+    let etc = root.open_in("/etc", OFlags::PATH | OFlags::DIRECTORY)?;
+    // A link could lead below another mount, which would hide the file.
+    for name in OF_NETWORK.map(|path| path.trim_start_matches("/etc/")) {
+        if rustix::fs::readlinkat(&etc, name, Vec::new()).is_ok() {
+            rustix::fs::unlinkat(&etc, name, rustix::fs::AtFlags::empty())?;
+        }
+    }
+    match rustix::fs::symlinkat("/proc/mounts", &etc, "mtab") {
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns a user's home, if a mount replaces the image's `/etc/passwd` with a readable one.
+fn mounted_home(plan: &ContainerPlan, sources: &[Source], uid: u32) -> Option<String> {
+    const PASSWD: &str = "/etc/passwd";
+    let above = plan.mounts.iter().zip(sources).filter(|(mount, _)| mount.is_at_or_above(PASSWD));
+    let (mount, Source::Host(source)) = above.max_by_key(|(mount, _)| mount.target.len())? else { return None };
+    let text = match &PASSWD[mount.target.len()..] {
+        "" => Root::open(Path::new("/")).ok()?.text(source.to_str()?),
+        rest => Root::open(source).ok()?.text(rest),
+    };
+    user::resolve(&uid.to_string(), &[], &text.ok()?, "").ok().map(|user| user.home)
 }
 
 /// Removes the network namespaces of other containers from this mount namespace, if they are mounted in the same
@@ -346,6 +377,16 @@ fn write_files(dir: &StateDir, plan: &ContainerPlan) -> Result<(), Failure> {
         let path = files.join("init");
         fs::write(&path, INIT_PROGRAM)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+        allow_execution(&path).map_err(|e| Failure::of("cannot make the init program executable", &e))?;
+    }
+    Ok(())
+}
+
+/// Gives a file a mount of its own in this namespace, if the data folder is mounted with `noexec`.
+fn allow_execution(file: &Path) -> rustix::io::Result<()> {
+    if rustix::fs::statvfs(file)?.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC) {
+        rustix::mount::mount_bind(file, file)?;
+        rustix::mount::mount_remount(file, MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV, "")?;
     }
     Ok(())
 }

@@ -63,6 +63,14 @@ impl Rootfs {
             };
             mounted.map_err(|e| Failure::of(&format!("mount {}", mount.destination), &e))?;
         }
+        let cwd = &order.plan.cwd;
+        match rootfs.folder(cwd, FOLDER) {
+            // On a file server, root may lack the access that the container's user has.
+            Err(e) if e.kind() != ErrorKind::PermissionDenied => {
+                return Err(Failure::of(&format!("cannot create the working directory \"{cwd}\""), &e));
+            }
+            _ => {}
+        }
         let former = umask(Mode::empty());
         rootfs.fill_dev(&config.linux.devices)?;
         umask(former);

@@ -296,7 +296,9 @@ fn source(mount: &Mount, volumes: &Path) -> MountSource {
             path: PathBuf::from(&mount.source),
             recursive: !mount.bind.non_recursive,
             create: mount.bind.create_source,
-            follows_host: mount.bind.propagation.ends_with("slave"),
+            // As in Docker, a mount that contains the data folder must not keep the host's old mounts in use.
+            follows_host: mount.bind.propagation.ends_with("slave")
+                || mount.bind.propagation.is_empty() && volumes.starts_with(&mount.source),
             is_shared: mount.bind.propagation.ends_with("shared"),
             writable_below: mount.bind.writable_below,
             options: Vec::new(),

@@ -36,6 +36,8 @@ on_both! {
     sysctls_of_the_host_are_refused
     hooks_run_in_their_order
     a_mount_target_can_be_a_dangling_symlink
+    the_working_directory_and_the_home_come_from_the_mounts
+    a_container_has_the_files_that_docker_provides
     the_umask_of_the_daemon_is_not_inherited
     a_file_can_be_mounted_in_the_root_folder
     a_file_cannot_be_mounted_over_a_folder
@@ -180,6 +182,27 @@ async fn a_mount_target_can_be_a_dangling_symlink(lab: Lab) {
     let line = "cat /etc/resolv.conf; grep -c ' /new/place tmpfs' /proc/mounts";
     let ended = lab.shell("t", line, |service| service.task.container.mounts = mounts).await;
     assert_eq!(ended.stdout, ["nameserver 127.0.0.11", "1"], "{:?}", ended.stderr);
+}
+
+async fn the_working_directory_and_the_home_come_from_the_mounts(lab: Lab) {
+    let passwd = lab.dir.path().join("passwd");
+    fs::write(&passwd, "me:x:1234:1234::/home/me:/bin/sh\n").unwrap();
+    let mounts = vec![mount(MountKind::Tmpfs, Path::new(""), "/app"), mount(MountKind::Bind, &passwd, "/etc/passwd")];
+    let ended = lab.shell("t", "echo $PWD $HOME", |service| {
+        let container = &mut service.task.container;
+        (container.mounts, container.dir, container.user) = (mounts, "/app/build".into(), "1234".into());
+    });
+    assert_eq!(ended.await.stdout, ["/app/build /home/me"]);
+}
+
+async fn a_container_has_the_files_that_docker_provides(lab: Lab) {
+    std::os::unix::fs::symlink("/var/a/b/stub.conf", lab.dir.path().join("layer/etc/resolv.conf")).unwrap();
+    let line = "cat /.dockerenv /etc/resolv.conf && grep -c ' /proc ' /etc/mtab; (echo >> /etc/hosts) || echo refused";
+    let ended = lab.shell("t", line, |service| {
+        service.task.container.mounts = vec![mount(MountKind::Tmpfs, Path::new(""), "/var/a/b")];
+        service.task.container.read_only = true;
+    });
+    assert_eq!(ended.await.stdout, ["nameserver 127.0.0.11", "1", "refused"]);
 }
 
 async fn the_umask_of_the_daemon_is_not_inherited(lab: Lab) {

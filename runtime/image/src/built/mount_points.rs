@@ -23,6 +23,8 @@ pub fn remove_mount_points(own: &Path, below: &[PathBuf], targets: &[String]) ->
     let (own, image): (OwnedFd, _) = (std::fs::File::open(own)?.into(), Merged::open(below)?);
     let all = targets.iter().map(String::as_str).chain(MOUNTED);
     let mut paths = all.map(|target| image.resolve(Path::new(target))).collect::<io::Result<Vec<_>>>()?;
+    // The image may have links at these paths, which the runtime has replaced.
+    paths.extend(MOUNTED.map(PathBuf::from));
     // A mount point comes before the one that contains it.
     paths.order_by(|a, b| b.cmp(a));
     paths.iter().try_for_each(|path| remove(&own, Some(&image.root), &components(path.as_os_str().as_bytes())?))
@@ -34,8 +36,13 @@ fn remove(own: &OwnedFd, below: Option<&Layered>, path: &[CString]) -> io::Resul
     let was = below.map(|below| below.find(name)).transpose()?.flatten();
     let is_unchanged = was.as_ref().is_some_and(|was| is_same(&was.stat, &is));
     if !is_folder(&is) {
-        let is_file = FileType::from_raw_mode(is.st_mode) == FileType::RegularFile;
-        if rest.is_empty() && is_file && (is_unchanged || was.is_none() && is.st_size == 0) {
+        let was_no_file = was.as_ref().is_none_or(|was| FileType::from_raw_mode(was.stat.st_mode) == FileType::Symlink);
+        let is_ours = match FileType::from_raw_mode(is.st_mode) {
+            FileType::RegularFile => is_unchanged || was_no_file && is.st_size == 0,
+            FileType::Symlink => was.is_none() && name.as_bytes() == b"mtab",
+            _ => false,
+        };
+        if rest.is_empty() && is_ours {
             unlinkat(own, name, AtFlags::empty())?;
         }
         return Ok(());

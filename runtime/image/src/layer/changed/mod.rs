@@ -17,10 +17,18 @@ use crate::tarball::tree::is_whiteout;
 
 /// Path in the container at which rswarm's own init process is mounted.
 pub const INIT_PATH: &str = "/.rswarm-init";
-/// Paths that are mounted in every container. Their mount points may have been created for this purpose, so they are
-/// not changes.
-pub(crate) const MOUNTED: [&str; 7] =
-    ["dev", "proc", "sys", "etc/hosts", "etc/hostname", "etc/resolv.conf", INIT_PATH.split_at(1).1];
+/// Paths that rswarm mounts or creates in every container, so they are not changes.
+pub(crate) const MOUNTED: [&str; 9] = [
+    "dev",
+    "proc",
+    "sys",
+    "etc/hosts",
+    "etc/hostname",
+    "etc/resolv.conf",
+    "etc/mtab",
+    ".dockerenv",
+    INIT_PATH.split_at(1).1,
+];
 /// Attribute that overlayfs sets on a folder that was renamed without copying its content.
 const REDIRECT: &str = "trusted.overlay.redirect";
 
