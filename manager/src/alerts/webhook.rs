@@ -113,11 +113,11 @@ impl Webhook {
             _ if status.is_redirection() => "; put the final URL into the secret",
             _ => "",
         };
-        let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-        Err(Failure {
-            reason: format!("the webhook answers {status}{advice}"),
-            retry_after: Duration::from_secs(seconds.unwrap_or(0)),
-        })
+        let wait =
+            |name: &str| Duration::try_from_secs_f64(response.headers().get(name)?.to_str().ok()?.parse().ok()?).ok();
+        // Discord's default API has milliseconds in `Retry-After`. Its own header always has seconds.
+        let retry_after = wait("x-ratelimit-reset-after").or_else(|| wait(RETRY_AFTER.as_str())).unwrap_or_default();
+        Err(Failure { reason: format!("the webhook answers {status}{advice}"), retry_after })
     }
 }
 
@@ -164,6 +164,7 @@ mod tests {
         for (answer, reason, seconds) in [
             ("HTTP/1.1 404 No /hunter2\r\ncontent-length: 8\r\n\r\n/hunter2", "answers 404 Not Found", 0),
             ("HTTP/1.1 429 Slow\r\nretry-after: 7\r\ncontent-length: 0\r\n\r\n", "answers 429", 7),
+            ("HTTP/1.1 429 Slow\r\nretry-after: 2500\r\nx-ratelimit-reset-after: 2.5\r\n\r\n", "answers 429", 2),
             ("HTTP/1.1 302 Found\r\nlocation: /hunter2/\r\ncontent-length: 0\r\n\r\n", "the final URL", 0),
             ("", "cannot reach the webhook", 0),
         ] {

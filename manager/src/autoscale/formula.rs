@@ -39,6 +39,8 @@ pub(super) fn wishes(autoscale: &Autoscale, tasks: u64, usage: &Usage) -> Vec<Wi
             (_, 0) => measured,
             _ => format!("{measured} (without {unknown} of {tasks} tasks, which are new or have no sample)"),
         };
+        // Canaries and replacements run beside the replicas. What they use when idle is no reason for more replicas.
+        let sum = if known > tasks { sum * tasks as f64 / known as f64 } else { sum };
         all.push(Wish { tasks: wanted(tasks, sum / f64::from(target), unknown), text });
     }
     // One edge may get all requests, so the others say nothing about a silent one.
@@ -78,10 +80,11 @@ mod tests {
     #[test]
     fn unknown_values_and_small_differences_cause_no_change() {
         let autoscale = Autoscale { cpu: Some(50), ..Autoscale::default() };
-        let cases: [(&[f64], u64); 8] = [
+        let cases: [(&[f64], u64); 9] = [
             (&[75.0; 4], 6),
             (&[54.0; 4], 4),
             (&[46.0; 4], 4),
+            (&[46.0; 8], 4),
             (&[25.000_001; 4], 2),
             (&[], 4),
             (&[100.0, 100.0], 4),
