@@ -7,6 +7,7 @@ use rswarm_api::pb::change_access_request::{Allow, Change, CreateToken, CreateUs
 use rswarm_api::{Wire, pb};
 use rswarm_store::{State, rules};
 use rswarm_types::access::allowance::Allowed;
+use rswarm_types::access::hide::HIDDEN;
 use rswarm_types::access::{AccessChange, AccessRole, Grant, Holder, Rights, Subject, SubjectKind, Token};
 use rswarm_types::command::Body;
 use rswarm_types::{Refusal, TimestampMs, TokenId};
@@ -45,8 +46,11 @@ impl ControlService {
         let (id, created_by) = (TokenId(consensus.environment().random()), ask.permit.author.name.clone());
         let given = Given { id, created_by, wall: consensus.wall(), password_hash };
         let decide = |state: &State| Ok(Body::Access(Box::new(decided(state, &wanted, &given)?)));
+        let remaining = remaining_tokens(&consensus.local().state, &wanted, given.wall);
         self.change(ask, decide).await?;
-        Ok(pb::AccessAnswer { warnings: warnings(&consensus.local().state, &wanted) })
+        Ok(pb::AccessAnswer {
+            warnings: warnings(&consensus.local().state, &wanted).into_iter().chain(remaining).collect(),
+        })
     }
 }
 
@@ -63,6 +67,11 @@ fn decided(state: &State, wanted: &Change, given: &Given) -> Result<AccessChange
     let password_hash = given.password_hash.clone();
     let token_id = |name: &str| state.find_token(name).map(|token| token.id).map_err(refuse);
     let change = match wanted.clone() {
+        Change::Allow(Allow { add, .. }) if add.iter().any(|flag| flag.value.contains(HIDDEN)) => {
+            return Err(Status::invalid_argument(format!(
+                "replace each {HIDDEN} with the value from the service's file; messages hide it because it may be a password"
+            )));
+        }
         Change::CreateUser(CreateUser { name, grants, .. }) => {
             AccessChange::CreateUser { name, password_hash, grants: parsed_grants(&grants)? }
         }
@@ -119,6 +128,22 @@ fn warnings(state: &State, wanted: &Change) -> Vec<String> {
         }
         Change::SetPassword(_) | Change::RemoveUser(_) | Change::RemoveToken(_) => Vec::new(),
     }
+}
+
+/// Names the tokens that keep their rights although their creator loses access. `state` does not have the change yet.
+fn remaining_tokens(state: &State, wanted: &Change, wall: TimestampMs) -> Option<String> {
+    let creator = match wanted {
+        Change::RemoveUser(name) => name,
+        Change::Grants(Grants { name, remove, .. }) if !remove.is_empty() => name,
+        Change::RemoveToken(name) => &state.find_token(name).ok()?.name,
+        _ => return None,
+    };
+    let valid = state.tokens().filter(|token| token.holder.user().is_none() && state.rights_of(token, wall).is_some());
+    let names: Vec<&str> =
+        valid.filter(|token| token.created_by == *creator).map(|token| token.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!("tokens that {creator} has created still work; to end them: rswarm token rm {}", names.join(" "))
+    })
 }
 
 fn lock_warning(state: &State, stack: &str) -> Option<String> {
@@ -215,6 +240,21 @@ mod tests {
 
     fn listed(lab: &Lab, grant: &str, wall: TimestampMs) -> pb::AccessList {
         list(&lab.state, &Rights::new(vec![grant.parse().unwrap()]), wall)
+    }
+
+    #[test]
+    fn removing_a_user_names_the_tokens_that_remain() {
+        let mut lab = Lab::new(0);
+        run(&mut lab, token("laptop", "admin", 60_000)).unwrap();
+        let told = |name: &str, wall| remaining_tokens(&lab.state, &Change::RemoveUser(name.into()), wall);
+        assert!(told("root", WALL).unwrap().ends_with("token rm laptop"));
+        assert_eq!([told("other", WALL), told("root", TimestampMs(WALL.0 + 60_000))], [None, None]);
+    }
+
+    #[test]
+    fn an_allowance_with_a_hidden_value_is_refused() {
+        let refusal = run(&mut Lab::new(0), allow("shop", "volume", &format!("shop_files,volume-opt=o={HIDDEN}")));
+        assert!(refusal.unwrap_err().contains("replace each"));
     }
 
     #[test]

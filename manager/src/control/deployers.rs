@@ -157,6 +157,10 @@ impl ControlService {
     /// Checks a deploy, and completes the specs of its services.
     pub(super) async fn confine_stack(&self, permit: &Permit, change: &mut StackChange) -> Result<(), Status> {
         if permit.rights.is_admin() {
+            let state = self.core.consensus.local().state;
+            for service in &mut change.services {
+                rules::prepare_for_admin(&state, &change.name, Arc::make_mut(&mut service.spec));
+            }
             return Ok(());
         }
         let state = self.read().await?.state;

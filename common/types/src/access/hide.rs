@@ -95,13 +95,17 @@ fn hidden_task(task: &Task, hides_labels: bool) -> Task {
     shown
 }
 
-/// Returns the parts of the options of volumes and log drivers that errors of mounts and plugins may repeat.
+/// Returns the parts of a spec that errors may repeat: options of volumes and log drivers, and a command in one word.
 pub fn quotes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let of_volumes = spec.task.container.mounts.iter().flat_map(|mount| mount.volume.options.values());
     let of_logs = spec.task.log_driver.iter().flat_map(|driver| driver.options.values());
     // A message may contain only some parts of the option `o`.
     let parts = of_volumes.chain(of_logs).flat_map(|value| value.split(','));
-    parts.filter(|part| part.len() >= QUOTED_LENGTH_MIN && !HIDDEN.contains(*part))
+    let container = &spec.task.container;
+    let programs = container.command.first().into_iter().chain(container.args.first()).map(String::as_str);
+    parts
+        .chain(programs.filter(|word| word.contains([' ', '\n', '=', '@'])))
+        .filter(|part| part.len() >= QUOTED_LENGTH_MIN && !HIDDEN.contains(*part))
 }
 
 fn hide_quotes(message: &mut String, spec: &ServiceSpec) {
@@ -258,6 +262,14 @@ mod tests {
         let log_driver = Some(LogDriver { name: "gelf".into(), options: map(&[("tag", PASSWORD)]) });
         let task = TaskSpec { container, log_driver, ..TaskSpec::default() };
         Arc::new(ServiceSpec { labels, task, as_given: PASSWORD.into(), ..ServiceSpec::default() })
+    }
+
+    #[test]
+    fn an_error_hides_a_command_that_was_written_as_one_word() {
+        let mut failed = Task::default();
+        Arc::make_mut(&mut failed.spec).task.container.args = vec!["server --password planted".into()];
+        failed.status.error = "exec: \"server --password planted\": not found".into();
+        assert_eq!(task(&failed).status.error, format!("exec: \"{HIDDEN}\": not found"));
     }
 
     #[test]

@@ -78,10 +78,21 @@ pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
     if needs_workers(state, stack) && !has_role {
         placement.constraints.push(WORKERS_ONLY.to_owned());
     }
-    // A compose file gives each service its short name as an alias, also on networks of others.
+    drop_short_name(state, stack, spec, &|_| true);
+}
+
+/// Adapts a spec from an admin's file, so that a file which deployers may deploy does not lock their stack.
+pub fn prepare_for_admin(state: &State, stack: &str, spec: &mut ServiceSpec) {
+    if let Some(allowance) = state.allowance(stack) {
+        drop_short_name(state, stack, spec, &|name| allowance.allowed.contains(&rswarm_types::access::allowance::Allowed::Network(name.into())));
+    }
+}
+
+/// Removes the alias that a compose file gives each service from the selected networks of others.
+fn drop_short_name(state: &State, stack: &str, spec: &mut ServiceSpec, selects: &dyn Fn(&str) -> bool) {
     let short = spec.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
     for attachment in &mut spec.task.networks {
-        if state.find_network(&attachment.target).is_ok_and(|network| stack_of_network(network) != Some(stack)) {
+        if state.find_network(&attachment.target).is_ok_and(|network| stack_of_network(network) != Some(stack) && selects(&network.spec.name)) {
             attachment.aliases.retain(|alias| Some(alias.as_str()) != short);
         }
     }
