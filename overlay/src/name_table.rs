@@ -94,9 +94,15 @@ fn task_name(service: &str, slot: Slot, task: TaskId) -> String {
     if slot == Slot::Number(0) { service.to_owned() } else { format!("{service}.{slot}.{task}") }
 }
 
+/// Returns the forms of a task's id that fit into a DNS label. Docker's clients print the last one.
+fn ids(task: TaskId) -> [String; 3] {
+    [task.to_string(), task.short(), task.container_id()[..12].to_owned()]
+}
+
 fn sandbox(assignments: &Assignments, task: &AssignedTask, (netns, number): (PathBuf, u64)) -> SandboxDns {
     let container = &task.spec.task.container;
-    let mut names = vec![task_name(&task.spec.name, task.slot, task.id), task.id.to_string(), task.id.short()];
+    let mut names = vec![task_name(&task.spec.name, task.slot, task.id)];
+    names.extend(ids(task.id));
     if !container.hostname.is_empty() {
         names.push(container.hostname.clone());
     }
@@ -150,7 +156,7 @@ pub fn service(
         };
         tasks.push(TaskNames {
             name: task_name(&service.name, endpoint.slot, endpoint.task),
-            others: vec![endpoint.task.to_string(), endpoint.task.short()],
+            others: ids(endpoint.task).into(),
             hostname: endpoint.hostname.clone(),
             addresses,
             ready: endpoint.state == EndpointState::Ready && is_up,

@@ -64,6 +64,11 @@ impl Worker {
         inner.shared.news.send_modify(|news| news.connected = None);
     }
 
+    /// Waits until [`Worker::stop`] has ended this worker's view of the containers.
+    pub async fn stopped(&self) {
+        self.inner.stop.cancelled().await;
+    }
+
     /// Removes the container networks and stops netd, which serves DNS and published ports. Does nothing if a container
     /// still runs. Call [`Worker::stop`] first.
     ///

@@ -25,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::visitor::Visitor;
+use super::watch::Watch;
 use super::{LocalApi, NS_PER_MS, names};
 use crate::errors::chain;
 
@@ -121,7 +122,7 @@ impl LocalApi {
         let record = self.record(&worker, &request).await?;
         let id = record.id;
         // Keep the container until its output and its exit code were sent, even if it removes itself.
-        let held = worker.hold(id);
+        let mut watch = Watch::new(&self.daemon, worker.clone(), id);
         let removes_itself = record.auto_remove;
         if request.is_attached && !request.is_only_made {
             self.daemon.runtime.await_reader(&id.to_string());
@@ -140,8 +141,8 @@ impl LocalApi {
         };
         self.daemon.tasks.spawn(
             async move {
-                let told = tell_run(&worker, id, placing, follow, &sender).await;
-                drop(held);
+                let told = tell_run(&worker, &mut watch, placing, follow, &sender).await;
+                let worker = watch.release();
                 let told = match told {
                     Ok(Some(end)) => {
                         // As with Docker, the container must be gone when the command returns.
@@ -293,10 +294,9 @@ impl LocalApi {
 
     pub(super) async fn wait_for_one(&self, request: pb::WaitContainerRequest) -> Result<pb::ContainerEnd, Status> {
         let (worker, id) = self.container(&request.name).await?;
-        // Keep the container until its exit code was read.
-        let held = worker.hold(id);
-        let end = worker.await_end_after(id, request.runs, request.is_any).await.map_err(|error| refused(&error))?;
-        drop(held);
+        let mut watch = Watch::new(&self.daemon, worker, id);
+        let end = watch.end_after(request.runs, request.is_any).await?;
+        let worker = watch.release();
         if request.is_removal {
             worker.await_removal(id).await.map_err(|error| refused(&error))?;
         }
@@ -479,12 +479,13 @@ enum Follow {
 /// if the client waits for that.
 async fn tell_run(
     worker: &Worker,
-    id: TaskId,
+    watch: &mut Watch,
     placing: Mark,
     follow: Follow,
     sender: &mpsc::Sender<Result<pb::RunProgress, Status>>,
 ) -> Result<Option<RunEnd>, Status> {
     use pb::run_progress::{Progress, Started};
+    let id = watch.id;
     // Ignore errors: the container continues if the client disconnects.
     let tell = async |progress| {
         let _ = sender.send(Ok(pb::RunProgress { progress: Some(progress) })).await;
@@ -498,7 +499,7 @@ async fn tell_run(
     tell(Progress::Started(Started {})).await;
     match follow {
         Follow::Nothing => return Ok(None),
-        Follow::End => return worker.await_end(id).await.map(Some).map_err(|error| refused(&error)),
+        Follow::End => return watch.end_after(0, false).await.map(Some),
         Follow::OutputAndEnd => {}
     }
     let wanted = StreamRequest { task: id, follow: true, ..StreamRequest::default() };
@@ -509,5 +510,5 @@ async fn tell_run(
             return Ok(None);
         }
     }
-    worker.await_end(id).await.map(Some).map_err(|error| refused(&error))
+    watch.end_after(0, false).await.map(Some)
 }

@@ -18,6 +18,7 @@ mod roles;
 mod service;
 mod visitor;
 mod volumes;
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;

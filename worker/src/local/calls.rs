@@ -323,7 +323,7 @@ impl Worker {
         let before = networks.len();
         networks.retain(|n| !is_it(n));
         if networks.len() == before {
-            let text = format!("container \"{}\" is not on network \"{network}\"", record.name());
+            let text = format!("container \"{}\" is not connected to the network {network}", record.name());
             return Err(CallError::Conflict(text));
         }
         let left: Vec<String> = networks.iter().map(|n| n.target.clone()).collect();

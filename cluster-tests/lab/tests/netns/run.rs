@@ -49,6 +49,20 @@ fn names(cluster: &Cluster, host: &str, flags: &str) -> Vec<String> {
 }
 
 #[test]
+fn a_wait_ends_with_its_container_after_the_node_has_left_and_created_a_cluster() {
+    let cluster = Cluster::new(1, 0);
+    let host = cluster.host("m1");
+    must(host, &format!("run --detach --name box {BUSYBOX} sleep 9999"));
+    host.spawn("waiting", &["sh", "-c", "echo started; echo code $(rswarm wait box)"]).unwrap();
+    let has_said = |text: &str| std::fs::read_to_string(host.log("waiting")).unwrap().contains(text);
+    cluster.until("the client runs", || has_said("started"));
+    for command in ["leave --force", "init", "kill box"] {
+        must(host, command);
+    }
+    cluster.until("the client has the exit code", || has_said("code 137"));
+}
+
+#[test]
 fn a_container_is_run_as_docker_runs_it() {
     let cluster = Cluster::new(1, 0);
     let host = cluster.host("m1");
@@ -237,7 +251,7 @@ fn networks_are_connected_and_disconnected_while_a_container_runs() {
     must(host, "network disconnect back box");
     cluster.until("the names are gone", || fetch(&cluster, "w1", "web").is_none());
     cluster.until("its name is gone there", || dig(&cluster, "m1", "httpd", &["boxer"]).is_empty());
-    assert!(refused(host, "network disconnect back box").text.contains("is not on network \"back\""));
+    assert!(refused(host, "network disconnect back box").text.contains("is not connected to the network back"));
     let before = ticks();
     cluster.until("the old connection goes on", || ticks() > before + 2);
 

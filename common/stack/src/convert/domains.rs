@@ -1,6 +1,7 @@
 //! Converts `x-rswarm.domain` to the texts of a service's domain labels.
 
 use rswarm_types::edge::{domain, rule};
+use rswarm_types::limits::DOMAINS_MAX;
 use rswarm_types::payload::PayloadKind;
 
 use super::payloads::Names;
@@ -10,6 +11,11 @@ use crate::tree::{Entry, Node, Value};
 /// Reads a name, a mapping with options, or a list of both. `shared` contains options for all domains of the service.
 pub fn domains(path: &str, node: &Node, shared: &[String], secrets: &Names, report: &mut Report<'_>) -> Vec<String> {
     let items = if let Value::List(items) = &node.value { items.as_slice() } else { std::slice::from_ref(node) };
+    if items.len() > DOMAINS_MAX {
+        report
+            .error(node.place, format!("{path}: the service has {} domains; the limit is {DOMAINS_MAX}", items.len()));
+        return Vec::new();
+    }
     let mut texts = Vec::new();
     for item in items {
         let errors = report.error_count();

@@ -130,6 +130,8 @@ fn note_differences(opened: &Opened, report: &mut Report<'_>) {
             "the text after # is"
         } else if value.contains("${") {
             "${…} is"
+        } else if value.trim() != value {
+            "the outer spaces are"
         } else {
             continue;
         };

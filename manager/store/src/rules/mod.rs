@@ -9,6 +9,7 @@ mod review;
 
 use std::collections::BTreeSet;
 
+use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::confine;
 use rswarm_types::access::{AccessChange, AccessRole, Rights};
 use rswarm_types::command::{Body, StackChange};
@@ -84,7 +85,7 @@ pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
 /// Adapts a spec from an admin's file, so that a file which deployers may deploy does not lock their stack.
 pub fn prepare_for_admin(state: &State, stack: &str, spec: &mut ServiceSpec) {
     if let Some(allowance) = state.allowance(stack) {
-        drop_short_name(state, stack, spec, &|name| allowance.allowed.contains(&rswarm_types::access::allowance::Allowed::Network(name.into())));
+        drop_short_name(state, stack, spec, &|name| allowance.allowed.contains(&Allowed::Network(name.into())));
     }
 }
 
@@ -92,7 +93,10 @@ pub fn prepare_for_admin(state: &State, stack: &str, spec: &mut ServiceSpec) {
 fn drop_short_name(state: &State, stack: &str, spec: &mut ServiceSpec, selects: &dyn Fn(&str) -> bool) {
     let short = spec.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
     for attachment in &mut spec.task.networks {
-        if state.find_network(&attachment.target).is_ok_and(|network| stack_of_network(network) != Some(stack) && selects(&network.spec.name)) {
+        if state
+            .find_network(&attachment.target)
+            .is_ok_and(|network| stack_of_network(network) != Some(stack) && selects(&network.spec.name))
+        {
             attachment.aliases.retain(|alias| Some(alias.as_str()) != short);
         }
     }

@@ -142,9 +142,13 @@ pub fn host_as_given(given: &HostConfig) -> String {
 /// client did not ask for `none`. rswarm stores such a container like one with `--network none`.
 pub(super) fn former_network(spec: &ServiceSpec) -> Option<String> {
     spec.task.networks.first().filter(|network| network.target == "none")?;
+    given_network(spec).filter(|name| name != "none")
+}
+
+/// Returns the network mode with which a client of Docker's API created a container.
+pub(super) fn given_network(spec: &ServiceSpec) -> Option<String> {
     let Ok(Value::Object(given)) = serde_json::from_str(&spec.as_given) else { return None };
     match given.get(NETWORK_MODE).and_then(Value::as_str).unwrap_or_default() {
-        "none" => None,
         "" | "default" => Some("bridge".into()),
         name => Some(name.into()),
     }

@@ -9,7 +9,7 @@ use rswarm_types::parse::mount::LOCAL_DRIVER;
 use rswarm_types::spec::{ContainerSpec, Mount, MountKind, PortConfig, Resources};
 use rswarm_types::standalone::{RestartRule, Standalone, link_parts};
 
-use super::as_given::{former_network, host_restored};
+use super::as_given::{given_network, host_restored};
 use super::container::mount;
 use super::standalone::bound;
 use crate::json::{Json, Object, list};
@@ -19,8 +19,9 @@ const SHARED_MEMORY_BYTES: u64 = 64 << 20;
 
 pub fn host_config(details: &pb::ContainerDetails, record: &Standalone) -> Result<Object, WireError> {
     let (container, host) = (&record.spec.task.container, &record.host);
-    let former = former_network(&record.spec);
-    let shown = general(record, former.as_deref().unwrap_or(network_mode(details, record)?));
+    // The mode stays as it was given, whatever is connected later. Only another container is shown by its id.
+    let given = given_network(&record.spec).filter(|mode| !mode.starts_with("container:"));
+    let shown = general(record, given.as_deref().unwrap_or(network_mode(details, record)?));
     let shown = with_mounts(with_limits(shown, record), container)
         .with_some("Sysctls", &container.sysctls)
         .with_some("Annotations", &host.annotations)

@@ -1,0 +1,49 @@
+//! Waits for the end of a container, also while `init`, `join` or `leave` replace the node's worker.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use rswarm_types::TaskId;
+use rswarm_types::standalone::RunEnd;
+use rswarm_worker::Worker;
+use rswarm_worker::local::standing::Mark;
+use tonic::Status;
+
+use super::containers::refused;
+use crate::daemon::Daemon;
+use crate::errors::chain;
+
+/// Keeps a container that removes itself until its exit code was read.
+pub(super) struct Watch {
+    pub id: TaskId,
+    daemon: Arc<Daemon>,
+    worker: Worker,
+    _held: Mark,
+}
+
+impl Watch {
+    pub fn new(daemon: &Arc<Daemon>, worker: Worker, id: TaskId) -> Self {
+        Self { id, daemon: Arc::clone(daemon), _held: worker.hold(id), worker }
+    }
+
+    /// See [`Worker::await_end_after`].
+    pub async fn end_after(&mut self, runs: u64, is_any: bool) -> Result<RunEnd, Status> {
+        loop {
+            tokio::select! {
+                biased;
+                end = self.worker.await_end_after(self.id, runs, is_any) => return end.map_err(|error| refused(&error)),
+                () = self.worker.stopped() => {}
+            }
+            let next = self.daemon.worker().await.map_err(|error| Status::unavailable(chain(&*error)))?;
+            if next.stopped().now_or_never().is_some() {
+                return Err(Status::unavailable("the daemon is stopping"));
+            }
+            *self = Self::new(&self.daemon, next, self.id);
+        }
+    }
+
+    /// Lets the container go, and returns the worker that has it now.
+    pub fn release(self) -> Worker {
+        self.worker
+    }
+}
