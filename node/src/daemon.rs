@@ -74,15 +74,20 @@ pub fn run_daemon(options: DaemonOptions) -> ExitCode {
         Ok(settings) => settings,
         Err(error) => return fail(&error, 2),
     };
+    // rustls panics if the process has two providers, so keep an existing one.
+    let _ = rustls::crypto::ring::default_provider().install_default();
     if is_test {
+        if let Some(certificates) = &settings.docker.certificates
+            && let Err(error) = certificates.guard()
+        {
+            return fail(&error, 2);
+        }
         say("configuration OK");
         return ExitCode::SUCCESS;
     }
     if let Err(error) = init_logging(&settings.log_level) {
         return fail(&*error, 2);
     }
-    // rustls panics if the process has two providers, so keep an existing one.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     rswarm_manager::keep_in_step();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
