@@ -113,7 +113,7 @@ impl File {
             service["x-rswarm"]["canary"] = json!({"tasks": 1});
         }
         if self.sleeps {
-            service["x-rswarm"]["domains"] = json!(["shop.localhost:80,tls=off"]);
+            service["x-rswarm"]["domain"] = json!(["shop.localhost:80,tls=off"]);
             service["x-rswarm"]["autoscale"] = json!({"min": 0, "max": 1, "idle": "30s"});
         }
     }

@@ -1,6 +1,6 @@
 //! A few of the sequences of `cargo xtask prove sequences`. `RSWARM_SEEDS=100..200` plays others.
 
-use rswarm_cluster_tests::sequences::Script;
+use rswarm_cluster_tests::sequences::{Action, Protection, Script, Step};
 use rswarm_cluster_tests::sim;
 
 #[test]
@@ -20,4 +20,28 @@ fn no_sequence_of_commands_loses_a_row_or_hides_a_failure() {
     }
     assert!(failed.is_empty(), "seeds {failed:?}");
     assert!(accepted > 0, "every command was refused");
+}
+
+#[test]
+fn the_sequences_that_lost_data_in_0_4_0_lose_none() {
+    use Action::*;
+    let all: [&[Action]; 7] = [
+        &[Deploy, Rename],
+        &[Deploy, RemoveStack, Join, Protect(Protection::Standby)],
+        &[Deploy, Share, Redeploy],
+        &[AddFolder, Join, UpdateDatabase],
+        &[Protect(Protection::Failover), Deploy, Deploy, Reboot],
+        &[Protect(Protection::Failover), Pin, Deploy, CutPower],
+        &[Deploy, Canary, Rotate, BreakWeb],
+    ];
+    for (seed, actions) in (0..).zip(all) {
+        let steps = actions.iter().map(|&action| Step { action, is_deployer: false, waits: true }).collect();
+        let played = sim::sequence(seed, &Script { managers: 3, workers: 0, steps });
+        assert!(
+            played.violation.is_none() && played.rows > 0,
+            "{:?}\n{}",
+            played.violation,
+            played.transcript.join("\n")
+        );
+    }
 }

@@ -157,7 +157,7 @@ fn a_drained_or_full_node_holds_the_slot_only_as_long_as_the_service_says() {
 }
 
 #[test]
-fn a_full_data_node_is_skipped_and_a_removed_one_is_forgotten() {
+fn a_task_waits_for_room_on_its_data_node_and_a_removed_one_is_forgotten() {
     let mut spec = database(1);
     spec.task.resources.reserve_cpu = NanoCpus(3_000_000_000);
     let (mut lab, db, home) = lab(2, spec);
@@ -166,12 +166,14 @@ fn a_full_data_node_is_skipped_and_a_removed_one_is_forgotten() {
     let mut greedy = replicated("greedy", 1);
     greedy.task.resources.reserve_cpu = NanoCpus(3_000_000_000);
     greedy.task.placement.constraints = vec![format!("node.hostname == n{}", home.0)];
-    lab.create(60, greedy);
+    let greedy = lab.create(60, greedy);
     lab.settle();
     lab.scale(db, 1);
-    lab.settle();
-    assert_ne!(node_of(&lab, db), home);
-    assert_eq!(said(&lab, &only(&lab, db)), format!("data on n{}: pgdata", home.0));
+    lab.run_for(HOUR);
+    assert_eq!(lab.running(db).len(), 0);
+    lab.scale(greedy, 0);
+    lab.run_for(10 * SECOND);
+    assert_eq!(node_of(&lab, db), home);
 
     let mut spec = database(1);
     spec.name = "other".into();

@@ -1,6 +1,7 @@
 //! PostgreSQL under pgbench, while it moves and its hosts fail. `cargo xtask test --long` runs these tests.
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use rswarm_lab::Process;
 use rswarm_lab::cluster::{Cluster, start};
 use rswarm_lab::postgres::Postgres;
@@ -63,6 +64,47 @@ fn postgres_loses_nothing_in_moves_and_only_what_a_failover_announces() {
         });
     }
     step(&cluster, "failover", |cluster| fail_over(cluster, &database));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: cargo xtask test --long"]
+fn postgres_loses_nothing_in_a_rename_a_redeploy_and_a_reboot() {
+    let cluster = Cluster::new(3, 2);
+    let database = Postgres::start(&cluster, "db", &NODES, 1).unwrap();
+    database.start_client(TRANSACTIONS_PER_S).unwrap();
+    let check = || {
+        database.await_transactions(20);
+        assert_eq!(database.lost().unwrap().len(), 0);
+    };
+    check();
+    for (first, name) in [("service rm db", "old"), ("version", "new"), ("stack rm shop", "new")] {
+        let place = "networks: [host], deploy: {placement: {constraints: [node.labels.db==yes]}}";
+        let service = format!(r#"{name}: {{image: "postgres:15", volumes: ["db:/data"], {place}}}"#);
+        let file = format!(
+            "{{services: {{{service}}}, volumes: {{db: {{name: db}}}}, networks: {{host: {{external: true}}}}}}"
+        );
+        let deploy = "rswarm stack deploy -d --prune --resolve-image never -c - shop";
+        sh(cluster.host("m1"), &format!("rswarm {first}; until echo '{file}' | {deploy}; do sleep 0.1; done"));
+        cluster.await_running(&format!("shop_{name}"), 1);
+        check();
+    }
+
+    let [owner, standby] = NODES;
+    cluster.run(
+        "volume update --standby 1 --standby-every 10s --standby-constraint node.labels.db==yes --auto-failover db",
+    );
+    cluster.await_standby("db", standby);
+    check();
+    let host = cluster.host(owner);
+    kill(Pid::from_raw(host.daemon_pid().unwrap().cast_signed()), Signal::SIGPWR).unwrap();
+    cluster.until("the daemon has stopped", || !host.is_daemon_running());
+    host.power_off().unwrap();
+    cluster.until("the managers decide against a failover", || {
+        cluster.managed("db").to_string().contains("announced its stop")
+    });
+    host.power_on().unwrap();
+    start(host).unwrap();
+    check();
 }
 
 /// Returns the database's node, and the other one.
