@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use rswarm_api::pb;
 use rswarm_runtime::volume::{Volumes, disk_usage};
-use rswarm_types::assignment::Assignments;
+use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
 use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::spec::ANONYMOUS_LABEL;
@@ -46,7 +46,11 @@ pub(crate) fn names(folder: &Path) -> std::io::Result<Vec<String>> {
 }
 
 /// Returns the node's report about its volumes, if the cluster records them.
-pub(crate) fn held(host: &dyn Host, orders: &Assignments) -> Option<Vec<HeldVolume>> {
+pub(crate) fn held(
+    host: &dyn Host,
+    orders: &Assignments,
+    runs: &dyn Fn(&AssignedTask) -> bool,
+) -> Option<Vec<HeldVolume>> {
     let names = (orders.node.level >= DATA_LEVEL).then(|| host.volume_names())??;
     let mut all: BTreeMap<String, BTreeSet<String>> = names.into_iter().map(|name| (name, BTreeSet::new())).collect();
     let live = orders.tasks.iter().filter(|task| task.desired == DesiredState::Running);
@@ -65,8 +69,15 @@ pub(crate) fn held(host: &dyn Host, orders: &Assignments) -> Option<Vec<HeldVolu
             }
         }
     }
-    let held =
-        |(name, covered): (String, BTreeSet<String>)| HeldVolume { name, covered: covered.into_iter().collect() };
+    let held = |(name, covered): (String, BTreeSet<String>)| {
+        let writes =
+            |task: &&AssignedTask| task.spec.named_volumes().any(|mount| mount.source == name && !mount.read_only);
+        let own = orders.tasks.iter().filter(|task| task.is_standalone() && runs(task));
+        let is_exclusive = orders.volumes.iter().any(|group| group.exclusive.contains(&name));
+        let containers =
+            if is_exclusive { own.filter(writes).map(|task| task.spec.name.clone()).collect() } else { Vec::new() };
+        HeldVolume { name, containers, covered: covered.into_iter().collect() }
+    };
     (all.len() <= HELD_VOLUMES_MAX).then(|| all.into_iter().map(held).collect())
 }
 

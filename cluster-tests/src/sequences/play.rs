@@ -181,7 +181,7 @@ impl Player<'_> {
             }
             (Action::Promote, _) => {
                 if self.run(Command::Promote, is_deployer).await.is_some() {
-                    self.user.promoted.extend(self.user.on_trial);
+                    self.user.promoted.extend(self.user.on_trial.take());
                 }
             }
             (Action::RollBackWeb | Action::RollBackStack, _) => {
@@ -320,7 +320,7 @@ impl Player<'_> {
                 return wrong("missing task", format!("{service} has {} of {count} tasks", tasks.len()));
             }
             let right = tasks.iter().filter(|task| task.version == version).count();
-            let needed = if service == "web" && !user.promoted.contains(&version) { 1 } else { tasks.len() };
+            let needed = if service == "web" && user.on_trial == Some(version) { 1 } else { tasks.len() };
             // After the automatic rollback of a broken version, the next change ends its report.
             if right < needed && problems.is_empty() && !(service == "web" && asked.is_broken) {
                 return wrong("wrong version", format!("{service} should have version {version}: {tasks:?}"));

@@ -25,13 +25,14 @@ fn no_sequence_of_commands_loses_a_row_or_hides_a_failure() {
 #[test]
 fn the_sequences_that_lost_data_in_0_4_0_lose_none() {
     use Action::*;
-    let all: [&[Action]; 7] = [
+    let all: [&[Action]; 8] = [
         &[Deploy, Rename],
         &[Deploy, RemoveStack, Join, Protect(Protection::Standby)],
         &[Deploy, Share, Redeploy],
         &[AddFolder, Join, UpdateDatabase],
         &[Protect(Protection::Failover), Deploy, Deploy, Reboot],
         &[Protect(Protection::Failover), Pin, Deploy, CutPower],
+        &[Protect(Protection::Failover), Deploy, CutPower],
         &[Deploy, Canary, Rotate, BreakWeb],
     ];
     for (seed, actions) in (0..).zip(all) {

@@ -2750,6 +2750,8 @@ pub struct HeldVolume {
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub covered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeLocation {
@@ -2773,6 +2775,10 @@ pub struct VolumeLocation {
     pub had_data: bool,
     #[prost(string, repeated, tag = "10")]
     pub covered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "11")]
+    pub is_guest: bool,
+    #[prost(string, repeated, tag = "12")]
+    pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Addresses outside the cluster's networks that a host uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

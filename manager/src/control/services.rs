@@ -206,6 +206,7 @@ impl ControlService {
         let answer = self.change(ask, |state| {
             let spec = Arc::new(prepare(state, spec, &|_| None, &[])?);
             super::port_capacity::check(state, [&*spec], &|_| false).map_err(refuse)?;
+            super::stack_volumes::check_twin(state, id, &spec, self.core.consensus.now()).map_err(refuse)?;
             Ok(Body::CreateService { id, spec, auth })
         });
         self.service_answer(&before, answer.await?).await

@@ -1,14 +1,18 @@
 //! What a deployment means for the stack's volumes. Pure.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
+use rswarm_types::ServiceId;
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::task::Slot;
+use rswarm_types::task::Task;
 use rswarm_types::volume::Writers;
 use rswarm_types::{Refusal, TimestampMs};
 
@@ -44,11 +48,6 @@ pub(super) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> 
 pub(super) fn check_renames(state: &State, change: &StackChange) -> Result<(), Refusal> {
     let is_listed = |name: &str| change.prune || change.services.iter().any(|listed| listed.spec.name == name);
     let own = state.services().filter(|old| old.spec.stack() == Some(&change.name) && !old.removing);
-    let program = |spec: &ServiceSpec| {
-        let container = &spec.task.container;
-        let image = container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
-        (image.map(str::to_owned), container.command.clone(), container.args.clone(), container.env.clone())
-    };
     let allows_many = |name: &String| {
         let listed = change.volumes.iter().find(|policy| policy.name == *name);
         listed.and_then(|policy| policy.settings.writers).or(state.writers(name)) == Some(Writers::Many)
@@ -70,6 +69,43 @@ pub(super) fn check_renames(state: &State, change: &StackChange) -> Result<(), R
         }
     }
     Ok(())
+}
+
+/// Refuses a new service of a stack that is a running one under another name. Docker's client deploys a file service by
+/// service, so [`check_renames`] never sees it.
+pub(super) fn check_twin(state: &State, id: ServiceId, new: &ServiceSpec, now: TimestampMs) -> Result<(), Refusal> {
+    /// A younger service may come from the same file.
+    const SAME_DEPLOY: Duration = Duration::from_secs(2);
+    let (first, names) = (Slot::Number(1), new.volume_names(id, Slot::Number(1)));
+    if new.stack().is_none() || names.iter().all(|name| state.writers(name) == Some(Writers::Many)) {
+        return Ok(());
+    }
+    let runs = |task: &Arc<Task>| task.is_live() && task.has_run() && now.since(task.running_since) >= SAME_DEPLOY;
+    let twin = state.services().filter(|old| !old.removing && old.spec.stack() == new.stack()).find(|old| {
+        let (was, is) = (&old.spec.task, &new.task);
+        (&was.placement.constraints, &was.container.mounts, &was.container.hostname, &old.spec.endpoint)
+            == (&is.placement.constraints, &is.container.mounts, &is.container.hostname, &new.endpoint)
+            && old.spec.name != new.name
+            && program(&old.spec) == program(new)
+            && new.writes_with((id, first), &old.spec, (old.id, first))
+            && state.tasks_of_service(old.id).any(runs)
+    });
+    twin.map_or(Ok(()), |old| {
+        Err(Refusal::Conflict(format!(
+            "service {} would write the data of {}, which runs the same program\n       \
+             to rename it, deploy with --prune; to run both: rswarm volume update --writers many {}",
+            new.name,
+            old.spec.name,
+            names.iter().find(|name| state.writers(name) != Some(Writers::Many)).map_or("", String::as_str),
+        )))
+    })
+}
+
+/// Returns what a service runs, whatever the version of its image.
+fn program(spec: &ServiceSpec) -> (Option<&str>, [&[String]; 3]) {
+    let container = &spec.task.container;
+    let image = container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
+    (image, [&container.command, &container.args, &container.env])
 }
 
 /// Refuses a deployer's service whose data is on a manager, now that its tasks must run on workers.
@@ -128,6 +164,7 @@ pub(super) fn turned_off(state: &State, change: &StackChange) -> Vec<String> {
             ("backups", before.backup.is_some() && after.backup.is_none()),
             ("standby copies", before.standby.is_some() && after.standby.is_none()),
             ("automatic failover", before.failover.is_some() && after.failover.is_none()),
+            ("the limit of one writer", before.writers == Some(Writers::One) && after.writers.is_none()),
         ];
         let lost: Vec<&str> = all.into_iter().filter(|(_, is_lost)| *is_lost).map(|(what, _)| what).collect();
         if !lost.is_empty() {
@@ -158,13 +195,33 @@ pub(super) fn planned(before: &State, after: &State) -> Vec<pb::PlannedVolume> {
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::ServiceId;
     use rswarm_types::command::StackService;
     use rswarm_types::service::RegistryAuth;
     use rswarm_types::volume::{StandbySettings, VolumeChange, VolumePolicy, VolumeSettings};
 
     use super::*;
     use crate::orchestrate::harness::{Lab, database};
+
+    #[test]
+    fn a_renamed_service_is_refused_while_its_predecessor_would_keep_running() {
+        let mut lab = Lab::new(1);
+        let mut spec = database(1);
+        spec.labels.insert(rswarm_types::spec::STACK_LABEL.into(), "shop".into());
+        lab.create(50, spec.clone());
+        lab.run_for(Duration::from_secs(10));
+        spec.name = "pg".into();
+        let accepts = |spec: &ServiceSpec, prune| {
+            let service = StackService { id: ServiceId(51), spec: spec.clone().into(), auth: RegistryAuth::default() };
+            let change = StackChange { name: "shop".into(), services: vec![service], prune, ..StackChange::default() };
+            [
+                check_renames(&lab.state, &change).is_ok(),
+                check_twin(&lab.state, ServiceId(51), spec, TimestampMs(lab.now)).is_ok(),
+            ]
+        };
+        assert_eq!([accepts(&spec, false), accepts(&spec, true)], [[false, false], [true, false]]);
+        spec.task.container.args = vec!["backup".into()];
+        assert_eq!(accepts(&spec, false), [true, true]);
+    }
 
     #[test]
     fn a_volume_without_a_backup_is_mentioned_only_before_its_first_use() {

@@ -49,7 +49,7 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
         return Bond::Free;
     }
     let is_only_data = |one: &VolumeLocation| match one.service.as_str() {
-        "" => state.locations_of(&one.volume).nth(1).is_none(),
+        "" => state.locations_of(&one.volume).all(|other| other.node == one.node),
         name => one.has_run || name != spec.name,
     };
     let must_stay = has_own_data(whole) && located.is_some_and(is_only_data) && !is_sent_away(state, whole, home);

@@ -7,8 +7,9 @@ use rswarm_types::constraint::Constraint;
 use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{Availability, ServiceSpec};
+use rswarm_types::spec::{Availability, Mount, MountKind, ServiceSpec};
 use rswarm_types::task::Slot;
+use rswarm_types::volume::VolumeLocation;
 use rswarm_types::{NodeId, ServiceId};
 
 use super::{Finding, finding};
@@ -27,6 +28,9 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
         for (problem, advice) in second_writers(state, service) {
             found.push(finding("volume-writers", false, service, &problem, advice));
         }
+        for (problem, advice) in undivided(state, service) {
+            found.push(finding("data-left-behind", false, service, &problem, advice));
+        }
         let own = nodes(state, service);
         for (name, _) in service.spec.located_volumes(service.id, Slot::Number(1)) {
             let others = sharing.0.get(&name).into_iter().flatten().filter(|other| writes(other, &name));
@@ -42,8 +46,18 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
                 let advice = "give the services the same constraint, or give each its own volume".to_owned();
                 found.push(finding("volume-split", false, service, &problem, advice));
             }
-            let covered =
-                own.iter().filter_map(|node| state.location(&name, "", Slot::Node(*node))).flat_map(|one| &one.covered);
+            let reports = || own.iter().filter_map(|node| state.location(&name, "", Slot::Node(*node)));
+            for container in reports().flat_map(|one| &one.containers).filter(|_| writes(service, &name)) {
+                let problem = format!("volume {name} allows one writer, but container {container} writes to it too");
+                found.push(finding(
+                    "volume-writers",
+                    true,
+                    service,
+                    &problem,
+                    format!("on its node: rswarm stop {container}"),
+                ));
+            }
+            let covered = reports().flat_map(|one| &one.covered);
             let is_below = |path: &&String| service.spec.named_volumes().any(|mount| path.starts_with(&mount.target));
             for path in covered.filter(is_below).collect::<BTreeSet<_>>() {
                 let problem = format!(
@@ -66,13 +80,17 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
 pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<Item = ServiceId>) -> Vec<String> {
     let (sharing, mut all) = (std::cell::LazyCell::new(|| Sharing::of(after)), BTreeSet::new());
     let services = services.filter_map(|id| after.service(id)).filter(|service| !service.removing);
-    for service in services.filter(|service| service.spec.named_volumes().next().is_some()) {
-        if before.service(service.id).is_some_and(|old| old.spec == service.spec) {
+    for service in services {
+        let old = before.service(service.id);
+        if let Some(old) = old.filter(|old| old.spec.task.container != service.spec.task.container) {
+            all.extend(dropped_volumes(before, old, &service.spec));
+        }
+        if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
             continue;
         }
         let (id, spec) = (service.id, &*service.spec);
         let mut warn = |text: String| all.insert(format!("service {}: {text}", spec.name));
-        for (problem, advice) in second_writers(after, service) {
+        for (problem, advice) in second_writers(after, service).into_iter().chain(undivided(after, service)) {
             warn(format!("{problem}\n         {advice}"));
         }
         for slot in (1..=spec.tasks_at_most().clamp(1, SLOTS_MAX)).map(Slot::Number) {
@@ -84,11 +102,11 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
                 let why = match () {
                     () if after.group_of_volume(name).is_some() => continue,
                     () if home.is_some_and(|home| home != node.id) => "its other volumes are on another node",
-                    () if location.service.is_empty() && after.locations_of(name).nth(1).is_some() => {
-                        "other nodes have a volume of this name too"
-                    }
+                    () if is_in_doubt(after, location, spec) => "other nodes have a volume of this name too",
                     () if spec.asked_wait() == Some(rswarm_types::spec::FOREVER) => continue,
-                    () if node.is_lost() => "that node is down",
+                    () if node.is_lost() && (!node.has_announced_stop() || spec.asked_wait().is_some()) => {
+                        "that node is down"
+                    }
                     () if is_drained
                         && drain::policy(after, std::slice::from_ref(name))
                             != rswarm_types::volume::DrainPolicy::Leave =>
@@ -116,6 +134,53 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         }
     }
     all.into_iter().collect()
+}
+
+/// Returns whether another node may have the data that a service is about to take over from this location.
+fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bool {
+    let is_rival = |other: &VolumeLocation| {
+        chosen.service.is_empty()
+            || other.has_run && other.at > chosen.at && other.service != spec.name && !state.is_in_use(other)
+    };
+    state.locations_of(&chosen.volume).any(|other| other.node != chosen.node && is_rival(other))
+}
+
+/// Returns a warning for each path at which the new tasks do not find what the old ones have written to a volume.
+fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<String> {
+    let (id, first) = (old.id, Slot::Number(1));
+    let warning = |mount: &Mount| {
+        let next = new.task.container.mounts.iter().find(|next| next.target == mount.target)?;
+        let (service, target) = (&new.name, &mount.target);
+        if mount.source.is_empty() {
+            let runs = state.tasks_of_service(id).any(|task| task.is_live() && task.has_run());
+            return runs.then(|| {
+                format!("service {service}: the volume at {target} has no name, so its data ends with the old task")
+            });
+        }
+        let name = old.spec.volume_name(mount, id, first).filter(|name| !new.volume_names(id, first).contains(name))?;
+        let node = state.node_name(state.location(&name, &old.spec.name, first).filter(|one| one.has_run)?.node);
+        let next = new.volume_name(next, id, first).unwrap_or_default();
+        Some(format!(
+            "service {service}: {target} changes to \"{next}\", which may be empty; its data stays in volume {name} on node {node}"
+        ))
+    };
+    let mounts = old.spec.task.container.mounts.iter();
+    mounts.filter(|mount| mount.kind == MountKind::Volume && !mount.read_only).filter_map(warning).collect()
+}
+
+/// Returns a problem and advice for each volume that a service has left because `stateful` changes the volume's name.
+fn undivided(state: &State, service: &Service) -> Vec<(String, String)> {
+    let (spec, first) = (&service.spec, Slot::Number(1));
+    let told = |name: String| {
+        let former = if spec.is_stateful { name.strip_suffix("-1")?.to_owned() } else { format!("{name}-1") };
+        let old = state.location(&former, &spec.name, first).filter(|old| old.has_run && !state.is_in_use(old))?;
+        let node = state.node(old.node)?.display_name();
+        Some((
+            format!("it uses volume {name}, but its earlier data is in volume {former} on node {node}"),
+            format!("undo the change of stateful; or copy the files, and then remove {former} on {node}"),
+        ))
+    };
+    spec.volume_names(service.id, first).into_iter().filter_map(told).collect()
 }
 
 /// Returns a problem and advice for each volume that several replicas write, although nobody has said that they may.

@@ -138,7 +138,7 @@ fn a_task_that_started_without_its_data_is_reported_until_the_service_is_updated
     lab.run_for(10 * SECOND);
     assert_eq!(told(&lab), [""; 0]);
     let mut description = Box::new(lab.node(NodeId(2)).description.clone());
-    description.volumes = Some(vec![rswarm_types::volume::HeldVolume { name: "pgdata".into(), covered: Vec::new() }]);
+    description.volumes = Some(vec![rswarm_types::volume::HeldVolume { name: "pgdata".into(), ..Default::default() }]);
     lab.run(Body::DescribeNode { node: NodeId(2), description }).expect("described");
     lab.avail(NodeId(2), Availability::Active);
     lab.lose(NodeId(3));
@@ -220,4 +220,17 @@ fn a_rotation_that_waits_behind_canaries_is_reported_until_their_promotion() {
     lab.run(Body::PromoteService { id: web, spec_version: lab.service(web).spec_version }).unwrap();
     lab.settle();
     assert!(told(&lab).is_empty());
+}
+
+#[test]
+fn a_service_that_becomes_stateful_is_told_where_its_data_stays() {
+    let mut lab = Lab::new(1);
+    let db = lab.create(50, database(1));
+    lab.settle();
+    let before = lab.state.clone();
+    lab.update(db, |spec| spec.make_stateful("db"));
+    let warnings = data::warnings(&before, &lab.state, [db].into_iter()).concat();
+    assert!(warnings.contains("its data stays in volume pgdata on node n2"), "{warnings}");
+    lab.run_for(20 * SECOND);
+    assert!(told(&lab).concat().contains("its earlier data is in volume pgdata"), "{:?}", told(&lab));
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rswarm_store::State;
 use rswarm_types::parse::format_duration;
 use rswarm_types::sort::SortExt;
+use rswarm_types::volume::Origin;
 use rswarm_types::volume::{BackupStatus, Phase, Purpose, StandbySettings, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
@@ -114,6 +115,15 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
             _ => ("standby-missing", false),
         };
         add(code, is_fault, why, inspect.clone());
+    }
+    // When the former owner returns, the finding about its kept copy follows this one.
+    if let (Origin::Promoted { .. }, Some(outcome)) = (&group.origin, &group.outcome) {
+        let mut holders = state.locations_of(name).filter_map(|location| state.node(location.node));
+        if let Some(former) = holders.find(|node| node.is_lost() && node.status.since <= outcome.at) {
+            let node = former.display_name();
+            let problem = format!("it has failed over to a copy, which lacks the last writes on {node}");
+            add("data-left-behind", false, problem, format!("start {node} to read them, or remove that node"));
+        }
     }
     let again = format!("remove the cause, and try again: rswarm volume backup {name}");
     if let Some(last) = group.backup.last.as_ref().filter(|last| !last.error.is_empty() && settings.backup.is_some()) {

@@ -114,14 +114,11 @@ impl State {
     }
 }
 
-/// Orders the candidates for a slot: data before claims, claims before reports, and the slot's own before the latest.
+/// Orders the candidates for a slot: its own data, that of others, claims, reports, and last the volumes of guests.
 pub(crate) fn rank(location: &VolumeLocation, spec: &ServiceSpec, slot: Slot) -> impl Ord + use<> {
-    let is_same_slot = location.slot == slot;
-    (
-        location.has_run,
-        !location.service.is_empty(),
-        is_same_slot && location.service == spec.name,
-        is_same_slot,
-        location.at,
-    )
+    let (is_same_slot, is_report) = (location.slot == slot, location.service.is_empty());
+    let is_own = is_same_slot && location.service == spec.name;
+    // A later volume of the same name has probably been created empty by a task on the wrong node.
+    let time = if is_report { u64::MAX - location.at.0 } else { location.at.0 };
+    (is_own && location.has_run, !location.is_guest, location.has_run, !is_report, is_own, is_same_slot, time)
 }

@@ -286,6 +286,7 @@ impl Agent {
         if now >= self.plugins_at {
             self.plugins_at = now + PLUGINS_PERIOD;
             self.look_at_plugins();
+            self.table().inspect(|orders| self.look_at_volumes(orders));
         }
         for _ in 0..ROUNDS_MAX {
             let tend_ms = self.tend();
@@ -300,6 +301,11 @@ impl Agent {
             self.planned.extend(plan.looked_at);
             let mut must_plan_again = false;
             for step in plan.steps {
+                // A script may fill a volume with a container, and then create its service at once.
+                if matches!(step, Step::Start(id) if orders.tasks.get(id).is_some_and(|task| task.is_standalone() && task.spec.writes_data()))
+                {
+                    self.look_at_volumes(&orders);
+                }
                 must_plan_again |= self.perform(step);
             }
             if !must_plan_again {
@@ -314,10 +320,15 @@ impl Agent {
         idle
     }
 
-    /// Reports volumes, plugins and devices, because managers only place tasks on nodes that have the necessary ones.
-    fn look_at_plugins(&self) {
-        let held = self.orders.as_ref().and_then(|orders| crate::volume_list::held(&*self.host, orders));
+    fn look_at_volumes(&self, orders: &Assignments) {
+        let held = crate::volume_list::held(&*self.host, orders, &|task| {
+            self.tasks.get(task.id).is_some_and(Local::is_running)
+        });
         self.shared.description.send_if_modified(|known| std::mem::replace(&mut known.volumes, held) != known.volumes);
+    }
+
+    /// Reports plugins and devices, because managers only place tasks on nodes that have the necessary ones.
+    fn look_at_plugins(&self) {
         let plugins = self.host.volume_plugins();
         let (devices, mut resources) = self.host.devices();
         self.shared.description.send_if_modified(|known| {

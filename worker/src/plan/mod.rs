@@ -120,7 +120,7 @@ pub struct Local {
 }
 
 impl Local {
-    fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.container.as_ref().is_some_and(Container::is_running)
     }
 }

@@ -10,16 +10,20 @@ fn a_second_writer_is_named_or_refused() {
     let warning = "several replicas write volume rows";
     assert!(rswarm(m1, "service scale --detach db=2").stderr.contains(warning));
     assert!(cluster.run("status").contains(warning));
-    refused(m1, "volume update --writers one rows").says(1, &["db.1 and db.2"]);
+    refused(m1, "volume update --writers one rows").says(4, &["db.1 and db.2"]);
     cluster.run("volume update --writers many rows");
     assert!(!cluster.run("status").contains(warning));
 
     cluster.run("service scale db=1");
+    must(m1, &format!("run --detach --name early --volume rows:/data {BUSYBOX} sleep 999"));
     cluster.run("volume update --writers one rows");
     cluster.await_owner("rows", "m1");
+    cluster.until("status names the container", || rswarm(m1, "status").stdout.contains("container early writes"));
+    must(m1, "rm --force early");
     let other = format!("service create --no-resolve-image --mount src=rows,dst=/data {BUSYBOX} true");
-    for line in ["service scale db=2", "service rollback db", &other] {
-        refused(m1, line).says(1, &["volume rows allows one writer"]);
+    let job = other.replace("create", "create --mode replicated-job");
+    for line in ["service scale db=2", "service rollback db", &other, &job] {
+        refused(m1, line).says(4, &["volume rows allows one writer"]);
     }
     let run = |mode: &str| rswarm(m1, &format!("run --rm --volume rows:/data:{mode} {BUSYBOX} true"));
     cluster.until("the node refuses a container", || run("rw").stderr.contains("allows one writer, and db writes"));

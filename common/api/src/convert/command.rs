@@ -24,9 +24,9 @@ wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of; slot
 });
 wire_struct!(Violation => pb::Violation { field, message });
-wire_struct!(HeldVolume => pb::HeldVolume { name, covered });
+wire_struct!(HeldVolume => pb::HeldVolume { name, containers, covered });
 wire_struct!(VolumeLocation => pb::VolumeLocation {
-    volume, service, node, at, has_run, force_update, left, had_data, covered; slot
+    volume, service, node, at, has_run, force_update, left, had_data, is_guest, containers, covered; slot
 });
 wire_struct!(Home => pb::Home { node, at, sources });
 wire_struct!(RestartHistory => pb::RestartHistory {

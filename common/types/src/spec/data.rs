@@ -113,6 +113,7 @@ impl ServiceSpec {
             super::ServiceMode::Replicated { replicas } => {
                 self.autoscale.as_ref().map_or(replicas, |scale| scale.max.into())
             }
+            super::ServiceMode::ReplicatedJob { completions, max_concurrent: 0 } => completions,
             super::ServiceMode::ReplicatedJob { completions, max_concurrent } => completions.min(max_concurrent),
             super::ServiceMode::Global | super::ServiceMode::GlobalJob => 1,
         }

@@ -26,6 +26,10 @@ pub struct VolumeLocation {
     pub left: Option<NodeId>,
     /// Whether the node had the volume before the slot came from `left`.
     pub had_data: bool,
+    /// The slot only reads, or has started apart from another service's data. Other services do not follow it.
+    pub is_guest: bool,
+    /// See [`HeldVolume::containers`]; only in a node's report.
+    pub containers: Vec<String>,
     /// See [`HeldVolume::covered`]; only in a node's report.
     pub covered: Vec<String>,
 }
@@ -34,6 +38,8 @@ pub struct VolumeLocation {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldVolume {
     pub name: String,
+    /// Running containers outside services that write the volume, if it allows only one writer.
+    pub containers: Vec<String>,
     /// Folders below the volume's mount point in which a task's image puts an anonymous volume.
     pub covered: Vec<String>,
 }

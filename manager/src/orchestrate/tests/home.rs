@@ -353,3 +353,30 @@ fn two_tasks_of_a_slot_never_write_the_same_data() {
     lab.connect(NodeId(homes[0]));
     lab.assert_converged();
 }
+
+#[test]
+fn a_short_visit_on_another_node_does_not_lead_a_renamed_service_away_from_its_data() {
+    for (read_only, is_removed_first) in [(true, false), (true, true), (false, false), (false, true)] {
+        let (mut lab, db, home) = lab(2, database(1));
+        let remove = |lab: &mut Lab, id| {
+            lab.run(Body::RemoveService { id }).expect("removed");
+            lab.run_for(20 * SECOND);
+        };
+        if is_removed_first {
+            remove(&mut lab, db);
+        }
+        let mut visitor = ServiceSpec { name: "peek".into(), ..database(1) };
+        visitor.task.container.mounts[0].read_only = read_only;
+        visitor.task.placement.constraints = vec![format!("node.hostname != n{}", home.0)];
+        let visitor = lab.create(60, visitor);
+        lab.run_for(20 * SECOND);
+        assert_ne!(node_of(&lab, visitor), home);
+        remove(&mut lab, visitor);
+        if !is_removed_first {
+            remove(&mut lab, db);
+        }
+        let renamed = lab.create(61, ServiceSpec { name: "pg".into(), ..database(1) });
+        lab.settle();
+        assert_eq!(node_of(&lab, renamed), home, "{read_only} {is_removed_first}");
+    }
+}

@@ -53,9 +53,14 @@ impl Draft {
         let (slot, force_update) = (task.slot, task.spec.task.force_update);
         let new =
             VolumeLocation { service: task.spec.name.clone(), slot, node, at, force_update, ..Default::default() };
-        let volumes = task.spec.located_volumes(task.service, slot).into_iter().map(|(name, _)| name);
-        let folders = task.spec.written_folders().filter(|_| !task.spec.mode.is_global()).map(str::to_owned);
-        volumes.chain(folders).map(|volume| VolumeLocation { volume, ..new.clone() }).collect()
+        let mut volumes = task.spec.located_volumes(task.service, slot);
+        // If a task mounts a volume twice, the writable mount counts.
+        volumes.sort_by_key(|(name, mount)| (name.clone(), mount.read_only));
+        volumes.dedup_by_key(|(name, _)| name.clone());
+        let volumes = volumes.into_iter().map(|(name, mount)| (name, mount.read_only));
+        let folders =
+            task.spec.written_folders().filter(|_| !task.spec.mode.is_global()).map(|path| (path.to_owned(), false));
+        volumes.chain(folders).map(|(volume, is_guest)| VolumeLocation { volume, is_guest, ..new.clone() }).collect()
     }
 
     /// Claims the node of a task for its new volumes, or gives it up if the task has ended without a start.
@@ -87,28 +92,38 @@ impl Draft {
             let (state, node) = (&self.state, new.node);
             let is_here =
                 |other: &VolumeLocation| state.host_of(other.node).unwrap_or(other.node) == node || other.node == node;
-            let all = state.candidates(&new.volume, &task.spec, task.slot);
-            // Another service that still has the data elsewhere is reported as a split instead.
-            let is_former =
-                |other: &&&VolumeLocation| other.has_run && (key(other) == key(&new) || !state.is_in_use(other));
-            let former = all.iter().filter(is_former).max_by_key(|other| rank(other, &task.spec, task.slot));
-            let replaced: Vec<_> = all
-                .iter()
-                .filter(is_former)
-                .filter(|other| other.slot == new.slot && (is_here(other) || Some(*other) == former))
-                .map(|other| key(other))
-                .collect();
-            (new.left, new.had_data) = match former.filter(|_| state.group_of_volume(&new.volume).is_none()) {
-                Some(former) if !is_here(former) && may_leave => (
-                    Some(former.node),
-                    state.locations_of(&new.volume).any(|other| is_here(other) && other.at < task.created),
-                ),
-                Some(former) if is_here(former) && former.force_update >= new.force_update => {
-                    new.at = if former.left.is_some() { former.at } else { at };
-                    (former.left, former.had_data)
-                }
-                _ => (None, false),
+            let mut all = state.candidates(&new.volume, &task.spec, task.slot);
+            all.retain(|other| other.has_run);
+            let own = all.iter().copied().find(|other| key(other) == key(&new));
+            all.retain(|other| other.service != new.service || other.slot != new.slot);
+            // Another service that still has the data elsewhere is reported as a split instead. A reader succeeds nobody.
+            let ended: Vec<_> = all.iter().copied().filter(|other| !new.is_guest && !state.is_in_use(other)).collect();
+            let writers = ended.iter().copied().filter(|other| !other.is_guest || other.left.is_some());
+            // A predecessor that has left the data has written its own since.
+            let stray = writers
+                .clone()
+                .find(|other| other.left.is_some() && !is_here(other) && own.is_none_or(|own| own.at < other.at));
+            let former =
+                stray.or(own).or(writers.max_by_key(|other| (is_here(other), rank(other, &task.spec, task.slot))));
+            let is_forced = own.is_some_and(|own| own.force_update < new.force_update);
+            let is_replaced = |other: &&&VolumeLocation| {
+                other.slot == new.slot && (is_here(other) || is_forced) || Some(**other) == stray
             };
+            let replaced: Vec<_> = ended.iter().filter(is_replaced).map(|other| key(other)).collect();
+            let hosts = all.iter().copied().chain(own).filter(|other| !other.is_guest);
+            let is_away = |other: &VolumeLocation| other.service != new.service && !replaced.contains(&key(other));
+            new.is_guest |= !hosts.clone().any(is_here) && hosts.clone().any(is_away);
+            match former.filter(|_| state.group_of_volume(&new.volume).is_none()) {
+                Some(former) if !is_here(former) && may_leave => {
+                    new.left = Some(former.node);
+                    new.had_data =
+                        state.locations_of(&new.volume).any(|other| is_here(other) && other.at < task.created);
+                }
+                Some(former) if is_here(former) && former.left.is_some() && !is_forced => {
+                    (new.left, new.had_data, new.at) = (former.left, former.had_data, former.at);
+                }
+                _ => {}
+            }
             replaced.iter().for_each(|key| self.state.locations.remove(key));
             self.state.locations.put(VolumeLocation { has_run: true, ..new });
         }
@@ -134,7 +149,15 @@ impl Draft {
         for one in held {
             let (volume, slot, covered) = (one.name.clone(), Slot::Node(node), one.covered.clone());
             let at = self.state.location(&volume, "", slot).map_or(self.at, |known| known.at);
-            self.state.locations.put(VolumeLocation { volume, slot, node, at, covered, ..Default::default() });
+            self.state.locations.put(VolumeLocation {
+                volume,
+                slot,
+                node,
+                at,
+                covered,
+                containers: one.containers.clone(),
+                ..Default::default()
+            });
         }
         // Tasks that wait for this node are free now.
         self.changed.policies |= !gone.is_empty();

@@ -39,8 +39,8 @@ records! {
         addresses, port_problems, feature_range, tunnel_keys, is_leaving, manager_trouble,
         volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max; volumes
     }
-    HeldVolume { name, covered }
-    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, covered }
+    HeldVolume { name, containers, covered }
+    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered }
     HostNetwork { routes, resolvers, gateways }
     Roots { trusted, signed_by }
     GenericResource { kind, count, names }

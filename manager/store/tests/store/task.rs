@@ -388,7 +388,7 @@ fn a_volume_is_located_from_its_first_assignment_until_its_node_reports_that_it_
     cell.report(task, TaskState::Failed, true);
     cell.run(Body::RemoveService { id: service }).expect("removed");
     cell.reconcile(vec![Change::RemoveTask { task }, Change::ForgetService { service }]);
-    let held = HeldVolume { name: "pgdata".into(), covered: Vec::new() };
+    let held = HeldVolume { name: "pgdata".into(), ..Default::default() };
     // The first list is older than the volume.
     for (volumes, expected) in [(vec![], Some(node)), (vec![held], Some(node)), (vec![], None)] {
         let mut description = Box::new(cell.state.node(node).expect("a worker").description.clone());
