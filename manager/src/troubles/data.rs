@@ -82,8 +82,11 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
     let services = services.filter_map(|id| after.service(id)).filter(|service| !service.removing);
     for service in services {
         let old = before.service(service.id);
-        if let Some(old) = old.filter(|old| old.spec.task.container != service.spec.task.container) {
+        if let Some(old) = old.filter(|old| old.spec.task != service.spec.task) {
             all.extend(dropped_volumes(before, old, &service.spec));
+        }
+        if old.is_none() && service.spec.writes_data() {
+            all.extend(of_predecessors(before, after, service));
         }
         if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
             continue;
@@ -145,11 +148,36 @@ fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bo
     state.locations_of(&chosen.volume).any(|other| other.node != chosen.node && is_rival(other))
 }
 
+/// Returns the warnings for a new service that may be one of its stack under another name.
+fn of_predecessors(before: &State, after: &State, new: &Service) -> Vec<String> {
+    let (first, is, mut all) = (Slot::Number(1), &new.spec.task.container, Vec::new());
+    for old in before.services().filter(|old| old.spec.stack().is_some() && old.spec.stack() == new.spec.stack()) {
+        let was = &old.spec.task.container;
+        if (&was.command, &was.args) != (&is.command, &is.args)
+            || !old.spec.data().any(|one| is.mounts.iter().any(|other| other.target == one.target))
+        {
+            continue;
+        }
+        if after.service(old.id).is_none_or(|old| old.removing) {
+            all.extend(dropped_volumes(before, old, &new.spec));
+        } else if was.image == is.image
+            && new.spec.writes_with((new.id, first), &old.spec, (old.id, first))
+            && new.spec.volume_names(new.id, first).iter().any(|name| after.writers(name).is_none())
+        {
+            let (new, old) = (&new.spec.name, &old.spec.name);
+            all.push(format!(
+                "service {new}: {old} runs the same program on its data; if this is a rename: rswarm service rm {old}"
+            ));
+        }
+    }
+    all
+}
+
 /// Returns a warning for each path at which the new tasks do not find what the old ones have written to a volume.
 fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<String> {
     let (id, first) = (old.id, Slot::Number(1));
     let warning = |mount: &Mount| {
-        let next = new.task.container.mounts.iter().find(|next| next.target == mount.target)?;
+        let next = new.task.container.mounts.iter().find(|next| next.target == mount.target);
         let (service, target) = (&new.name, &mount.target);
         if mount.source.is_empty() {
             let runs = state.tasks_of_service(id).any(|task| task.is_live() && task.has_run());
@@ -159,10 +187,9 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
         }
         let name = old.spec.volume_name(mount, id, first).filter(|name| !new.volume_names(id, first).contains(name))?;
         let node = state.node_name(state.location(&name, &old.spec.name, first).filter(|one| one.has_run)?.node);
-        let next = new.volume_name(next, id, first).unwrap_or_default();
-        Some(format!(
-            "service {service}: {target} changes to \"{next}\", which may be empty; its data stays in volume {name} on node {node}"
-        ))
+        let next = next.and_then(|next| new.volume_name(next, id, first)).filter(|name| !name.is_empty());
+        let change = next.map_or("has no named volume any more".into(), |next| format!("changes to {next}"));
+        Some(format!("service {service}: {target} {change}; its data stays in volume {name} on node {node}"))
     };
     let mounts = old.spec.task.container.mounts.iter();
     mounts.filter(|mount| mount.kind == MountKind::Volume && !mount.read_only).filter_map(warning).collect()

@@ -165,10 +165,14 @@ impl<'a> Survey<'a> {
             }
             let recorded =
                 located.iter().find(|one| one.volume == name && one.has_run).and_then(|one| state.host_of(one.node));
+            // A guest's folder must not become the managed volume while the real data is on another node.
+            let is_guest = located.iter().any(|one| one.volume == name && one.is_guest);
+            let hosts = state.locations_of(&name).take_while(|_| is_guest).filter(|one| one.has_run && !one.is_guest);
+            let hosts: Vec<NodeId> = hosts.filter_map(|one| state.host_of(one.node)).collect();
             let known = self.volumes.entry(name).or_default();
             known.uses.push(self.uses.len());
             let places = if is_open { &mut known.nodes } else { &mut known.former };
-            places.extend(nodes.iter().chain(&recorded));
+            places.extend(nodes.iter().chain(&recorded).chain(&hosts));
             known.kind = known.kind.take().or_else(|| foreign(mount));
         }
         self.uses.push(Use { service, spec, slot, nodes, linked });

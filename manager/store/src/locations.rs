@@ -13,7 +13,7 @@ use crate::rows::Row;
 pub(crate) type Key = (String, String, Slot);
 
 /// Maximum number of other slots and nodes that one search looks at, so that placing many replicas stays linear.
-const OTHERS_MAX: usize = 64;
+pub(crate) const OTHERS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Locations {
@@ -80,6 +80,17 @@ impl State {
         })
     }
 
+    /// Returns whether a task of a location's service still writes there, even if the service was just removed.
+    fn is_written(&self, location: &VolumeLocation) -> bool {
+        let mut tasks = self
+            .tasks_on_node(location.node)
+            .filter(|task| task.spec.name == location.service && !task.status.state.is_terminal());
+        tasks.any(|task| {
+            let volumes = task.spec.located_volumes(task.service, task.slot);
+            volumes.iter().any(|(name, mount)| *name == location.volume && !mount.read_only)
+        })
+    }
+
     /// Returns the locations that may have a slot's data in one volume, also on removed nodes.
     pub(crate) fn candidates(&self, volume: &str, spec: &ServiceSpec, slot: Slot) -> Vec<&VolumeLocation> {
         let from = |service: String| self.locations.from(volume, service).take(OTHERS_MAX);
@@ -106,7 +117,13 @@ impl State {
         let best = |(volume, _): (String, _)| {
             let reachable =
                 self.candidates(&volume, spec, slot).into_iter().filter(|one| self.host_of(one.node).is_some());
-            reachable.max_by_key(|one| rank(one, spec, slot))
+            let has_guest = reachable.clone().any(|one| one.is_guest);
+            // Data that is being written comes before that of a service that has ended, even if that one was there first.
+            let is_own = |one: &VolumeLocation| one.has_run && one.slot == slot && one.service == spec.name;
+            let is_current = |one: &VolumeLocation| {
+                has_guest && one.has_run && (!one.is_guest && self.is_in_use(one) || self.is_written(one))
+            };
+            reachable.max_by_key(|one| (is_own(one), is_current(one), rank(one, spec, slot)))
         };
         let mut all: Vec<&VolumeLocation> = spec.located_volumes(service, slot).into_iter().filter_map(best).collect();
         all.sort_by_key(|one| std::cmp::Reverse(rank(one, spec, slot)));

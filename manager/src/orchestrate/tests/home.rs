@@ -380,3 +380,20 @@ fn a_short_visit_on_another_node_does_not_lead_a_renamed_service_away_from_its_d
         assert_eq!(node_of(&lab, renamed), home, "{read_only} {is_removed_first}");
     }
 }
+
+#[test]
+fn a_renamed_service_keeps_its_data_if_a_removed_service_had_the_volume_first() {
+    let (mut lab, web, first) = lab(2, ServiceSpec { name: "web".into(), ..database(1) });
+    let mut spec = database(1);
+    spec.task.placement.constraints = vec![format!("node.hostname != n{}", first.0)];
+    let db = lab.create(60, spec);
+    lab.settle();
+    let home = node_of(&lab, db);
+    lab.run(Body::RemoveService { id: web }).expect("removed");
+    lab.run_for(20 * SECOND);
+    assert!(crate::volumes::usage::unmanaged(&lab.state, "pgdata").is_err(), "two nodes have data");
+    lab.run(Body::RemoveService { id: db }).expect("removed");
+    let renamed = lab.create(61, ServiceSpec { name: "pg".into(), ..database(1) });
+    lab.run_for(20 * SECOND);
+    assert_eq!(node_of(&lab, renamed), home);
+}

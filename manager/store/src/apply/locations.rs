@@ -14,7 +14,7 @@ use rswarm_types::units::TimestampMs;
 use rswarm_types::volume::{HELD_VOLUMES_MAX, VolumeGroup, VolumeLocation};
 
 use super::Draft;
-use crate::locations::{key, rank};
+use crate::locations::{OTHERS_MAX, key, rank};
 
 /// Returns whether a task may have written. It does so before its first health check has passed.
 fn has_started(task: &Task) -> bool {
@@ -111,8 +111,19 @@ impl Draft {
             };
             let replaced: Vec<_> = ended.iter().filter(is_replaced).map(|other| key(other)).collect();
             let hosts = all.iter().copied().chain(own).filter(|other| !other.is_guest);
-            let is_away = |other: &VolumeLocation| other.service != new.service && !replaced.contains(&key(other));
-            new.is_guest |= !hosts.clone().any(is_here) && hosts.clone().any(is_away);
+            // A writer that has outlived the other service is no longer its guest.
+            let is_settled = own.is_some_and(|own| is_here(own) && own.left.is_none());
+            let is_away = |other: &VolumeLocation| {
+                other.service != new.service
+                    && !replaced.contains(&key(other))
+                    && (!is_settled || state.is_in_use(other))
+            };
+            // Without any earlier service, the data is where a container or a user has put it.
+            let reports = state.locations_of(&new.volume).take_while(|other| other.service.is_empty());
+            let oldest =
+                reports.take(if own.is_none() && all.is_empty() { OTHERS_MAX } else { 0 }).min_by_key(|other| other.at);
+            let misses_report = oldest.is_some_and(|other| !is_here(other) && other.at < task.created);
+            new.is_guest |= misses_report || !hosts.clone().any(is_here) && hosts.clone().any(is_away);
             match former.filter(|_| state.group_of_volume(&new.volume).is_none()) {
                 Some(former) if !is_here(former) && may_leave => {
                     new.left = Some(former.node);
