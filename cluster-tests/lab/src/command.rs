@@ -82,7 +82,7 @@ pub fn tool(args: &[&str]) -> Result<String> {
 /// Runs a tool that reads a script from its standard input.
 ///
 /// # Errors
-/// Returns the same errors as [`tool`].
+/// Returns the same errors as `tool`.
 pub fn feed(args: &[&str], script: &str) -> Result<()> {
     use std::io::Write as _;
     let mut input = tempfile::tempfile()?;
