@@ -72,7 +72,7 @@ fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
     let out = tempfile::tempdir().unwrap();
     let program = lab::binary().unwrap();
     let made = Command::new(program.with_file_name("xtask"))
-        // This names the test's own crate, from which xtask would not find the project.
+        // xtask finds the project through this variable, but cargo has set it to the lab's folder.
         .env_remove("CARGO_MANIFEST_DIR")
         .args(["package", "--level", "1", "--program"])
         .arg(&program)

@@ -1,4 +1,4 @@
-//! What the administrator types, or does to a host.
+//! The administrator's commands, and actions on hosts such as a power cut.
 
 use super::{File, STACK};
 

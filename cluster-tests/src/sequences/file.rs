@@ -9,7 +9,7 @@ pub const STACK: &str = "shop";
 /// A folder that each host has for itself.
 pub const FOLDER: &str = "/var/lib/rswarm/folder";
 
-/// What a task does in the lab. It asks for a row's number, writes the row, and reports what it has found. After
+/// The script of each lab task. It asks for a row's number, writes the row, and reports what it has found. After
 /// SIGTERM, it continues for three more rows.
 const PROGRAM: &str = r#"[ -z "$BROKEN" ] || exit 1; httpd -h /www; left=-1; trap left=3 TERM
 say() { echo "$@" | nc -w 5 10.99.0.100 9000; }
@@ -42,10 +42,10 @@ pub struct File {
     pub protection: Protection,
     pub has_second_volume: bool,
     pub has_sharer: bool,
-    /// Whether a further service keeps its rows in [`FOLDER`].
+    /// Adds the service `files`, which keeps its rows in [`FOLDER`].
     pub has_folder: bool,
     pub web_version: u64,
-    /// Whether the web server exits at once.
+    /// The web server exits at once, so that its update fails.
     pub is_broken: bool,
     pub has_canary: bool,
     pub sleeps: bool,

@@ -30,11 +30,11 @@ pub struct Played {
     pub violation: Option<Violation>,
 }
 
-/// What the user knows.
+/// The facts that the user has from commands and their output.
 #[derive(Default)]
 struct User {
     file: File,
-    /// What should run. `None` = nothing, or unknown after a rollback.
+    /// The file whose services should run. `None` = nothing, or unknown after a rollback.
     asked: Option<File>,
     has_stack: bool,
     /// `None` = unknown after a rollback.
@@ -51,9 +51,9 @@ struct User {
     backup: Option<BTreeSet<u64>>,
     knows_of_second_writer: bool,
     has_lost_a_machine: bool,
-    /// Whether a command may have left a task without any node that it can use.
+    /// A command may have left a task without a usable node, so a reported problem excuses its absence.
     may_be_stuck: bool,
-    /// Whether `status` has reported no problem since the last command.
+    /// The latest `status` ran after the last command, and reported no problem.
     is_calm: bool,
     nodes: Vec<String>,
     spare: Option<String>,

@@ -1,4 +1,4 @@
-//! What the tasks report: who runs, which rows were acknowledged, and which of them a task could not find.
+//! Collects the tasks' reports, and detects lost rows and databases that write at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub enum Incident {
 pub struct Rows {
     /// The task that asked for each number.
     writers: Vec<Writer>,
-    /// The first row of each task.
+    /// The number of each task's first row, which gives the order in which the tasks started.
     first: BTreeMap<String, u64>,
     /// For each volume, its rows with the moments of their acknowledgement.
     owed: BTreeMap<String, BTreeMap<u64, u64>>,

@@ -8,7 +8,7 @@ const STEPS: usize = 10;
 /// Something that the administrator wants. Each action makes sense after any other, so that a script can lose steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    // These edit the file and deploy it. Those without a value toggle their setting.
+    // The actions up to `Redeploy` deploy the file. An action that turns a setting on turns it off the next time.
     Deploy,
     UpdateDatabase,
     UpdateWeb,
@@ -38,7 +38,7 @@ pub enum Action {
     BackUp,
     Restore,
 
-    // These concern the database's host.
+    // The remaining actions affect the host on which the database ran last.
     Drain,
     Reboot,
     CutPower,

@@ -1,4 +1,4 @@
-//! Who may write to a volume, and what users are told about its data.
+//! Tests of the setting `writers`, and of the warnings about a volume's data.
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster, must, refused, rswarm};
 

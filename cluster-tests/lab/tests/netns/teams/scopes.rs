@@ -38,7 +38,7 @@ fn a_name_means_what_its_author_meant() {
     create("blog", "db", "--network name=a_shared,alias=db,alias=cache");
     create("shop", "db", "--network name=own,alias=db");
     create("shop", "cache", "--network name=a_shared,alias=cache");
-    // This login server has no pages, so it refuses everybody with 404.
+    // The login server has no pages, so its 404 refuses every visitor.
     cluster.create(&format!("--name auth --label rswarm.edge=true {BUSYBOX} httpd -f -h /tmp"));
     cluster.run("edge rule create sso forward_auth=http://auth:80/");
     create("shop", "auth", "--label rswarm.edge=true");
