@@ -16,6 +16,7 @@ use rswarm_types::task::Task;
 use rswarm_types::volume::Writers;
 use rswarm_types::{Refusal, TimestampMs};
 
+use crate::troubles::data::is_twin;
 use crate::volumes::{requests, usage};
 
 /// Checks that the cluster can honour the settings of the stack's volumes.
@@ -55,15 +56,14 @@ pub(super) fn check_renames(state: &State, change: &StackChange) -> Result<(), R
     let first = Slot::Number(1);
     for old in own.filter(|old| !is_listed(&old.spec.name) && old.spec.tasks_at_most() > 0 && !old.spec.mode.is_job()) {
         let twin = change.services.iter().find(|new| {
-            program(&new.spec) == program(&old.spec)
-                && new.spec.writes_with((new.id, first), &old.spec, (old.id, first))
+            is_twin(old, new.id, &new.spec)
                 && !state.find_service(&new.spec.name).is_ok_and(|known| known.spec.name == new.spec.name)
         });
         let names = old.spec.volume_names(old.id, first);
         if let Some(new) = twin.filter(|_| names.is_empty() || !names.iter().all(allows_many)) {
             return Err(Refusal::Conflict(format!(
                 "service {} would write the data of {}, which is not in the file but keeps running\n       \
-                 to rename it, deploy with --prune; to run both, put both in the file",
+                 to rename it, deploy with --prune; to run both, put both in the file, or set `writers: many` on the volume",
                 new.spec.name, old.spec.name
             )));
         }
@@ -72,22 +72,20 @@ pub(super) fn check_renames(state: &State, change: &StackChange) -> Result<(), R
 }
 
 /// Refuses a new service of a stack that is a running one under another name. Docker's client deploys a file service by
-/// service, so [`check_renames`] never sees it.
+/// service, so [`check_renames`] never sees it. The file may list both services, so more of their settings must be equal.
 pub(super) fn check_twin(state: &State, id: ServiceId, new: &ServiceSpec, now: TimestampMs) -> Result<(), Refusal> {
     /// A younger service may come from the same file.
     const SAME_DEPLOY: Duration = Duration::from_secs(2);
-    let (first, names) = (Slot::Number(1), new.volume_names(id, Slot::Number(1)));
+    let names = new.volume_names(id, Slot::Number(1));
     if new.stack().is_none() || names.iter().all(|name| state.writers(name) == Some(Writers::Many)) {
         return Ok(());
     }
     let runs = |task: &Arc<Task>| task.is_live() && task.has_run() && now.since(task.running_since) >= SAME_DEPLOY;
     let twin = state.services().filter(|old| !old.removing && old.spec.stack() == new.stack()).find(|old| {
         let (was, is) = (&old.spec.task, &new.task);
-        (&was.placement.constraints, &was.container.mounts, &was.container.hostname, &old.spec.endpoint)
-            == (&is.placement.constraints, &is.container.mounts, &is.container.hostname, &new.endpoint)
-            && old.spec.name != new.name
-            && program(&old.spec) == program(new)
-            && new.writes_with((id, first), &old.spec, (old.id, first))
+        (&was.placement.constraints, &was.container.mounts, &was.container.env, &old.spec.endpoint)
+            == (&is.placement.constraints, &is.container.mounts, &is.container.env, &new.endpoint)
+            && is_twin(old, id, new)
             && state.tasks_of_service(old.id).any(runs)
     });
     twin.map_or(Ok(()), |old| {
@@ -99,13 +97,6 @@ pub(super) fn check_twin(state: &State, id: ServiceId, new: &ServiceSpec, now: T
             names.iter().find(|name| state.writers(name) != Some(Writers::Many)).map_or("", String::as_str),
         )))
     })
-}
-
-/// Returns what a service runs, whatever the version of its image.
-fn program(spec: &ServiceSpec) -> (Option<&str>, [&[String]; 3]) {
-    let container = &spec.task.container;
-    let image = container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
-    (image, [&container.command, &container.args, &container.env])
 }
 
 /// Refuses a deployer's service whose data is on a manager, now that its tasks must run on workers.
@@ -219,6 +210,11 @@ mod tests {
             ]
         };
         assert_eq!([accepts(&spec, false), accepts(&spec, true)], [[false, false], [true, false]]);
+        spec.task.container.hostname = "pg".into();
+        spec.task.container.image.push_str("@sha256:1");
+        assert_eq!(accepts(&spec, false), [false, false]);
+        spec.task.container.env.push("ROLE=other".into());
+        assert_eq!(accepts(&spec, false), [false, true]);
         spec.task.container.args = vec!["backup".into()];
         assert_eq!(accepts(&spec, false), [true, true]);
     }

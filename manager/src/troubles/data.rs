@@ -85,7 +85,8 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         if let Some(old) = old.filter(|old| old.spec.task != service.spec.task) {
             all.extend(dropped_volumes(before, old, &service.spec));
         }
-        if old.is_none() && service.spec.writes_data() {
+        if old.is_none() && (service.spec.writes_data() || service.spec.written_folders().next().is_some()) {
+            all.extend(of_namesake(before, after, service));
             all.extend(of_predecessors(before, after, service));
         }
         if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
@@ -148,37 +149,85 @@ fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bo
     state.locations_of(&chosen.volume).any(|other| other.node != chosen.node && is_rival(other))
 }
 
+/// Returns whether a service runs the program of another one on the same data, whatever the version of its image.
+pub(crate) fn is_twin(old: &Service, id: ServiceId, new: &ServiceSpec) -> bool {
+    let (was, is) = (&old.spec.task.container, &new.task.container);
+    (&was.command, &was.args) == (&is.command, &is.args) && shares_image_and_data(old, id, new)
+}
+
+fn shares_image_and_data(old: &Service, id: ServiceId, new: &ServiceSpec) -> bool {
+    let first = Slot::Number(1);
+    old.spec.name != new.name
+        && image_name(&old.spec) == image_name(new)
+        && new.writes_with((id, first), &old.spec, (old.id, first))
+}
+
+fn image_name(spec: &ServiceSpec) -> Option<&str> {
+    spec.task.container.image.rsplit('/').next()?.split([':', '@']).next()
+}
+
 /// Returns the warnings for a new service that may be one of its stack under another name.
 fn of_predecessors(before: &State, after: &State, new: &Service) -> Vec<String> {
-    let (first, is, mut all) = (Slot::Number(1), &new.spec.task.container, Vec::new());
+    let (names, mut all) = (new.spec.volume_names(new.id, Slot::Number(1)), Vec::new());
+    let is_undecided = names.is_empty() || names.iter().any(|name| after.writers(name).is_none());
+    let is_mounted = |old: &Mount| new.spec.task.container.mounts.iter().any(|mount| mount.target == old.target);
     for old in before.services().filter(|old| old.spec.stack().is_some() && old.spec.stack() == new.spec.stack()) {
-        let was = &old.spec.task.container;
-        if (&was.command, &was.args) != (&is.command, &is.args)
-            || !old.spec.data().any(|one| is.mounts.iter().any(|other| other.target == one.target))
-        {
+        if !old.spec.task.container.mounts.iter().any(is_mounted) {
             continue;
         }
         if after.service(old.id).is_none_or(|old| old.removing) {
             all.extend(dropped_volumes(before, old, &new.spec));
-        } else if was.image == is.image
-            && new.spec.writes_with((new.id, first), &old.spec, (old.id, first))
-            && new.spec.volume_names(new.id, first).iter().any(|name| after.writers(name).is_none())
-        {
+        } else if is_undecided && shares_image_and_data(old, new.id, &new.spec) {
             let (new, old) = (&new.spec.name, &old.spec.name);
             all.push(format!(
-                "service {new}: {old} runs the same program on its data; if this is a rename: rswarm service rm {old}"
+                "service {new}: {old} runs the same image on its data; if this is a rename: rswarm service rm {old}"
             ));
         }
     }
     all
 }
 
-/// Returns a warning for each path at which the new tasks do not find what the old ones have written to a volume.
+/// Returns a warning for each volume or folder that a removed service of this name has written, if the new service has
+/// an unused one instead.
+fn of_namesake(before: &State, after: &State, new: &Service) -> Vec<String> {
+    let (spec, first) = (&new.spec, Slot::Number(1));
+    let mut own = spec.volume_names(new.id, first).into_iter().chain(spec.written_folders().map(str::to_owned));
+    let Some(unused) = own.find(|name| before.locations_of(name).next().is_none()) else { return Vec::new() };
+    let former = before.volume_locations().filter(|one| one.service == spec.name && one.slot == first);
+    let told = |one: &VolumeLocation| {
+        let (name, node) = (&spec.name, before.node_name(one.node));
+        format!("service {name}: {unused} is new; its earlier data stays in {} on node {node}", one.volume)
+    };
+    former.filter(|one| one.has_run && !one.is_guest && !after.is_in_use(one)).map(told).collect()
+}
+
+/// Reports the only task of a service if it has left the node on which it wrote to a folder.
+pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
+    let (spec, name) = (&service.spec, &service.spec.name);
+    // With `--volume-wait`, the folder counts as data, and has the same finding as a volume.
+    let folders = spec.written_folders().filter(|_| spec.tasks_at_most() == 1 && spec.task.placement.volume_wait.is_none());
+    let moved = folders.filter_map(|path| state.location(path, name, Slot::Number(1))).find(|one| one.left.is_some())?;
+    let (path, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
+    let problem = format!("it runs on {here}, but wrote the folder {path} on {there}");
+    let advice = format!(
+        "add a constraint for the node with the data; if both nodes share the folder: rswarm service update --force {name}"
+    );
+    Some(finding("folder-left-behind", false, service, &problem, advice))
+}
+
+/// Returns a warning for each path at which the new tasks do not find what the old ones have written.
 fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<String> {
     let (id, first) = (old.id, Slot::Number(1));
     let warning = |mount: &Mount| {
         let next = new.task.container.mounts.iter().find(|next| next.target == mount.target);
         let (service, target) = (&new.name, &mount.target);
+        if mount.kind == MountKind::Bind {
+            let path = &mount.source;
+            let node = state.node_name(state.location(path, &old.spec.name, first).filter(|one| one.has_run)?.node);
+            let is_dropped = new.task.container.mounts.iter().all(|next| next.source != *path);
+            return is_dropped
+                .then(|| format!("service {service}: {target} changes; its data stays in {path} on node {node}"));
+        }
         if mount.source.is_empty() {
             let runs = state.tasks_of_service(id).any(|task| task.is_live() && task.has_run());
             return runs.then(|| {
@@ -192,7 +241,7 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
         Some(format!("service {service}: {target} {change}; its data stays in volume {name} on node {node}"))
     };
     let mounts = old.spec.task.container.mounts.iter();
-    mounts.filter(|mount| mount.kind == MountKind::Volume && !mount.read_only).filter_map(warning).collect()
+    mounts.filter(|mount| mount.kind != MountKind::Tmpfs && !mount.read_only).filter_map(warning).collect()
 }
 
 /// Returns a problem and advice for each volume that a service has left because `stateful` changes the volume's name.

@@ -39,7 +39,8 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     let of_service = |service: &Arc<Service>| {
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service));
-        [left_data(state, service), update(state, service, now), old_secret(state, service), ended]
+        let left = left_data(state, service).or_else(|| data::left_folder(state, service));
+        [left, update(state, service, now), old_secret(state, service), ended]
     };
     let stacks: BTreeSet<&String> =
         services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();

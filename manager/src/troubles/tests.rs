@@ -234,3 +234,42 @@ fn a_service_that_becomes_stateful_is_told_where_its_data_stays() {
     lab.run_for(20 * SECOND);
     assert!(told(&lab).concat().contains("its earlier data is in volume pgdata"), "{:?}", told(&lab));
 }
+
+fn with_mount(mount: &str) -> ServiceSpec {
+    let mut spec = database(1);
+    spec.task.container.mounts = vec![rswarm_types::parse::parse_mount(mount).unwrap()];
+    spec
+}
+
+#[test]
+fn a_service_with_another_source_is_told_where_its_data_stays_even_after_its_removal() {
+    for (source, is_removed) in [("src=old", true), ("type=bind,src=/old", true), ("type=bind,src=/old", false)] {
+        let mut lab = Lab::new(1);
+        let mut db = lab.create(50, with_mount(&format!("{source},dst=/data")));
+        lab.settle();
+        let (mut before, next) = (lab.state.clone(), with_mount("src=new,dst=/data"));
+        if is_removed {
+            lab.run(Body::RemoveService { id: db }).unwrap();
+            lab.run_for(20 * SECOND);
+            before = lab.state.clone();
+            db = lab.create(51, next);
+        } else {
+            lab.update(db, |spec| *spec = next);
+        }
+        let warnings = data::warnings(&before, &lab.state, [db].into_iter()).concat();
+        assert!(warnings.ends_with("old on node n2"), "{source}: {warnings}");
+    }
+}
+
+#[test]
+fn a_folder_that_stays_on_a_dead_node_is_reported_until_the_user_accepts_that() {
+    let mut lab = Lab::new(2);
+    let db = lab.create(50, with_mount("type=bind,src=/srv/db,dst=/data"));
+    lab.settle();
+    lab.lose(NodeId(lab.running_nodes(db)[0]));
+    lab.run_for(20 * SECOND);
+    assert!(told(&lab).concat().starts_with("folder-left-behind"), "{:?}", told(&lab));
+    lab.update(db, |spec| spec.task.force_update += 1);
+    lab.run_for(60 * SECOND);
+    assert_eq!(told(&lab).concat(), "");
+}

@@ -42,7 +42,12 @@ pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String>
         mounted.extend(volumes(&task.spec).map(|mount| template::source(&subject, mount)));
     }
     let is_managed = |name: &str| state.group_of_volume(name).is_some() && Invariant::SurvivesRemovals.is_on();
-    names.retain(|name| mounted.contains(name) || is_managed(name));
+    // A service that was removed and deployed again has no revisions, but may have left its data under another name.
+    let is_left = |name: &str| {
+        let mut here = state.locations_of(name).filter(|one| one.node == node.id && one.has_run && !one.is_guest);
+        here.any(|one| state.user_of(one).is_some())
+    };
+    names.retain(|name| mounted.contains(name) || is_managed(name) || is_left(name));
     names
 }
 
@@ -92,6 +97,8 @@ mod tests {
         lab.run(Body::RemoveService { id: db }).expect("it exists");
         lab.settle();
         assert_eq!(kept(&lab, all), "");
+        lab.create(51, database(0));
+        assert_eq!(kept(&lab, all), "pgdata pgdata-1 pgdata-3");
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Reads the record of where each named volume is. `apply/locations.rs` writes it.
 
+use rswarm_types::service::Service;
 use imbl::{OrdMap, OrdSet};
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::volume::VolumeLocation;
 use rswarm_types::{NodeId, ServiceId};
@@ -70,11 +71,15 @@ impl State {
         self.locations.rows.get(&(volume.to_owned(), service.to_owned(), slot)).map(|row| &*row.record)
     }
 
+    /// Returns the service of a location, unless it was removed.
+    pub fn user_of(&self, location: &VolumeLocation) -> Option<&Service> {
+        let service = self.service(*self.indexes.service_names.get(&location.service)?)?;
+        (!service.removing).then_some(&**service)
+    }
+
     /// Returns whether the service of a location exists and still mounts the volume.
     pub fn is_in_use(&self, location: &VolumeLocation) -> bool {
-        let service = self.indexes.service_names.get(&location.service).and_then(|id| self.service(*id));
-        let service = service.filter(|service| !service.removing);
-        service.is_some_and(|service| {
+        self.user_of(location).is_some_and(|service| {
             service.spec.volume_names(service.id, location.slot).contains(&location.volume)
                 || service.spec.written_folders().any(|path| path == location.volume)
         })
@@ -114,9 +119,15 @@ impl State {
 
     /// Returns for each volume of a slot the location with its data, the most important one first.
     pub fn data_locations(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Vec<&VolumeLocation> {
-        let best = |(volume, _): (String, _)| {
-            let reachable =
-                self.candidates(&volume, spec, slot).into_iter().filter(|one| self.host_of(one.node).is_some());
+        let best = |(volume, mount): (String, &Mount)| {
+            let mut all = self.candidates(&volume, spec, slot);
+            all.retain(|one| self.host_of(one.node).is_some());
+            // A reader that starts anew has no data of its own, so it follows the writers.
+            let is_new_reader = mount.read_only && !self.tasks_of_slot(service, slot).any(|task| task.has_run());
+            if is_new_reader && all.iter().any(|one| one.has_run && !one.is_guest) {
+                all.retain(|one| !one.is_guest || one.service != spec.name);
+            }
+            let reachable = all.into_iter();
             let has_guest = reachable.clone().any(|one| one.is_guest);
             // Data that is being written comes before that of a service that has ended, even if that one was there first.
             let is_own = |one: &VolumeLocation| one.has_run && one.slot == slot && one.service == spec.name;

@@ -123,8 +123,9 @@ impl Draft {
             let oldest =
                 reports.take(if own.is_none() && all.is_empty() { OTHERS_MAX } else { 0 }).min_by_key(|other| other.at);
             let misses_report = oldest.is_some_and(|other| !is_here(other) && other.at < task.created);
+            let reads_the_data = new.is_guest && hosts.clone().any(is_here);
             new.is_guest |= misses_report || !hosts.clone().any(is_here) && hosts.clone().any(is_away);
-            match former.filter(|_| state.group_of_volume(&new.volume).is_none()) {
+            match former.filter(|_| !reads_the_data && state.group_of_volume(&new.volume).is_none()) {
                 Some(former) if !is_here(former) && may_leave => {
                     new.left = Some(former.node);
                     new.had_data =
@@ -170,6 +171,7 @@ impl Draft {
                 ..Default::default()
             });
         }
+        self.forget_oldest(self.state.locations.on_node(node).into_iter().filter(|one| one.volume.starts_with('/')).collect());
         // Tasks that wait for this node are free now.
         self.changed.policies |= !gone.is_empty();
     }
@@ -189,6 +191,15 @@ impl Draft {
         for location in self.state.locations.on_node(node).iter().filter(|location| location.service.is_empty()) {
             self.state.locations.remove(&key(location));
         }
+        let is_removed = |one: &&VolumeLocation| one.node == node || self.state.node(one.node).is_none();
+        self.forget_oldest(self.state.volume_locations().filter(is_removed).cloned().collect());
+    }
+
+    /// Limits the unused locations whose end no node reports: those of folders, and those on removed nodes.
+    fn forget_oldest(&mut self, mut all: Vec<VolumeLocation>) {
+        all.retain(|one| self.state.user_of(one).is_none());
+        all.order_by_key(|one| std::cmp::Reverse(one.at));
+        all.iter().skip(HELD_VOLUMES_MAX).for_each(|one| self.state.locations.remove(&key(one)));
     }
 
     /// Fills the record from what level 4 knows, so that every task stays with the data that it has.
