@@ -218,7 +218,9 @@ impl Host for RealHost {
     }
 
     fn volume_names(&self) -> Option<Vec<String>> {
-        crate::volume_list::names(self.volumes.path()).ok()
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        let warn = |error: &std::io::Error| WARNING.call_once(|| tracing::warn!(%error, "cannot list the volumes; retrying"));
+        crate::volume_list::names(self.volumes.path()).inspect_err(warn).ok()
     }
 
     fn image_volumes(&self, image: &str) -> Vec<String> {

@@ -397,3 +397,20 @@ fn a_renamed_service_keeps_its_data_if_a_removed_service_had_the_volume_first() 
     lab.run_for(20 * SECOND);
     assert_eq!(node_of(&lab, renamed), home);
 }
+
+#[test]
+fn a_reader_that_is_created_again_follows_the_writer() {
+    let (mut lab, _, home) = lab(2, database(1));
+    let mut reader = ServiceSpec { name: "reader".into(), ..database(1) };
+    reader.task.container.mounts[0].read_only = true;
+    let mut apart = reader.clone();
+    apart.task.placement.constraints = vec![format!("node.hostname != n{}", home.0)];
+    let first = lab.create(60, apart);
+    lab.settle();
+    lab.run(Body::RemoveService { id: first }).expect("removed");
+    lab.run_for(20 * SECOND);
+    let second = lab.create(61, reader);
+    lab.settle();
+    assert_eq!(node_of(&lab, second), home);
+    assert!(crate::troubles::all(&lab.state, rswarm_types::TimestampMs(lab.now)).is_empty());
+}

@@ -217,7 +217,8 @@ impl Planner<'_> {
             let source = SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths };
             return Ok((RestoreSource::Snapshot(source), record.node));
         }
-        if !wanted.snapshot.is_empty() || !wanted.paths.is_empty() {
+        // The dashboard also sends the time of its snapshot, which older nodes understand.
+        if !wanted.snapshot.is_empty() && wanted.at.is_none() || !wanted.paths.is_empty() {
             let version = level::version_of(DATA_LEVEL);
             return Err(Refusal::Unsupported(format!("--snapshot and --path need {version} on every node")));
         }

@@ -205,13 +205,13 @@ fn begin_move(mirror: &Mirror, volume: &ClusterVolume, dialog: &mut Dialog) -> R
     Ok(Action::BeginMove(request::Move { node, limit }))
 }
 
-/// The page can name the source: `kept` is the id of a kept copy, and `at` the time of a backup.
+/// The page can name the source: `kept` is the id of a kept copy, and `snapshot` and `at` are the id and the time of a backup.
 fn restore(volume: &ClusterVolume, dialog: &mut Dialog) -> Result<request::Restore, Status> {
     let name = &volume.view.name;
     dialog.ask(format!("Restore {name}?"), "Restore");
     let kept = dialog.given::<Option<String>>("kept")?.unwrap_or_default();
     let at = dialog.given::<Option<u64>>("at")?;
-    let time = at.map(|at| human::listed_time(TimestampMs(at))).unwrap_or_default();
+    let snapshot = dialog.given::<Option<String>>("snapshot")?.unwrap_or_default();
     let source = match at {
         _ if !kept.is_empty() => "this kept copy".to_owned(),
         Some(at) => format!("the backup of {}", human::listed_second(TimestampMs(at))),
@@ -233,7 +233,8 @@ fn restore(volume: &ClusterVolume, dialog: &mut Dialog) -> Result<request::Resto
     if needs_target && target.is_empty() {
         return Err(dialog.needs("Enter the backup target that has the volume's backups."));
     }
-    let flags = [("at", &time), ("kept", &kept), ("target", &target), ("as", &new_name)];
+    let time = at.filter(|_| snapshot.is_empty()).map(|at| human::listed_time(TimestampMs(at))).unwrap_or_default();
+    let flags = [("at", &time), ("snapshot", &snapshot), ("kept", &kept), ("target", &target), ("as", &new_name)];
     let flags = flags.into_iter().filter(|(_, value)| !value.is_empty()).map(|(flag, value)| shell::flag(flag, value));
     let start = flags.fold("rswarm volume restore".to_owned(), |line, flag| format!("{line} {flag}"));
     dialog.command = format!("{start} {}", shell::word(name));
@@ -242,7 +243,7 @@ fn restore(volume: &ClusterVolume, dialog: &mut Dialog) -> Result<request::Resto
         let restarts = |user: &String| Effect { note: note.into(), ..Effect::new("service", user) };
         dialog.effects.extend(volume.view.users.iter().map(restarts));
     }
-    Ok(request::Restore { at, target, kept, new_name, ..Default::default() })
+    Ok(request::Restore { at, snapshot, target, kept, new_name, ..Default::default() })
 }
 
 #[cfg(test)]
@@ -271,6 +272,7 @@ mod tests {
             ("cancel", json!({}), "move --cancel shop_data"),
             ("backup", json!({}), "backup shop_data"),
             ("restore", trial, "restore --at '1970-01-01 00:00:01.5 +0000 UTC' --as trial shop_data"),
+            ("restore", json!({ "at": 1_500, "snapshot": "ab12" }), "restore --snapshot ab12 shop_data"),
             ("remove", json!({}), "rm --cluster shop_data shop_logs"),
         ] {
             let (dialog, result) = planned(verb, values);

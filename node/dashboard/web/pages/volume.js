@@ -113,8 +113,8 @@ function backups(name, volume) {
     );
     return card("Backups", null, off);
   }
-  const restore = (/** @type {Backup} */ { at, short_id }) => {
-    const request = { action: "volume.restore", object: name, values: { at } };
+  const restore = (/** @type {Backup} */ { id, at, short_id }) => {
+    const request = { action: "volume.restore", object: name, values: { at, snapshot: id } };
     const button = { ...request, label: "Restore…", spoken: `Restore the backup ${short_id}`, class: "quiet" };
     return volume.actions.includes("restore") && actionButton(button);
   };
