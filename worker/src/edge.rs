@@ -207,8 +207,8 @@ impl Edge {
     pub async fn split_samples(&self, services: &[ServiceId]) -> Option<pb::SplitSamples> {
         let all = split_counts(&self.run_dir).await;
         let all = all.inspect_err(|error| tracing::warn!(%error, "cannot read the edge's counts of canaries")).ok()?;
-        let attempts = |TaskCounts { requests, errors, unanswered, .. }| {
-            Some(pb::split_samples::Attempts { requests, errors, unanswered })
+        let attempts = |TaskCounts { requests, errors, unanswered, not_found, .. }| {
+            Some(pb::split_samples::Attempts { requests, errors, unanswered, not_found })
         };
         let entry = |counts: SplitCounts| {
             let service = counts.service.parse::<ServiceId>().ok().filter(|id| services.contains(id))?.to_pb();

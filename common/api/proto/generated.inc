@@ -6327,6 +6327,8 @@ pub mod split_samples {
         pub errors: u64,
         #[prost(uint64, tag = "3")]
         pub unanswered: u64,
+        #[prost(uint64, tag = "2500")]
+        pub not_found: u64,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Entry {

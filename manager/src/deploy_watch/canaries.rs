@@ -36,6 +36,8 @@ pub(crate) struct Counts {
     pub unanswered: u64,
     /// All attempts with old tasks.
     pub old: Tally,
+    /// The answers of the canaries and of the old tasks, in which only the status 404 counts as an error.
+    pub not_found: [Tally; 2],
     /// Ready nodes whose requests are unknown.
     pub missing: Vec<NodeId>,
 }
@@ -74,6 +76,12 @@ pub(crate) fn judge(state: &State, service: &Service, counts: &Counts, now: Time
             "due to errors: {canaries} requests to canaries failed, and {old} to old tasks; max-errors is {}",
             canary.max_errors.in_percent()
         );
+        return Some(Change::RollBack { service: service.id, version: service.meta.version, reason });
+    }
+    let [new_pages, old_pages] = counts.not_found;
+    if lacks_pages(canary, new_pages, old_pages) {
+        let reason =
+            format!("due to missing pages: canaries answered {new_pages} requests with 404, and old tasks {old_pages}");
         return Some(Change::RollBack { service: service.id, version: service.meta.version, reason });
     }
     let mut next = UpdateStatus { trial: Some(trial), ..status.clone() };
@@ -128,6 +136,14 @@ fn is_worse(canary: &Canary, canaries: Tally, old: Tally, is_at_end: bool) -> bo
     is_sure || is_at_end && is_over && canaries.requests >= CANARY_REQUESTS_MIN
 }
 
+/// Returns whether the canaries answer 404 clearly more often. Every site has some, so the old tasks get the highest
+/// plausible share, but at most one half more than they have shown.
+fn lacks_pages(canary: &Canary, canaries: Tally, old: Tally) -> bool {
+    let found = Tally { errors: old.requests.saturating_sub(old.errors), ..old };
+    let usual = (1.0 - least_share(found)).min(old.share() + 0.5);
+    canaries.errors >= ERRORS_MIN && least_share(canaries) > usual + f64::from(canary.max_errors.0) / 1e6
+}
+
 /// Returns the lowest share of errors that is plausible after these requests: the lower end of Wilson's score interval.
 fn least_share(tally: Tally) -> f64 {
     let (count, share) = (tally.requests.max(1) as f64, tally.share());
@@ -174,6 +190,20 @@ mod tests {
         ] {
             let verdicts = [false, true].map(|end| is_worse(&Canary::default(), tally(canaries), tally(old), end));
             assert_eq!(verdicts, expected, "{canaries:?} against {old:?}");
+        }
+    }
+
+    #[test]
+    fn missing_pages_count_only_if_the_old_tasks_have_clearly_fewer() {
+        for (canaries, old, expected) in [
+            ((10, 10), (0, 90), true),
+            ((30, 100), (9, 900), true),
+            ((20, 20), (0, 0), true),
+            ((30, 100), (0, 0), false),
+            ((14, 100), (90, 900), false),
+            ((100, 100), (9, 9), false),
+        ] {
+            assert_eq!(lacks_pages(&Canary::default(), tally(canaries), tally(old)), expected, "{canaries:?} {old:?}");
         }
     }
 

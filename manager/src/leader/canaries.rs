@@ -57,6 +57,7 @@ fn counts(load: SplitLoad) -> Counts {
         canaries: answers(load.canaries),
         unanswered: load.canaries.unanswered,
         old: with_unanswered(answers(load.old), load.old.unanswered),
+        not_found: [load.canaries, load.old].map(|side| Tally { requests: side.requests, errors: side.not_found }),
         missing: load.missing,
     }
 }

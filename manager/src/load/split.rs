@@ -26,8 +26,10 @@ pub struct SplitLoad {
 pub struct Outcomes {
     /// Answers of the tasks.
     pub requests: u64,
-    /// Answers with a status from 500 on.
+    /// Answers that blame the server, or that broke off.
     pub errors: u64,
+    /// Answers with the status 404.
+    pub not_found: u64,
     /// Attempts without an answer. The edge may have repeated them with another task.
     pub unanswered: u64,
 }
@@ -37,6 +39,7 @@ impl Outcomes {
         let Some(attempts) = attempts else { return };
         self.requests = self.requests.saturating_add(attempts.requests);
         self.errors = self.errors.saturating_add(attempts.errors.min(attempts.requests));
+        self.not_found = self.not_found.saturating_add(attempts.not_found.min(attempts.requests));
         self.unanswered = self.unanswered.saturating_add(attempts.unanswered);
     }
 }
@@ -84,7 +87,8 @@ mod tests {
 
     #[test]
     fn only_the_counts_of_this_split_are_added_and_silent_edges_are_named() {
-        let attempts = |requests| Some(pb::split_samples::Attempts { requests, errors: 1, unanswered: 2 });
+        let attempts =
+            |requests| Some(pb::split_samples::Attempts { requests, errors: 1, unanswered: 2, not_found: 1 });
         let entry = |&(service, spec_version): &(u128, u64)| pb::split_samples::Entry {
             service: ServiceId(service).to_pb(),
             spec_version,
@@ -103,7 +107,7 @@ mod tests {
         ]);
         let nodes = [1, 2, 3, 4, 5].map(|id| Node { id: NodeId(id), ..Node::default() });
         let load = sum(ServiceId(7), 5, &nodes.each_ref(), &answers);
-        assert_eq!(load.canaries, Outcomes { requests: 30, errors: 3, unanswered: 6 });
+        assert_eq!(load.canaries, Outcomes { requests: 30, errors: 3, unanswered: 6, not_found: 3 });
         assert_eq!((load.old.requests, load.missing), (270, vec![NodeId(4), NodeId(5)]));
     }
 }

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,11 +16,13 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
+use crate::counts::is_grpc_error;
 use crate::limits::{CHARGED_PART_BYTES, LARGE_BODY_BYTES, LARGE_PART_BYTES};
 use crate::memory::Charge;
 use crate::metrics::Open;
 use crate::middleware::compress::Encoder;
 use crate::upstream::Lease;
+use crate::upstream::Upstream;
 use crate::{headers, stall};
 
 /// Reason for the early end of a request's body.
@@ -159,6 +162,8 @@ pub struct Download {
     from: Option<(Incoming, Lease)>,
     encoder: Option<Box<Encoder>>,
     buffers: Buffers,
+    /// The service for which a broken body or a gRPC error in the trailers counts as an error.
+    pub upstream: Option<Arc<Upstream>>,
     /// Reason for an error, with details that only the access log shows.
     pub cause: Option<String>,
     /// Ends an event stream, so that its task can stop. Clients then connect again.
@@ -203,7 +208,19 @@ impl Download {
             (Some((from, _)), Some(encoder)) => encoder.poll_frame(from, cx),
             (Some((from, _)), None) => Pin::new(from).poll_frame(cx).map_err(io::Error::other),
             (None, _) => Poll::Ready(self.text.take().map(|text| Ok(Frame::data(text)))),
-        }?);
+        });
+        let has_failed = match &frame {
+            Some(Ok(frame)) => frame.trailers_ref().is_some_and(is_grpc_error),
+            Some(Err(_)) => true,
+            None => false,
+        };
+        // A task that is being stopped may cut its streams.
+        if let Some(((_, lease), upstream)) = self.from.as_ref().zip(self.upstream.take_if(|_| has_failed))
+            && lease.target.is_ready()
+        {
+            upstream.count_error(&lease.target);
+        }
+        let frame = frame.transpose()?;
         let fits = |frame: Frame<Bytes>| match self.buffers.admit(&frame) {
             true => Ok(frame.map_data(|part| self.buffers.queued(part))),
             false => Err(io::Error::from(io::ErrorKind::OutOfMemory)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{HeaderMap, HeaderName, StatusCode};
 use rswarm_types::load::{BUCKETS, bucket_of};
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub type Counts = BTreeMap<String, ServiceCounts>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceCounts {
-    /// Answers with a status from 500 on, including those of the edge itself.
+    /// The errors of the tasks, and those of the edge itself.
     pub errors: u64,
     /// All answers, by the time until their headers.
     pub buckets: [u64; BUCKETS],
@@ -30,8 +30,10 @@ pub struct ServiceCounts {
 pub struct TaskCounts {
     /// Answers of the task.
     pub requests: u64,
-    /// Answers with a status from 500 on.
+    /// Answers with a status from 500 on, a server error of gRPC, or a body that broke off.
     pub errors: u64,
+    /// Answers with the status 404.
+    pub not_found: u64,
     /// Attempts without an answer. The edge may have repeated them with another task.
     pub unanswered: u64,
     /// Requests in flight at the moment, including WebSockets.
@@ -61,6 +63,7 @@ impl ServiceCounts {
             let between = TaskCounts {
                 requests: now.requests.saturating_sub(before.requests),
                 errors: now.errors.saturating_sub(before.errors),
+                not_found: now.not_found.saturating_sub(before.not_found),
                 unanswered: now.unanswered.saturating_sub(before.unanswered),
                 open: now.open,
             };
@@ -73,14 +76,22 @@ impl ServiceCounts {
             let sum = self.tasks.entry(id.to_owned()).or_default();
             sum.requests += counts.requests;
             sum.errors += counts.errors;
+            sum.not_found += counts.not_found;
             sum.unanswered += counts.unanswered;
             sum.open += counts.open;
         }
     }
 }
 
-fn is_error(status: StatusCode) -> bool {
+pub fn is_error(status: StatusCode) -> bool {
     status.as_u16() >= 500
+}
+
+/// Returns whether headers or trailers have a gRPC status that blames the server: `UNKNOWN`, `DEADLINE_EXCEEDED`,
+/// `UNIMPLEMENTED`, `INTERNAL`, `UNAVAILABLE` or `DATA_LOSS`.
+pub fn is_grpc_error(headers: &HeaderMap) -> bool {
+    static STATUS: HeaderName = HeaderName::from_static("grpc-status");
+    headers.get(&STATUS).is_some_and(|code| matches!(code.as_bytes(), b"2" | b"4" | b"12" | b"13" | b"14" | b"15"))
 }
 
 /// Counters of one port of a service.
@@ -94,8 +105,12 @@ impl ServiceCounters {
     pub fn count(&self, status: StatusCode, duration: Duration) {
         self.buckets[bucket_of(duration.as_secs_f64())].fetch_add(1, Relaxed);
         if is_error(status) {
-            self.errors.fetch_add(1, Relaxed);
+            self.count_error();
         }
+    }
+
+    pub fn count_error(&self) {
+        self.errors.fetch_add(1, Relaxed);
     }
 
     pub fn add_to(&self, sum: &mut ServiceCounts) {
@@ -109,6 +124,7 @@ impl ServiceCounters {
 pub struct TaskCounters {
     requests: AtomicU64,
     errors: AtomicU64,
+    not_found: AtomicU64,
     unanswered: AtomicU64,
     pub open: Gauge,
 }
@@ -117,8 +133,14 @@ impl TaskCounters {
     pub fn count(&self, status: StatusCode) {
         self.requests.fetch_add(1, Relaxed);
         if is_error(status) {
-            self.errors.fetch_add(1, Relaxed);
+            self.count_error();
+        } else if status == StatusCode::NOT_FOUND {
+            self.not_found.fetch_add(1, Relaxed);
         }
+    }
+
+    pub fn count_error(&self) {
+        self.errors.fetch_add(1, Relaxed);
     }
 
     pub fn count_unanswered(&self) {
@@ -129,6 +151,7 @@ impl TaskCounters {
         TaskCounts {
             requests: self.requests.load(Relaxed),
             errors: self.errors.load(Relaxed),
+            not_found: self.not_found.load(Relaxed),
             unanswered: self.unanswered.load(Relaxed),
             open: self.open.get() as u64,
         }
@@ -142,7 +165,7 @@ mod tests {
     #[test]
     fn only_a_status_from_500_on_is_an_error() {
         let (service, task) = (ServiceCounters::default(), TaskCounters::default());
-        for (status, ms) in [(200, 1), (499, 7), (500, 7), (503, 60_000)] {
+        for (status, ms) in [(200, 1), (404, 7), (500, 7), (503, 60_000)] {
             let status = StatusCode::from_u16(status).unwrap();
             service.count(status, Duration::from_millis(ms));
             task.count(status);
@@ -150,7 +173,7 @@ mod tests {
         let mut sum = ServiceCounts::default();
         service.add_to(&mut sum);
         assert_eq!((sum.errors, sum.buckets), (2, [1, 2, 0, 0, 0, 0, 0, 0, 0, 1]));
-        assert_eq!(task.read(), TaskCounts { requests: 4, errors: 2, unanswered: 0, open: 0 });
+        assert_eq!(task.read(), TaskCounts { requests: 4, errors: 2, not_found: 1, unanswered: 0, open: 0 });
     }
 
     #[test]
@@ -158,7 +181,8 @@ mod tests {
         let counts = |errors, requests, open| ServiceCounts {
             errors,
             buckets: [requests; BUCKETS],
-            tasks: [("t".to_owned(), TaskCounts { requests, errors, unanswered: errors, open })].into(),
+            tasks: [("t".to_owned(), TaskCounts { requests, errors, not_found: errors, unanswered: errors, open })]
+                .into(),
         };
         let mut sum = ServiceCounts::default();
         sum.add_between(&counts(5, 10, 3), &counts(2, 14, 3));

@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn requests_count_for_the_host_the_service_and_tasks_on_any_node() {
-        let remote = TaskCounts { requests: 10, errors: 2, unanswered: 1, open: 3 };
+        let remote = TaskCounts { requests: 10, errors: 2, not_found: 0, unanswered: 1, open: 3 };
         let tasks = [(TaskId(9).to_string(), remote)].into();
         let counts = ServiceCounts { errors: 2, buckets: [1; BUCKETS], tasks };
         let requests = [(WEB, counts), (ServiceId(2), ServiceCounts::default())].into();

@@ -28,6 +28,7 @@ use super::Port;
 use super::connection::Client;
 use super::record::Record;
 use crate::body::{Download, Source, Upload, discard, failure, text};
+use crate::counts::{is_error, is_grpc_error};
 use crate::headers::{self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP};
 use crate::limits::{CONNECTION_BYTES, HEAD_BYTES_MAX, LARGE_PART_BYTES, UPLOAD_WINDOW_BYTES};
 use crate::memory::Charge;
@@ -453,6 +454,11 @@ async fn forward(
     headers::remove_hop_by_hop(response.headers_mut());
     let is_event_stream = starts_with(response.headers(), CONTENT_TYPE, EVENT_STREAM);
     let mut response = response.map(|body| Download::new(body, lease));
+    match is_error(response.status()) {
+        true => {}
+        false if is_grpc_error(response.headers()) => backend.upstream.count_error(&target),
+        false => response.body_mut().upstream = Some(Arc::clone(&backend.upstream)),
+    }
     response.body_mut().end = is_event_stream.then(|| end(target).boxed());
     response.body_mut().open[1] = Some(open);
     response

@@ -290,6 +290,15 @@ impl Upstream {
         next.or_else(|| usable().next()).cloned()
     }
 
+    /// Counts an answer as an error, although its status was good.
+    pub fn count_error(&self, target: &Target) {
+        self.answers.count_error();
+        target.counters.count_error();
+        if let Some(splitter) = &*self.splitter.load() {
+            splitter.counters(target.is_canary()).count_error();
+        }
+    }
+
     /// Sends a request, preferably to the task `wanted`.
     ///
     /// A request that has not left the edge goes to the next task. One that got no response is sent once more if its

@@ -80,6 +80,15 @@ async fn answer(mut request: Request<Incoming>, name: String) -> io::Result<Resp
         "/flaky" if name == "bad" && FLAKY.fetch_add(1, Relaxed).is_multiple_of(5) => {
             response.status(500).body(text(String::new()))
         }
+        "/grpc-status" => response.header("grpc-status", request.uri().query().unwrap_or("0")).body(text(String::new())),
+        "/broken" => {
+            // The pause lets the server send the headers first.
+            let end = futures::stream::once(async {
+                tokio::task::yield_now().await;
+                Err(io::Error::from(io::ErrorKind::ConnectionAborted))
+            });
+            response.body(BodyExt::boxed(http_body_util::StreamBody::new(end)))
+        }
         "/fail" => response.status(500).body(text(String::new())),
         "/die" => return Err(io::ErrorKind::ConnectionAborted.into()),
         _ => response.body(text(head(&request))),

@@ -248,3 +248,14 @@ async fn the_counts_of_a_split_outlive_its_tasks_and_end_with_its_version() {
     trial.set(Some(Split { spec_version: VERSION + 1, ..share(100) }));
     assert_eq!((trial.counts().canaries.requests, trial.counts().old.requests), (0, 0));
 }
+
+#[tokio::test]
+async fn server_errors_of_grpc_and_broken_bodies_count_as_errors() {
+    let trial = Trial::with(share(100)).await;
+    for code in [0, 5, 13] {
+        assert_eq!(trial.bench.get(&format!("shop.test/grpc-status?{code}"), &[]).await.status(), 200);
+    }
+    assert_eq!(trial.counts().canaries.errors, 1);
+    assert!(trial.bench.plain().await.fetch(get("shop.test/broken", &[])).await.is_err());
+    assert_eq!((trial.counts().canaries.requests, trial.counts().canaries.errors), (4, 2));
+}

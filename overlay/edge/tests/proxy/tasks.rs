@@ -78,7 +78,7 @@ async fn requests_are_counted_for_their_service_and_their_task() {
     until("only the event stream is open", async || counts().tasks["2"].open == 1).await;
     let found = counts();
     assert_eq!((found.buckets.iter().sum::<u64>(), found.errors), (3, 1));
-    assert_eq!(found.tasks["2"], TaskCounts { requests: 2, errors: 0, unanswered: 2, open: 1 });
+    assert_eq!(found.tasks["2"], TaskCounts { requests: 2, errors: 0, not_found: 0, unanswered: 2, open: 1 });
     drop((stream, client));
     until("no request is open", async || counts().tasks["2"].open == 0).await;
 }
