@@ -80,6 +80,7 @@ pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -
         network: rswarm_worker::host_network().unwrap_or_default(),
         edge: Default::default(),
         ports_max: rswarm_netd::ports_max(),
+        symptoms: Vec::new(),
     }
 }
 

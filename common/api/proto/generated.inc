@@ -2737,6 +2737,18 @@ pub struct NodeDescription {
     pub ports_max: u32,
     #[prost(message, optional, tag = "81")]
     pub volumes: ::core::option::Option<HeldVolumes>,
+    #[prost(message, repeated, tag = "2500")]
+    pub symptoms: ::prost::alloc::vec::Vec<Symptom>,
+}
+/// Since 0.5.0.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Symptom {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub task: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
 }
 /// Since 0.5.0; see common/types/src/volume/location.rs.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3079,6 +3091,8 @@ pub struct Service {
     pub skips_run: bool,
     #[prost(message, repeated, tag = "2501")]
     pub kept_addresses: ::prost::alloc::vec::Vec<KeptAddresses>,
+    #[prost(bool, tag = "2502")]
+    pub is_unchanged: bool,
     #[prost(message, repeated, tag = "6")]
     pub ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, repeated, tag = "7")]

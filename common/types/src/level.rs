@@ -41,6 +41,9 @@ pub const ACCESS_LEVEL: u32 = 4;
 /// Feature level of nodes that keep samples of their load.
 pub const LOAD_LEVEL: u32 = 4;
 
+/// Level from which nodes report failing requests and closed ports.
+pub const SYMPTOMS_LEVEL: u32 = 5;
+
 /// Level from which the reports and sessions of many nodes share one log entry.
 pub const BATCH_LEVEL: u32 = 4;
 /// Level from which edges get their table as changes, and confirm it with only its version.

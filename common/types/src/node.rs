@@ -85,6 +85,20 @@ pub struct NodeDescription {
     pub edge: EdgeStatus,
     /// Number of ports that the node can publish with its limit of open files; 0 = unknown.
     pub ports_max: u32,
+    /// Services that fail their visitors on this node. Empty below feature level 5.
+    pub symptoms: Vec<Symptom>,
+}
+
+/// Maximum number of symptoms that a node reports.
+pub const SYMPTOMS_MAX: usize = 200;
+
+/// A sign that a service does not serve its visitors, although its tasks run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Symptom {
+    pub service: crate::ServiceId,
+    /// A task that does not listen on `port`. `None`: requests through the node's edge fail.
+    pub task: Option<crate::TaskId>,
+    pub port: u16,
 }
 
 /// Root certificates that a node uses, identified by their keys.

@@ -2,6 +2,7 @@
 //! here. Pure.
 
 pub(crate) mod data;
+mod visitors;
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -47,6 +48,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     let mut found: Vec<Finding> = stacks.into_iter().filter_map(|stack| undone_deploy(state, stack)).collect();
     found.extend(services.iter().copied().flat_map(of_service).flatten());
     found.extend(data::findings(state, &services));
+    found.extend(visitors::findings(state, selects));
     found
 }
 

@@ -14,6 +14,12 @@ const PER_LONG: u64 = LONG_STEP_MS / STEP_MS;
 /// Number of steps after which a sample is no longer part of any point.
 const KEPT: u64 = (LONG_STEPS as u64 + 1) * PER_LONG;
 
+/// Number of the latest steps, and of the latest requests in them, that decide whether a service fails its visitors.
+const JUDGED_STEPS: usize = 30;
+const JUDGED_REQUESTS: u64 = 20;
+/// Number of errors from which a service can count as failing. One broken connection causes a few.
+const ERRORS_MIN: u64 = 5;
+
 /// Steps are numbered from 1970 on, so that the long steps of all nodes end at the same time.
 #[derive(Default)]
 pub struct History {
@@ -53,6 +59,20 @@ impl Series {
     fn push(&mut self, point: Point) {
         self.short.truncate(STEPS as usize - 1);
         self.short.push_front(point);
+    }
+
+    /// Returns whether a tenth of the latest requests have failed. The problem lasts down to half of that share, so
+    /// that it does not come and go with each step.
+    fn is_failing(&self, was_failing: bool) -> bool {
+        let (mut requests, mut errors) = (0, 0);
+        for (age, point) in self.short.iter().take(JUDGED_STEPS).enumerate() {
+            if age >= 2 && requests >= JUDGED_REQUESTS {
+                break;
+            }
+            requests += point.buckets.into_iter().map(u64::from).sum::<u64>();
+            errors += u64::from(point.errors);
+        }
+        if was_failing { errors * 20 > requests } else { errors >= ERRORS_MIN && errors * 10 >= requests }
     }
 
     /// Ends a long step, in which the node has taken `known` samples.
@@ -117,6 +137,11 @@ impl History {
             self.host.push_long(known);
             self.services.values_mut().for_each(|service| service.series.push_long(known));
         }
+    }
+
+    /// Returns the services whose requests through this node's edge fail.
+    pub fn failing(&self, was_failing: &dyn Fn(ServiceId) -> bool) -> Vec<ServiceId> {
+        self.services.iter().filter(|(id, own)| own.series.is_failing(was_failing(**id))).map(|(id, _)| *id).collect()
     }
 
     /// Returns everything except the node's id and its disk.
@@ -204,6 +229,29 @@ mod tests {
 
     fn points(history: &History, question: &LoadQuestion) -> Vec<(bool, f32, u64)> {
         history.answer(question).points.iter().map(|point| (point.is_known, point.cpus, point.requests)).collect()
+    }
+
+    #[test]
+    fn a_service_fails_while_a_tenth_of_its_latest_requests_do() {
+        // Errors and requests of each step, oldest first.
+        let cases: [(&[(u32, u32)], bool); 5] = [
+            (&[(50, 100)], true),
+            (&[(1, 1); 5], true),
+            (&[(4, 4)], false),
+            (&[(9, 100); 3], false),
+            (&[(900, 900), (0, 10), (0, 10)], false),
+        ];
+        for (steps, expected) in cases {
+            let mut series = Series::default();
+            for &(errors, requests) in steps {
+                let mut point = Point { errors, ..Point::default() };
+                point.buckets[0] = requests;
+                series.push(point);
+            }
+            assert_eq!(series.is_failing(false), expected, "{steps:?}");
+            (0..JUDGED_STEPS).for_each(|_| series.push(Point::default()));
+            assert!(!series.is_failing(true));
+        }
     }
 
     #[test]

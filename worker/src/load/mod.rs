@@ -1,6 +1,7 @@
 //! Takes samples of this node's load, and answers the managers' questions about them. The samples are only in memory.
 
 mod history;
+mod listeners;
 mod sample;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,9 @@ use rswarm_metrics::recorded::LOAD_SAMPLE;
 use rswarm_metrics::{Consumption, Folders};
 use rswarm_runtime::Runtime;
 use rswarm_types::assignment::AssignedTask;
+use rswarm_types::level::SYMPTOMS_LEVEL;
 use rswarm_types::load::{LoadQuestion, STEP_MS};
+use rswarm_types::node::{SYMPTOMS_MAX, Symptom};
 use rswarm_types::{Table, TimestampMs};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,6 +51,7 @@ impl Samples {
         let mut requests = CountReader::new(run_dir);
         let mut tasks = Table::default();
         let mut last: Option<Reading> = None;
+        let mut listeners = listeners::Listeners::default();
         loop {
             let woken = Instant::now();
             // If the agent is busy, only the tasks that have started since the last sample are missing.
@@ -56,8 +60,14 @@ impl Samples {
             }
             let (runtime, known, containers) = (runtime.clone(), tasks.clone(), host.containers());
             let times = (began.elapsed(), host.wall());
-            match rswarm_runtime::blocking(move || read(&runtime, &known, &containers, times)).await {
-                Ok(now) => {
+            let (mut checked, routes) = (std::mem::take(&mut listeners), edge.table());
+            let look = move || {
+                let reading = read(&runtime, &known, &containers, times);
+                (reading, checked.closed(&known, &containers, &routes, times.1), checked)
+            };
+            match rswarm_runtime::blocking(look).await {
+                Ok((now, closed, checked)) => {
+                    listeners = checked;
                     let table = edge.table();
                     let counts = requests.read(&table).await;
                     if let Some(before) = &last {
@@ -66,12 +76,27 @@ impl Samples {
                         self.history().add(now.wall, missed, sample);
                     }
                     last = Some(now);
+                    self.report(&worker, closed);
                     LOAD_SAMPLE.observe(woken.elapsed());
                 }
                 Err(error) => tracing::warn!(%error, "cannot take a sample of the load"),
             }
             sleep(until_next_sample(host.wall())).await;
         }
+    }
+
+    /// Tells the managers about closed ports and failing requests, if these have changed.
+    fn report(&self, worker: &Worker, closed: Vec<Symptom>) {
+        let shared = &worker.inner.shared;
+        if worker.level() < SYMPTOMS_LEVEL {
+            return;
+        }
+        shared.description.send_if_modified(|known| {
+            let of = |service| Symptom { service, ..Symptom::default() };
+            let failing = self.history().failing(&|service| known.symptoms.contains(&of(service)));
+            let all = failing.into_iter().map(of).chain(closed).take(SYMPTOMS_MAX).collect();
+            std::mem::replace(&mut known.symptoms, all) != known.symptoms
+        });
     }
 
     /// Returns the selected samples. The disk is measured now: the age of a sample would add to that of the managers'

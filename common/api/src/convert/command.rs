@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use rswarm_types::node::Symptom;
 use rswarm_types::command::*;
 use rswarm_types::level::version_of;
 use rswarm_types::refusal::Refusal;
@@ -24,6 +25,7 @@ wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of; slot
 });
 wire_struct!(Violation => pb::Violation { field, message });
+wire_struct!(Symptom => pb::Symptom { service, task, port });
 wire_struct!(HeldVolume => pb::HeldVolume { name, containers, covered });
 wire_struct!(VolumeLocation => pb::VolumeLocation {
     volume, service, node, at, has_run, force_update, left, had_data, is_guest, containers, covered; slot

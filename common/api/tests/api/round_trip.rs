@@ -539,6 +539,7 @@ fn sessions_survive() {
         tunnel_keys: vec![TunnelKey([1; 32])],
         path_mtu: 1_400,
         ports_max: 3_333,
+        symptoms: vec![rswarm_types::node::Symptom { service: ServiceId(1), task: Some(TaskId(2)), port: 80 }],
         addresses: vec![six(1)],
         is_leaving: true,
         manager_trouble: "no space left on device".into(),

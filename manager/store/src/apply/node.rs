@@ -11,6 +11,7 @@ use std::time::Duration;
 use rswarm_types::command::{Answer, RetiredNumber};
 use rswarm_types::host_network::HostNetwork;
 use rswarm_types::limits::NODE_NUMBER_REST_MS;
+use rswarm_types::node::SYMPTOMS_MAX;
 use rswarm_types::node::{Membership, Node, NodeDescription, NodeState, NodeStatus};
 use rswarm_types::spec::{Availability, NodeSpec, Role};
 use rswarm_types::task::Task;
@@ -226,6 +227,7 @@ impl Draft {
     /// level that introduced them.
     fn understood(&self, description: &NodeDescription) -> NodeDescription {
         let mut known = NodeDescription { volumes: None, ..description.clone() };
+        known.symptoms.truncate(if self.state.level() < level::SYMPTOMS_LEVEL { 0 } else { SYMPTOMS_MAX });
         if self.state.level() < 4 {
             known.ports_max = 0;
         }

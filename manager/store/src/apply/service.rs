@@ -101,6 +101,7 @@ impl Draft {
             revisions: Vec::new(),
             last_run: TimestampMs(0),
             skips_run: false,
+is_unchanged: false,
             scalings: Vec::new(),
             ports,
             vips,
@@ -134,6 +135,7 @@ impl Draft {
         if !is_changed && self.state.level() >= 2 {
             // Docker's clients expect the version to change after each accepted update, even if the spec is the same.
             let mut service = self.service(id)?;
+            service.is_unchanged = self.state.level() >= ROLLBACK_LEVEL;
             self.touch(&mut service.meta);
             self.put_service(service);
         }
@@ -224,7 +226,7 @@ impl Draft {
         } else if service.canary().is_some() && spec.canary.is_none() {
             service.update.iter_mut().for_each(|status| status.promote(self.at));
         }
-        service.spec = spec;
+        (service.spec, service.is_unchanged) = (spec, false);
         self.touch(&mut service.meta);
         self.put_service(service);
         Ok(true)

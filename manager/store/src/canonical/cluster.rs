@@ -1,5 +1,6 @@
 //! The bytes of the cluster and its nodes.
 
+use rswarm_types::node::Symptom;
 use rswarm_types::TunnelKey;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange};
 use rswarm_types::command::RetiredNumber;
@@ -37,8 +38,10 @@ records! {
     NodeDescription {
         hostname, platform, cpus, memory, engine_version, engine_labels, data_path_address, control_address,
         addresses, port_problems, feature_range, tunnel_keys, is_leaving, manager_trouble,
-        volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max; volumes
+        volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max;
+        volumes, symptoms
     }
+    Symptom { service, task, port }
     HeldVolume { name, containers, covered }
     VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered }
     HostNetwork { routes, resolvers, gateways }

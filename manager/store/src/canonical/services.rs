@@ -75,6 +75,7 @@ impl Canonical for WithSpec<'_, Service> {
             revisions,
             last_run,
             skips_run,
+            is_unchanged,
             scalings,
             ports,
             vips,
@@ -116,6 +117,9 @@ impl Canonical for WithSpec<'_, Service> {
             "kept_addresses".write(out);
             kept_addresses.write(out);
         }
+        if *is_unchanged {
+"is_unchanged".write(out);
+}
         if *skips_run {
             "skips_run".write(out);
         }

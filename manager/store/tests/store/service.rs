@@ -230,6 +230,7 @@ fn an_equal_spec_changes_nothing_but_the_version() {
     cell.update(web, |spec| spec.task.networks[0].target = "net".into()).expect("accepted");
     let mut after = get(&cell, web);
     assert!(after.meta.version > before.meta.version, "who has read it before is told");
+    assert!(std::mem::take(&mut after.is_unchanged));
     after.meta = before.meta;
     assert_eq!(after, before);
 }

@@ -1,13 +1,16 @@
 //! Handles `/services`.
 
+use std::borrow::Cow;
+
 use http::StatusCode;
 use rswarm_api::lists::{first_page, turn_page};
 use rswarm_api::{Wire, pb};
 use rswarm_client::lists::networks_of;
 use rswarm_client::{Daemon, new_service_name, reference};
-use rswarm_types::Bytes;
 use rswarm_types::network::Network;
+use rswarm_types::service::{Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::{PublishMode, Resources, ServiceSpec};
+use rswarm_types::{Bytes, TimestampMs};
 use tonic::Status;
 
 use crate::answer::{ApiError, Response, empty, json, ok, violates};
@@ -41,6 +44,36 @@ fn defaults(asked: &Request) -> Defaults {
     if asked.is("insertDefaults") { Defaults::Shown } else { Defaults::LeftOut }
 }
 
+/// Returns whether a client that polls may not have seen something yet. The end of a trial changes a service and all its
+/// tasks at once, but Docker's client reads them one after the other, and says nothing if it misses a step.
+pub fn is_news(at: TimestampMs) -> bool {
+    const NEWS_MS: u64 = 2_000;
+    rswarm_client::human::now().0.abs_diff(at.0) < NEWS_MS
+}
+
+/// Returns a service in the form that Docker's clients rely on.
+fn for_client(service: &Service, networks: &Networks, defaults: Defaults) -> Json {
+    let mut service = Cow::Borrowed(service);
+    if service.is_unchanged {
+        service.to_mut().previous = Some(service.spec.clone());
+    }
+    let has_just_ended = |status: &UpdateStatus| {
+        status.state == UpdateState::Completed && status.trial.is_some() && is_news(status.completed_at)
+    };
+    if service.update.as_ref().is_some_and(has_just_ended) {
+        service
+            .to_mut()
+            .update
+            .iter_mut()
+            .for_each(|status| (status.state, status.completed_at) = (UpdateState::Updating, TimestampMs(0)));
+    }
+    // Docker's command line uses the message as a format string.
+    if service.update.as_ref().is_some_and(|status| status.message.contains('%')) {
+        service.to_mut().update.iter_mut().for_each(|status| status.message = status.message.replace('%', " percent"));
+    }
+    service_with(&service, networks, defaults)
+}
+
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &ServiceView::FILTERS)?;
     let request = pb::ListServicesRequest { from: first_page(), ..filters.service_request() };
@@ -65,7 +98,7 @@ impl Pages for Listing {
         let networks = networks(&self.daemon, networks_of(&views, &[])).await?;
         for view in views {
             let out = list.item().await;
-            let mut shown = service_with(&view.service, &networks, self.defaults);
+            let mut shown = for_client(&view.service, &networks, self.defaults);
             if self.has_status {
                 let status = Object::new()
                     .with("RunningTasks", view.running)
@@ -82,7 +115,7 @@ impl Pages for Listing {
 pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
     let view = named(engine, name).await?;
     let networks = networks(&engine.daemon, networks_of(std::slice::from_ref(&view), &[])).await?;
-    Ok(ok(service_with(&view.service, &networks, defaults(asked))))
+    Ok(ok(for_client(&view.service, &networks, defaults(asked))))
 }
 
 /// Replaces errors that clients look for with Docker's messages.

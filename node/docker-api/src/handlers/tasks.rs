@@ -32,16 +32,19 @@ struct Version {
     spec_version: u64,
     /// Number of a job's current run, from 0.
     run: Option<u64>,
+    /// The version is on a timed trial. Clients would report success as soon as enough canaries run.
+    is_on_trial: bool,
 }
 
 impl Version {
     fn of(service: &Service) -> Self {
         let run = service.spec.mode.is_job().then(|| service.revision.max(1) - 1);
-        Self { spec_version: service.spec_version, run }
+        let is_on_trial = service.canary().is_some_and(|canary| canary.duration.is_some());
+Self { spec_version: service.spec_version, run, is_on_trial }
     }
 
     fn has(&self, task: &Task) -> bool {
-        task.spec_version == self.spec_version
+        task.spec_version == self.spec_version && !self.is_on_trial
     }
 }
 

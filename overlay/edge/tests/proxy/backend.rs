@@ -9,6 +9,8 @@
 //! | `/login` | 200 with `remote-user` if the request has the cookie `user=ann`, else a redirect |
 //! | `/flaky` | like the others, but a server whose name is `bad` answers every fifth request with 500 |
 //! | `/fail` | 500 |
+//! | `/grpc-status?CODE` | 200 with this `grpc-status` |
+//! | `/broken` | 200 with half of its body |
 //! | `/die` | none: the server closes the connection |
 //! | others | the request's line and headers |
 
@@ -80,14 +82,14 @@ async fn answer(mut request: Request<Incoming>, name: String) -> io::Result<Resp
         "/flaky" if name == "bad" && FLAKY.fetch_add(1, Relaxed).is_multiple_of(5) => {
             response.status(500).body(text(String::new()))
         }
-        "/grpc-status" => response.header("grpc-status", request.uri().query().unwrap_or("0")).body(text(String::new())),
+        "/grpc-status" => {
+            response.header("grpc-status", request.uri().query().unwrap_or("0")).body(text(String::new()))
+        }
         "/broken" => {
-            // The pause lets the server send the headers first.
-            let end = futures::stream::once(async {
-                tokio::task::yield_now().await;
-                Err(io::Error::from(io::ErrorKind::ConnectionAborted))
-            });
-            response.body(BodyExt::boxed(http_body_util::StreamBody::new(end)))
+            let start = stream::iter([Ok(Frame::data(Bytes::from_static(b"ok")))]);
+            // The pause lets the server send the start, before it notices that the rest is missing.
+            let pause = stream::once(tokio::task::yield_now()).filter_map(|()| std::future::ready(None));
+            response.header("content-length", 4).body(StreamBody::new(start.chain(pause)).boxed_unsync())
         }
         "/fail" => response.status(500).body(text(String::new())),
         "/die" => return Err(io::ErrorKind::ConnectionAborted.into()),
