@@ -80,6 +80,9 @@ impl Memory {
                 is_fresh: wall.0 % STEP_MS < ROUND_MS,
             };
             let Choice { tasks: mut to, mut why, details } = history.choose(autoscale, &facts);
+            if to == 0 && crate::volumes::backups::needs_task(state, service) {
+                (to, why) = (from.max(1), "a backup needs a task for its hook".to_owned());
+            }
             let mut advice = Vec::new();
             if to > from
                 && let Err((fitting, lack)) = room.take(state, service, to - from, now)

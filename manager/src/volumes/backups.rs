@@ -7,8 +7,10 @@ use rswarm_store::State;
 use rswarm_types::command::Change;
 use rswarm_types::limits::{BACKUP_RUN_MS, TRANSFERS_MAX};
 use rswarm_types::node::NodeState;
+use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Schedule;
+use rswarm_types::task::Slot;
 use rswarm_types::volume::{
     BackupRun, BackupStatus, Consistency, EntryId, Phase, Purpose, Step, VolumeChange, VolumeGroup,
 };
@@ -91,6 +93,20 @@ fn obstacle(state: &State, group: &VolumeGroup, run: &BackupRun) -> Option<Strin
     let has_copy =
         group.replica(run.node).and_then(|replica| replica.copy).is_some_and(|c| c.backup == Some(run.entry));
     lost(run.node).or_else(|| group.owner.filter(|_| !has_copy).and_then(lost))
+}
+
+/// Returns whether a running backup needs a task of this service for its hooks.
+pub fn needs_task(state: &State, service: &Service) -> bool {
+    let mounted = service.spec.volume_names(service.id, Slot::Number(1));
+    state.volume_groups().filter(|group| group.backup.running.is_some()).any(|group| {
+        let Some(settings) = state.volume_settings(group).backup else { return false };
+        // Files that nothing writes need no hooks, unless these make a dump.
+        let is_needed = settings.consistency == Consistency::None || !service.spec.is_asleep();
+        settings.before.iter().chain(&settings.after).any(|hook| match hook.service.as_str() {
+            "" => is_needed && mounted.iter().any(|name| group.volumes.contains(name)),
+            name => name == service.spec.name,
+        })
+    })
 }
 
 fn is_ready(state: &State, node: NodeId) -> bool {

@@ -30,6 +30,9 @@ const PAUSE_TOO_LONG: &str = "within the maximum pause";
 /// Longest delay after such pauses, unless the interval is longer. Each attempt freezes the tasks in vain.
 const PAUSE_BACKOFF_MAX: Duration = Duration::from_secs(1_800);
 
+/// Additional time between the attempts of a backup while a sleeping service starts, so that they last three minutes.
+const WAKING_PAUSE: Duration = Duration::from_secs(15);
+
 /// What a job has achieved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Achieved {
@@ -181,9 +184,17 @@ impl Start<'_> {
         let transfer = job.receiver().map(|to| self.transfer(job, to));
         let id = orders.group.id;
         let done = |result: Result<(), String>| result.map(|()| Achieved::Done).map_err(TransferError::Failed);
+        let is_waking = |task: &AssignedTask| {
+            task.spec.can_sleep() && task.desired == DesiredState::Running && task.state < TaskState::Running
+        };
+        let awaits_task = matches!(transfer, Some(Err(_))) && self.tasks.iter().any(is_waking);
         let attempt = async move {
+            if awaits_task {
+                tokio::time::sleep(WAKING_PAUSE).await;
+            }
             if let Some(transfer) = transfer {
-                let hook_error = host.send(transfer.map_err(TransferError::Failed)?, progress).await?;
+                // The task for a hook may be about to start, for example because the backup has woken its service.
+                let hook_error = host.send(transfer.map_err(TransferError::Interrupted)?, progress).await?;
                 return Ok(hook_error.map_or(Achieved::Done, Achieved::HookFailed));
             }
             match (job, &orders.group.phase, &orders.settings.backup) {
