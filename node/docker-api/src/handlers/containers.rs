@@ -57,17 +57,20 @@ fn name_taken(refused: ApiError) -> ApiError {
 }
 
 /// Returns the details of a container. Clients with a token also find the tasks on other nodes, because they
-/// cannot choose the node that answers them.
+/// cannot choose the node that answers them. A slot never means a container that a running task has replaced.
 pub async fn details(engine: &Engine, name: &str) -> Result<pb::ContainerDetails, ApiError> {
-    match details_here(engine, name).await {
-        Err(refused) if refused.code == StatusCode::NOT_FOUND && engine.token.is_some() => {
-            let task = reference(name.trim_start_matches('/'));
-            let found = engine.daemon.read(task, |mut c, r| async move { c.get_task(r).await }).await;
-            let task: Task = Wire::from_pb(found.map_err(|status| missing(name, status))?)?;
-            task.node.map(|_| task_details(&task)).ok_or(refused)
-        }
-        found => found,
-    }
+    let own = name.trim_start_matches('/');
+    let task = match details_here(engine, name).await {
+        Err(refused) if refused.code == StatusCode::NOT_FOUND && engine.token.is_some() => own.to_owned(),
+        Err(refused) => return Err(refused),
+        Ok(here) => match engine.daemon.successor(own, &here).await {
+            Some(successor) => successor.to_string(),
+            None => return Ok(here),
+        },
+    };
+    let found = engine.daemon.read(reference(&task), |mut c, r| async move { c.get_task(r).await }).await;
+    let task: Task = Wire::from_pb(found.map_err(|status| missing(name, status))?)?;
+    task.node.map(|_| task_details(&task)).ok_or_else(|| ApiError::not_found(format!("No such container: {own}")))
 }
 
 /// Describes the container of a task with what the managers know about it.

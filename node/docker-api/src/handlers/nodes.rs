@@ -33,7 +33,7 @@ fn shown(view: &NodeView, trusts: Option<&Trusts>) -> Json {
     if view.node.spec.control == Control::default() { told.hiding("Spec", "Control") } else { told }
 }
 
-async fn named(engine: &Engine, name: &str) -> Result<NodeView, ApiError> {
+pub async fn named(engine: &Engine, name: &str) -> Result<NodeView, ApiError> {
     let view = engine.daemon.read(reference(name), |mut c, r| async move { c.get_node(r).await }).await?;
     Ok(NodeView::read(view)?)
 }

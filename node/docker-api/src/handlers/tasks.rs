@@ -1,6 +1,7 @@
 //! Handles `/tasks`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 use std::sync::Arc;
 
 use rswarm_api::lists::{Specs, first_page, turn_page};
@@ -32,15 +33,19 @@ struct Version {
     spec_version: u64,
     /// Number of a job's current run, from 0.
     run: Option<u64>,
-    /// The version is on a timed trial. Clients would report success as soon as enough canaries run.
+    /// The version is on a timed trial, or one has just failed. Clients would report success if enough tasks ran.
     is_on_trial: bool,
 }
 
 impl Version {
     fn of(service: &Service) -> Self {
         let run = service.spec.mode.is_job().then(|| service.revision.max(1) - 1);
-        let is_on_trial = service.canary().is_some_and(|canary| canary.duration.is_some());
-Self { spec_version: service.spec_version, run, is_on_trial }
+        let is_on_trial = service.canary().is_some_and(|canary| canary.duration.is_some())
+            || service
+                .update
+                .as_ref()
+                .is_some_and(|status| !status.rejected.is_empty() && super::services::is_news(status.started_at));
+        Self { spec_version: service.spec_version, run, is_on_trial }
     }
 
     fn has(&self, task: &Task) -> bool {
@@ -154,9 +159,10 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
     let only = only_service(engine, &filters).await.map(|view| (view.service.id, Version::of(&view.service)));
     let services = match only {
         Some((id, _)) => BTreeSet::from([id]),
-        None => service_ids(&engine.daemon, filters.owned("service")).await?,
+        None => ids(filters.owned("service"), |name| async move { Ok(named(engine, &name).await?.service.id) }).await?,
     };
-    let nodes = node_ids(&engine.daemon, filters.owned("node")).await?;
+    let nodes =
+        ids(filters.owned("node"), |name| async move { Ok(super::nodes::named(engine, &name).await?.node.id) }).await?;
     // The manager would take an empty list of ids as no condition.
     if (filters.has("service") && services.is_empty()) || (filters.has("node") && nodes.is_empty()) {
         return Ok(ok(Json::List(Vec::new())));
@@ -189,38 +195,24 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
 async fn only_service(engine: &Engine, filters: &Filters) -> Option<ServiceView> {
     let mut wanted = filters.values("service");
     let (Some(name), None) = (wanted.next(), wanted.next()) else { return None };
-    let view = named(engine, name).await.ok()?;
-    // This filter does not accept a partial id.
-    (view.service.spec.name == name || view.service.id.to_string() == name).then_some(view)
+    named(engine, name).await.ok()
 }
 
-/// Returns the ids of the services with these names or whole ids.
-async fn service_ids(daemon: &Daemon, names: Vec<String>) -> Result<BTreeSet<ServiceId>, ApiError> {
-    if names.is_empty() {
-        return Ok(BTreeSet::new());
+/// Returns the ids of the objects that a filter names. The managers resolve them, as in every other call.
+async fn ids<Id: FromStr + Ord, F>(names: Vec<String>, find: impl Fn(String) -> F) -> Result<BTreeSet<Id>, ApiError>
+where
+    F: Future<Output = Result<Id, ApiError>>,
+{
+    let mut ids = BTreeSet::new();
+    for name in names {
+        // A whole id needs no lookup. Its object may be in the middle of its removal, and still have tasks.
+        let whole = name.parse().ok();
+        match if let Some(id) = whole { Ok(id) } else { find(name).await } {
+            Err(refused) if refused.code == http::StatusCode::NOT_FOUND => {}
+            found => drop(ids.insert(found?)),
+        }
     }
-    let request = pb::ListServicesRequest { name_prefixes: names.clone(), ..Default::default() };
-    let views = daemon.read(request, lists::services).await?;
-    let id_of = |name: &String| {
-        let named = views.iter().find(|view| view.service.spec.name == *name);
-        // An id needs no lookup. Its service may be in the middle of its removal, and still have tasks.
-        named.map(|view| view.service.id).or_else(|| name.parse().ok())
-    };
-    Ok(names.iter().filter_map(id_of).collect_tree())
-}
-
-/// Returns the ids of the nodes with these hostnames or whole ids.
-async fn node_ids(daemon: &Daemon, names: Vec<String>) -> Result<BTreeSet<NodeId>, ApiError> {
-    if names.is_empty() {
-        return Ok(BTreeSet::new());
-    }
-    let views = daemon.nodes(pb::ListNodesRequest { names: names.clone(), ..Default::default() }).await?;
-    let id_of = |name: &String| {
-        let id = name.parse::<NodeId>().ok();
-        let found = views.iter().find(|view| Some(view.node.id) == id || view.node.description.hostname == *name);
-        found.map(|view| view.node.id)
-    };
-    Ok(names.iter().filter_map(id_of).collect_tree())
+    Ok(ids)
 }
 
 pub async fn inspect(engine: &Engine, name: &str) -> Result<Response, ApiError> {
