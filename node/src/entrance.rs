@@ -6,12 +6,15 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::sync::Weak;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use http::HeaderValue;
 use http::{Extensions, HeaderMap, HeaderName};
+use http_body_util::BodyExt as _;
 use nix::unistd::{Uid, User};
 use rswarm_api::caller::{
     ADDRESS_KEY, AUTHOR_KEY, CLIENT_KEY, LIMIT_KEY, NEEDS_TOKEN, READ_ONLY, TOKEN_KEY, UID_PREFIX, certificate_author,
@@ -26,6 +29,8 @@ use tower::{Service, ServiceExt as _};
 
 /// Calls that need no token, because they lead to one.
 pub const SIGN_IN_CALLS: [&str; 2] = ["/rswarm.v1.ControlApi/GetSignInOptions", "/rswarm.v1.ControlApi/SignIn"];
+/// Maximum number of calls and streams that one token has open at one service of a socket.
+const OPEN_CALLS_MAX: usize = 1_000;
 const CLIENTS: [&str; 3] = ["rswarm", "docker", "dashboard"];
 /// Maximum time to look up a user's name, which may need a directory server. The user's number is used after that.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
@@ -144,17 +149,37 @@ impl Users {
     }
 }
 
+/// The calls that each token has in progress. A call keeps a reference until its answer has ended.
+#[derive(Default)]
+struct OpenCalls(Mutex<BTreeMap<HeaderValue, Weak<()>>>);
+
+impl OpenCalls {
+    fn add(&self, token: &HeaderValue) -> Result<Arc<()>, Status> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, calls| calls.strong_count() > 0);
+        let place = all.get(token).and_then(Weak::upgrade).unwrap_or_default();
+        if Arc::strong_count(&place) > OPEN_CALLS_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "this token has {OPEN_CALLS_MAX} open calls on this node; end some"
+            )));
+        }
+        all.insert(token.clone(), Arc::downgrade(&place));
+        Ok(place)
+    }
+}
+
 /// A gRPC service behind the checks of a socket.
 #[derive(Clone)]
 pub struct Entrance<S> {
     service: S,
     socket: Socket,
     users: Arc<Users>,
+    open: Arc<OpenCalls>,
 }
 
 impl<S> Entrance<S> {
     pub fn new(service: S, socket: Socket) -> Self {
-        Self { service, socket, users: Arc::default() }
+        Self { service, socket, users: Arc::default(), open: Arc::default() }
     }
 }
 
@@ -192,10 +217,21 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let place = match request.headers().get(TOKEN_KEY).map(|token| self.open.add(token)).transpose() {
+            Ok(place) => place,
+            Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
+        };
         let (service, admitting) = (self.service.clone(), admit(self.socket, Arc::clone(&self.users), request));
         Box::pin(async move {
             match admitting.await {
-                Ok(request) => service.oneshot(request).await,
+                Ok(request) if place.is_none() => service.oneshot(request).await,
+                Ok(request) => {
+                    let keep = move |frame| {
+                        let _place = &place;
+                        frame
+                    };
+                    Ok(service.oneshot(request).await?.map(|body| Body::new(body.map_frame(keep))))
+                }
                 Err(status) => Ok(status.into_http()),
             }
         })
@@ -224,6 +260,15 @@ mod tests {
         assert!(metadata.get_bin(AUTHOR_KEY).is_none());
         let text = |key: &str| metadata.get(key).map_or("-", |value| value.to_str().unwrap());
         format!("{} {} {}", author.as_deref().unwrap_or("-"), text(LIMIT_KEY), text(ADDRESS_KEY))
+    }
+
+    #[test]
+    fn a_token_with_too_many_open_calls_blocks_only_itself() {
+        let (open, [one, other]) = (OpenCalls::default(), ["a", "b"].map(HeaderValue::from_static));
+        let mut calls: Vec<_> = (0..OPEN_CALLS_MAX).map(|_| open.add(&one).unwrap()).collect();
+        assert!(open.add(&one).is_err() && open.add(&other).is_ok());
+        calls.pop();
+        assert!(open.add(&one).is_ok());
     }
 
     #[test]

@@ -103,30 +103,28 @@ pub async fn tell(hears: &mpsc::Sender<pb::EnterMessage>, message: Message) -> b
 
 impl Worker {
     /// Carries out a client's order for a container, until it is finished or the client disconnects.
+    ///
+    /// # Cancel safety
+    /// The container's input stays open. Drop the future when the daemon stops.
     pub async fn enter(&self, id: TaskId, order: pb::EnterOrder, caller: Caller) {
         // A container with `--rm` is not removed while a client is connected.
         let _held = self.hold(id);
-        let serving = async {
-            let changed = match &order.what {
-                Some(what) => self.change(id, what).await,
-                None => None,
-            };
-            match changed {
-                None => match self.lay_out(id, &order).await {
-                    Ok(()) => self.serve(id, order, caller).await,
-                    Err((failure, why)) => caller.refuse(failure, why).await,
-                },
-                Some(Ok(ports)) => {
-                    if tell(&caller.hears, Message::Ports(PublishedPorts { ports: ports.to_pb() })).await {
-                        caller.end(End::default()).await;
-                    }
-                }
-                Some(Err(error)) => caller.refuse(refusal(&error), error.to_string()).await,
-            }
+        let changed = match &order.what {
+            Some(what) => self.change(id, what).await,
+            None => None,
         };
-        // If the daemon stops, it must not send `InputEnd` on the client's behalf, so that the container's input stays
-        // open.
-        self.inner.stop.run_until_cancelled(serving).await;
+        match changed {
+            None => match self.lay_out(id, &order).await {
+                Ok(()) => self.serve(id, order, caller).await,
+                Err((failure, why)) => caller.refuse(failure, why).await,
+            },
+            Some(Ok(ports)) => {
+                if tell(&caller.hears, Message::Ports(PublishedPorts { ports: ports.to_pb() })).await {
+                    caller.end(End::default()).await;
+                }
+            }
+            Some(Err(error)) => caller.refuse(refusal(&error), error.to_string()).await,
+        }
     }
 
     /// Carries out an order for the processes or files of a container, and publishes Docker's events for it.
@@ -211,7 +209,7 @@ impl Worker {
             _ => {}
         }
         match order.container.parse() {
-            Ok(id) => self.enter(id, order, caller).await,
+            Ok(id) => drop(self.inner.stop.run_until_cancelled(self.enter(id, order, caller)).await),
             Err(_) => caller.refuse(EnterFailure::NoContainer, format!("no such container: {}", order.container)).await,
         }
     }

@@ -126,8 +126,8 @@ pub trait Host: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the names of this node's named volumes, or `None` if they cannot be read.
-    fn volume_names(&self) -> Option<Vec<String>> {
+    /// Returns the names of this node's named volumes with their stacks, or `None` if they cannot be read.
+    fn volume_names(&self) -> Option<Vec<(String, String)>> {
         None
     }
 

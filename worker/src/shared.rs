@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex};
 use ipnet::IpNet;
 use rswarm_api::orders::Received;
 use rswarm_types::NodeId;
+use rswarm_types::Table;
+use rswarm_types::assignment::AssignedNetwork;
 use rswarm_types::assignment::LogId;
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::node::NodeDescription;
@@ -40,8 +42,8 @@ pub struct Shared {
     pub description: watch::Sender<NodeDescription>,
     /// Written by the agent, the daemon and the lookout.
     pub managers: watch::Sender<Vec<SocketAddr>>,
-    /// Networks of the cluster and their subnets in the latest orders; written by the agent.
-    pub networks: watch::Sender<Vec<(String, Vec<IpNet>)>>,
+    /// Networks of the cluster in the latest orders; written by the agent.
+    pub networks: watch::Sender<Table<AssignedNetwork>>,
     /// Feature level of the cluster in the latest orders; written by the agent.
     pub level: AtomicU32,
     /// See [`rswarm_types::session::size_factor`]; written by the session, and at the start from the ledger.
@@ -58,6 +60,15 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// Returns the names and subnets of the networks that this node shares with others.
+    pub fn subnets(&self) -> Vec<(String, Vec<IpNet>)> {
+        let networks = self.networks.borrow();
+        let shared = networks.iter().filter(|network| !network.driver.is_local());
+        shared
+            .map(|network| (network.name.clone(), network.blocks.iter().map(|block| block.subnet).collect()))
+            .collect()
+    }
+
     pub fn new(
         node: NodeId,
         boot_id: String,

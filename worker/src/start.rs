@@ -190,6 +190,7 @@ impl WorkerConfig {
             overlay,
             handover: Handover::new(&self.run_dir, self.data_path_address),
             disk: Disk::new(self.data_dir.clone()),
+            volume_names: Default::default(),
             samples: Arc::new(Samples::new(self.data_dir.clone())),
             events: self.events.clone(),
             credentials: self.place.as_ref().map(|place| place.credentials.clone()),

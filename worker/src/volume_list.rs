@@ -1,8 +1,10 @@
 //! Tells a manager which volumes this node has, with their sizes and standalone containers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
 use prost::Message as _;
 use rswarm_api::pb;
@@ -10,8 +12,7 @@ use rswarm_runtime::volume::{Volumes, disk_usage};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
 use rswarm_types::level::DATA_LEVEL;
-use rswarm_types::spec::ANONYMOUS_LABEL;
-use rswarm_types::spec::Mount;
+use rswarm_types::spec::{ANONYMOUS_LABEL, Mount, STACK_LABEL};
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::volume::{HELD_VOLUMES_MAX, HeldVolume};
 
@@ -36,13 +37,33 @@ impl Worker {
     }
 }
 
-/// Returns the names of the volumes in a folder, except the 64 digits of anonymous ones. It opens none of them.
-pub(crate) fn names(folder: &Path) -> std::io::Result<Vec<String>> {
-    let entries = std::fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    let mut names = entries.collect::<std::io::Result<Vec<String>>>()?;
-    let is_anonymous = |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    names.retain(|name| name.starts_with(char::is_alphanumeric) && !is_anonymous(name));
-    Ok(names)
+/// The stacks of the volumes that were read last, by each volume's name and the time at which its folder changed.
+#[derive(Debug, Default)]
+pub(crate) struct Names(Mutex<BTreeMap<(String, SystemTime), String>>);
+
+impl Names {
+    /// Returns the volumes with their stacks, except the 64 digits of anonymous ones. It opens only new volumes.
+    pub fn read(&self, volumes: &Volumes) -> io::Result<Vec<(String, String)>> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut last, mut all) = (std::mem::take(&mut *known), Vec::new());
+        for entry in std::fs::read_dir(volumes.path())? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !name.starts_with(char::is_alphanumeric)
+                || name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+            {
+                continue;
+            }
+            let key =
+                (name.clone(), entry.metadata().and_then(|folder| folder.modified()).unwrap_or(SystemTime::UNIX_EPOCH));
+            // A volume that cannot be read still exists, and the next call tries again.
+            let stack =
+                last.remove(&key).or_else(|| Some(volumes.labels(&name).ok()?.remove(STACK_LABEL).unwrap_or_default()));
+            known.extend(stack.clone().map(|stack| (key, stack)));
+            all.push((name, stack.unwrap_or_default()));
+        }
+        Ok(all)
+    }
 }
 
 /// Returns the node's report about its volumes, if the cluster records them.
@@ -51,8 +72,9 @@ pub(crate) fn held(
     orders: &Assignments,
     runs: &dyn Fn(&AssignedTask) -> bool,
 ) -> Option<Vec<HeldVolume>> {
-    let names = (orders.node.level >= DATA_LEVEL).then(|| host.volume_names())??;
-    let mut all: BTreeMap<String, BTreeSet<String>> = names.into_iter().map(|name| (name, BTreeSet::new())).collect();
+    let stacks = BTreeMap::from_iter((orders.node.level >= DATA_LEVEL).then(|| host.volume_names())??);
+    let mut all: BTreeMap<String, BTreeSet<String>> =
+        stacks.keys().map(|name| (name.clone(), BTreeSet::new())).collect();
     let live = orders.tasks.iter().filter(|task| task.desired == DesiredState::Running);
     for task in live.filter(|task| task.spec.writes_data()) {
         let container = &task.spec.task.container;
@@ -76,7 +98,12 @@ pub(crate) fn held(
         let is_exclusive = orders.volumes.iter().any(|group| group.exclusive.contains(&name));
         let containers =
             if is_exclusive { own.filter(writes).map(|task| task.spec.name.clone()).collect() } else { Vec::new() };
-        HeldVolume { name, containers, covered: covered.into_iter().collect() }
+        HeldVolume {
+            stack: stacks.get(&name).cloned().unwrap_or_default(),
+            name,
+            containers,
+            covered: covered.into_iter().collect(),
+        }
     };
     (all.len() <= HELD_VOLUMES_MAX).then(|| all.into_iter().map(held).collect())
 }

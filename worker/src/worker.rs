@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use ipnet::IpNet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, LogId};
 use rswarm_types::examination::FastPathState;
+use rswarm_types::network::Network;
 use rswarm_types::node::Roots;
+use rswarm_types::spec::{NetworkDriver, NetworkSpec};
 use rswarm_types::{NodeId, Table};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -182,7 +184,19 @@ impl Worker {
 
     /// Returns the cluster's networks that this node knows, with their subnets.
     pub fn cluster_networks(&self) -> Vec<(String, Vec<IpNet>)> {
-        self.inner.shared.networks.borrow().clone()
+        self.inner.shared.subnets()
+    }
+
+    /// Returns the overlay networks that this node uses, as far as its orders describe them.
+    pub fn overlays(&self) -> Vec<Network> {
+        let networks = self.inner.shared.networks.borrow();
+        let described = |network: &AssignedNetwork| {
+            let AssignedNetwork { id, name, driver, vni, blocks, internal, ingress, .. } = network.clone();
+            let ipv6 = blocks.iter().any(|block| block.gateway.is_ipv6());
+            let spec = NetworkSpec { name, driver, internal, ingress, ipv6, ..NetworkSpec::default() };
+            Network { id, spec, vni, blocks, ..Network::default() }
+        };
+        networks.iter().filter(|network| network.driver == NetworkDriver::Overlay).map(described).collect()
     }
 
     /// Returns the cluster's feature level, or 0 if it is unknown or below 3.

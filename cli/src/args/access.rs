@@ -34,12 +34,12 @@ pub struct CreateUser {
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm user passwd ops")]
 pub struct Passwd {
-    /// Read the password from standard input instead of asking for it
+    /// Read the password from standard input; for your own, the current one comes first, on its own line
     #[arg(long)]
     pub password_stdin: bool,
-    /// Name of the user
+    /// Name of the user; without it, change your own password
     #[arg(value_name = "USER_NAME")]
-    pub name: String,
+    pub name: Option<String>,
 }
 
 /// Remove one or more users, and end their sessions

@@ -14,6 +14,9 @@ use crate::output::{line, note, out};
 use crate::visible::visible;
 use crate::{inspect, render, secret, specs, token};
 
+const INSTEAD: &str = "use --password-stdin";
+const CHECK_PERIOD: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Returns the users, groups, tokens and allowances that the caller may see.
 ///
 /// # Errors
@@ -31,6 +34,26 @@ pub(super) async fn rights(client: &Client) -> Result<Rights> {
     match client.daemon().is_limited() {
         true => Ok(rswarm_client::token::rights(&caller(client).await?)),
         false => Ok(Rights::admin()),
+    }
+}
+
+/// Runs a command that outlives its single calls, until the caller's token ends or gets other roles.
+pub(super) async fn while_permitted(client: &Client, command: impl Future<Output = Result<()>>) -> Result<()> {
+    let first = rights(client).await?;
+    let revoked = async {
+        loop {
+            tokio::time::sleep(CHECK_PERIOD).await;
+            match rights(client).await {
+                Ok(now) if now != first => return Error::Denied("your roles have changed".into()),
+                Err(error @ Error::Denied(_)) => return error,
+                // The cluster checks each call itself, so an outage need not end the command.
+                Ok(_) | Err(_) => {}
+            }
+        }
+    };
+    tokio::select! {
+        result = command => result,
+        error = revoked => Err(error),
     }
 }
 
@@ -69,11 +92,29 @@ async fn new_password(client: &Client, is_piped: bool) -> Result<String> {
     if is_piped {
         return secret::read_all();
     }
-    let instead = "use --password-stdin";
-    secret::need_terminal(instead)?;
+    secret::need_terminal(INSTEAD)?;
     need_admin(client).await?;
-    let password = secret::ask("New password: ", instead)?;
-    if secret::ask("Repeat the password: ", instead)? != password {
+    ask_twice()
+}
+
+async fn change_own_password(client: &Client, is_piped: bool) -> Result<()> {
+    if !client.daemon().is_limited() {
+        return Err(Error::Usage("you have not signed in, so name a user: rswarm user passwd USER_NAME".into()));
+    }
+    let (current, password) = match is_piped {
+        false => (secret::ask("Current password: ", INSTEAD)?, ask_twice()?),
+        true => match secret::read_all()?.lines().collect::<Vec<_>>()[..] {
+            [current, new] => (current.to_owned(), new.to_owned()),
+            _ => return Err(Error::Usage("the input needs two lines: the current password and the new one".into())),
+        },
+    };
+    client.change(pb::ChangePasswordRequest { current, password }, async |mut c, r| c.change_password(r).await).await?;
+    line("Changed your password and ended your sessions; sign in again.")
+}
+
+fn ask_twice() -> Result<String> {
+    let password = secret::ask("New password: ", INSTEAD)?;
+    if secret::ask("Repeat the password: ", INSTEAD)? != password {
         return Err(Error::Usage("the passwords differ; nothing was changed".into()));
     }
     Ok(password)
@@ -93,9 +134,13 @@ pub async fn users(client: &Client, command: User) -> Result<()> {
         }
         User::Ls(args) => out(&render::access::users(&whole_list(client).await?, now()).show(&args)?),
         User::Passwd(args) => {
-            let (name, password) = (args.name.clone(), new_password(client, args.password_stdin).await?);
-            change(client, Change::SetPassword(request::SetPassword { name, password })).await?;
-            line(&args.name)
+            let own = if rights(client).await?.is_admin() { None } else { Some(caller(client).await?.name) };
+            let Some(name) = args.name.filter(|name| Some(name) != own.as_ref()) else {
+                return change_own_password(client, args.password_stdin).await;
+            };
+            let password = new_password(client, args.password_stdin).await?;
+            change(client, Change::SetPassword(request::SetPassword { name: name.clone(), password })).await?;
+            line(&name)
         }
         User::Rm(args) => remove(client, args.names, Change::RemoveUser).await,
     }

@@ -358,8 +358,17 @@ impl Host for Handle {
         Ok(())
     }
 
-    fn volume_names(&self) -> Option<Vec<String>> {
-        Some(self.kernel.inner.storage.get()?.names(self.process.host))
+    fn volume_names(&self) -> Option<Vec<(String, String)>> {
+        Some(
+            self.kernel
+                .inner
+                .storage
+                .get()?
+                .names(self.process.host)
+                .into_iter()
+                .map(|name| (name, String::new()))
+                .collect(),
+        )
     }
 
     fn containers(&self) -> Containers {

@@ -725,6 +725,21 @@ pub mod sign_in_request {
         Copy(Copy),
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangePasswordRequest {
+    #[prost(string, tag = "1")]
+    pub current: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub password: ::prost::alloc::string::String,
+}
+/// call: the name of the method, such as remove_volume.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeCall {
+    #[prost(string, tag = "1")]
+    pub call: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub object: ::prost::alloc::string::String,
+}
 /// Needs no token. oidc_endpoint: the provider's authorization endpoint; empty = there is no provider.
 /// oidc_error: why the provider cannot be used now.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2764,6 +2779,8 @@ pub struct HeldVolume {
     pub covered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub stack: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeLocation {
@@ -2791,6 +2808,8 @@ pub struct VolumeLocation {
     pub is_guest: bool,
     #[prost(string, repeated, tag = "12")]
     pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "13")]
+    pub stack: ::prost::alloc::string::String,
 }
 /// Addresses outside the cluster's networks that a host uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3093,6 +3112,8 @@ pub struct Service {
     pub kept_addresses: ::prost::alloc::vec::Vec<KeptAddresses>,
     #[prost(bool, tag = "2502")]
     pub is_unchanged: bool,
+    #[prost(string, repeated, tag = "2503")]
+    pub login_registries: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "6")]
     pub ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, repeated, tag = "7")]
@@ -9508,10 +9529,13 @@ pub struct NetworkList {
     #[prost(message, repeated, tag = "1")]
     pub networks: ::prost::alloc::vec::Vec<Network>,
 }
+/// overlays: since 0.5.0; the cluster's networks that this node uses, without their labels and options.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalNetworkList {
     #[prost(message, repeated, tag = "1")]
     pub networks: ::prost::alloc::vec::Vec<LocalNetwork>,
+    #[prost(message, repeated, tag = "2500")]
+    pub overlays: ::prost::alloc::vec::Vec<Network>,
 }
 /// name: a name, an id or a unique prefix of an id. Empty in ListPayloads.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11745,6 +11769,32 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.5.0. Sets the password of the user whose session the call carries, and ends the user's sessions.
+        pub fn change_password(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangePasswordRequest>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ChangePasswordRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/ChangePassword", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Since 0.5.0. A node writes a token's call of its NodeApi to the audit log, before it carries the call out.
+        pub fn note_node_call(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeCall>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::NodeCall>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/NoteNodeCall", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn read_audit(
             &mut self,
             request: impl tonic::IntoRequest<super::AuditRequest>,
@@ -12099,6 +12149,16 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::Empty>,
         ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Since 0.5.0. Sets the password of the user whose session the call carries, and ends the user's sessions.
+        async fn change_password(
+            &self,
+            request: tonic::Request<super::ChangePasswordRequest>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Since 0.5.0. A node writes a token's call of its NodeApi to the audit log, before it carries the call out.
+        async fn note_node_call(
+            &self,
+            request: tonic::Request<super::NodeCall>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
         type ReadAuditStream: tokio_stream::Stream<
                 Item = Result<super::AuditBatch, tonic::Status>,
             >
@@ -12360,6 +12420,12 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/SignOut" => {
                     call.unary(|service, request| service.sign_out(request))
+                }
+                "/rswarm.v1.ControlApi/ChangePassword" => {
+                    call.unary(|service, request| service.change_password(request))
+                }
+                "/rswarm.v1.ControlApi/NoteNodeCall" => {
+                    call.unary(|service, request| service.note_node_call(request))
                 }
                 "/rswarm.v1.ControlApi/ReadAudit" => {
                     call.server_streaming(|service, request| service.read_audit(request))
@@ -13685,6 +13751,7 @@ crate::grpc::coded!(BuildOutput);
 crate::grpc::coded!(CallerView);
 crate::grpc::coded!(CertificateStatusRequest);
 crate::grpc::coded!(ChangeAccessRequest);
+crate::grpc::coded!(ChangePasswordRequest);
 crate::grpc::coded!(ChangeRootRequest);
 crate::grpc::coded!(ChangeVolumeRequest);
 crate::grpc::coded!(Cluster);
@@ -13758,6 +13825,7 @@ crate::grpc::coded!(NetworkSpec);
 crate::grpc::coded!(NewPayload);
 crate::grpc::coded!(NewestImageReply);
 crate::grpc::coded!(NewestImageRequest);
+crate::grpc::coded!(NodeCall);
 crate::grpc::coded!(NodeInfo);
 crate::grpc::coded!(NodeList);
 crate::grpc::coded!(NodeSamples);

@@ -38,6 +38,9 @@ const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.
 /// Level from which the cluster has users, tokens, roles and the audit log.
 pub const ACCESS_LEVEL: u32 = 4;
 
+/// Level from which users change their own passwords, OIDC users can be removed, and a login names its registries.
+pub const TEAMS_LEVEL: u32 = 5;
+
 /// Feature level of nodes that keep samples of their load.
 pub const LOAD_LEVEL: u32 = 4;
 

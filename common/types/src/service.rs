@@ -233,9 +233,28 @@ pub struct Service {
     pub removing: bool,
     /// Registry credentials from `--with-registry-auth`, in the registry's format. Secret.
     pub registry_auth: RegistryAuth,
+    /// The registries that may get `registry_auth`. Empty for a login from before feature level 5, which all may get.
+    pub login_registries: Vec<String>,
+}
+
+impl ServiceSpec {
+    /// Returns the registry of the image; empty = Docker Hub.
+    pub fn registry(&self) -> String {
+        let name = crate::access::allowance::repository(&self.task.container.image);
+        let is_host = |first: &&str| {
+            *first == "localhost" || first.contains(|c: char| c.is_ascii_uppercase() || ".:".contains(c))
+        };
+        name.split_once('/').map(|(first, _)| first).filter(is_host).unwrap_or_default().to_owned()
+    }
 }
 
 impl Service {
+    /// Returns the login for the image of one of the service's versions.
+    pub fn login_for(&self, spec: &ServiceSpec) -> RegistryAuth {
+        let is_meant = self.login_registries.is_empty() || self.login_registries.contains(&spec.registry());
+        if is_meant { self.registry_auth.clone() } else { RegistryAuth::default() }
+    }
+
     /// Returns whether an update is in progress or paused. A rollback does not count.
     pub fn has_open_update(&self) -> bool {
         self.update.as_ref().is_some_and(|status| matches!(status.state, UpdateState::Updating | UpdateState::Paused))

@@ -10,6 +10,7 @@ use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::hide::HIDDEN;
 use rswarm_types::access::{AccessChange, AccessRole, Grant, Holder, Rights, Subject, SubjectKind, Token};
 use rswarm_types::command::Body;
+use rswarm_types::shell;
 use rswarm_types::{Refusal, TimestampMs, TokenId};
 use tonic::{Request, Status};
 
@@ -46,7 +47,7 @@ impl ControlService {
         let (id, created_by) = (TokenId(consensus.environment().random()), ask.permit.author.name.clone());
         let given = Given { id, created_by, wall: consensus.wall(), password_hash };
         let decide = |state: &State| Ok(Body::Access(Box::new(decided(state, &wanted, &given)?)));
-        let remaining = remaining_tokens(&consensus.local().state, &wanted, given.wall);
+        let remaining = remaining_access(&consensus.local().state, &wanted, given.wall);
         self.change(ask, decide).await?;
         Ok(pb::AccessAnswer {
             warnings: warnings(&consensus.local().state, &wanted).into_iter().chain(remaining).collect(),
@@ -90,6 +91,11 @@ fn decided(state: &State, wanted: &Change, given: &Given) -> Result<AccessChange
         Change::Grants(Grants { kind, name, add, remove }) => {
             let (add, remove) = (parsed_grants(&add)?, parsed_grants(&remove)?);
             match kind.parse::<SubjectKind>() {
+                // A name is enough to take a role away, but never to give one.
+                Ok(kind @ SubjectKind::Oidc) if add.is_empty() => {
+                    let name = state.find_oidc_user(&name).map_err(refuse)?.to_owned();
+                    AccessChange::GrantSubject { kind, name, add, remove }
+                }
                 Ok(kind) => AccessChange::GrantSubject { kind, name, add, remove },
                 Err(_) if kind == "token" => AccessChange::GrantToken { id: token_id(&name)?, add, remove },
                 Err(_) => return Err(refuse(Refusal::invalid("kind", "must be user, oidc, group or token"))),
@@ -130,20 +136,46 @@ fn warnings(state: &State, wanted: &Change) -> Vec<String> {
     }
 }
 
-/// Names the tokens that keep their rights although their creator loses access. `state` does not have the change yet.
-fn remaining_tokens(state: &State, wanted: &Change, wall: TimestampMs) -> Option<String> {
-    let creator = match wanted {
-        Change::RemoveUser(name) => name,
-        Change::Grants(Grants { name, remove, .. }) if !remove.is_empty() => name,
-        Change::RemoveToken(name) => &state.find_token(name).ok()?.name,
-        _ => return None,
+/// Names the access that somebody keeps after losing other access. `state` does not have the change yet.
+fn remaining_access(state: &State, wanted: &Change, wall: TimestampMs) -> Vec<String> {
+    let (name, may_be_oidc) = match wanted {
+        Change::RemoveUser(name) => (name, true),
+        Change::Grants(Grants { kind, name, remove, .. }) if !remove.is_empty() => (name, kind == "oidc"),
+        Change::RemoveToken(name) => (state.find_token(name).map_or(name, |token| &token.name), false),
+        _ => return Vec::new(),
     };
-    let valid = state.tokens().filter(|token| token.holder.user().is_none() && state.rights_of(token, wall).is_some());
+    let subject = state.find_oidc_user(name).ok().filter(|_| may_be_oidc);
+    let is_member = |token: &Token| matches!(&token.holder, Holder::Oidc { groups, .. } if groups.contains(name));
+    let mut sessions: Vec<&Token> = subject.into_iter().flat_map(|subject| state.oidc_sessions(subject)).collect();
+    let mut all = Vec::new();
+    if let Some(Holder::Oidc { subject, groups, .. }) =
+        sessions.iter().max_by_key(|token| token.created_at).map(|token| &token.holder)
+    {
+        let with_roles: Vec<_> =
+            groups.iter().filter(|group| state.subject(SubjectKind::Group, group).is_some()).collect();
+        if matches!(wanted, Change::RemoveUser(_)) && state.subject(SubjectKind::User, name).is_some() {
+            all.push(format!(
+                "an OIDC user has the same name; to remove that one too: {}",
+                shell::command(&["user", "rm", subject])
+            ));
+        } else if !with_roles.is_empty() {
+            all.push(format!(
+                "{name} can still sign in through the groups {with_roles:?}; remove the user from them at the provider"
+            ));
+        }
+    }
+    sessions.extend(state.tokens().map(AsRef::as_ref).filter(|token: &&Token| is_member(token)));
+    let is_theirs = |creator: &String| creator == name || sessions.iter().any(|session| session.name == *creator);
+    let valid = state.tokens().filter(|token| !token.is_session() && state.rights_of(token, wall).is_some());
     let names: Vec<&str> =
-        valid.filter(|token| token.created_by == *creator).map(|token| token.name.as_str()).collect();
-    (!names.is_empty()).then(|| {
-        format!("tokens that {creator} has created still work; to end them: rswarm token rm {}", names.join(" "))
-    })
+        valid.filter(|token| is_theirs(&token.created_by)).map(|token| token.name.as_str()).collect();
+    if !names.is_empty() {
+        all.push(format!(
+            "tokens that {name} has created still work; to end them: rswarm token rm {}",
+            names.join(" ")
+        ));
+    }
+    all
 }
 
 fn lock_warning(state: &State, stack: &str) -> Option<String> {

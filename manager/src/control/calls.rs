@@ -138,6 +138,8 @@ pub(super) const CALLS: &[Need] = &[
     read("GetSignInOptions", "user.sign-in-options", Who::Anybody),
     write("SignIn", "user.sign-in", Who::Anybody),
     write("SignOut", "user.sign-out", Who::Known),
+    write("ChangePassword", "user.set-password", Who::Known),
+    read("NoteNodeCall", "node.call", Who::Admin),
     read("ReadAudit", "audit.read", Who::LogReader),
 ];
 
@@ -225,13 +227,13 @@ mod tests {
             let needs = CALLS.iter().filter(|need| need.control == Control::Full && need.who.includes(&rights));
             needs.map(|need| need.call).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(allowed(rights(&[])), "SignIn SignOut");
-        assert_eq!(allowed(Rights::read_only()), "SignIn SignOut");
-        assert_eq!(allowed(rights(&["viewer"])), "Enter SignIn SignOut");
+        assert_eq!(allowed(rights(&[])), "SignIn SignOut ChangePassword");
+        assert_eq!(allowed(Rights::read_only()), "SignIn SignOut ChangePassword");
+        assert_eq!(allowed(rights(&["viewer"])), "Enter SignIn SignOut ChangePassword");
         assert_eq!(
             allowed(rights(&["deployer"])),
             "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService \
-             PromoteService RemoveService Enter DeployStack RemoveStack RollBackStack SignIn SignOut"
+             PromoteService RemoveService Enter DeployStack RemoveStack RollBackStack SignIn SignOut ChangePassword"
         );
         assert!(CALLS.iter().all(|need| need.who.includes(&Rights::admin())));
     }

@@ -4,6 +4,7 @@
 //! later steps would show which objects other stacks have.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_api::{Wire, pb};
@@ -22,6 +23,8 @@ use super::authorize::Permit;
 use super::services::spec_from;
 use super::visible::has_prefix;
 use super::{ControlService, refuse};
+
+const DOCKER: &str = "docker";
 
 impl Permit {
     /// Checks that a new object belongs to a stack that the caller may deploy.
@@ -126,6 +129,7 @@ impl ControlService {
         auth: &RegistryAuth,
     ) -> Result<(), Status> {
         if permit.rights.is_admin() {
+            self.prepare_for_docker(permit, spec);
             return Ok(());
         }
         let state = self.read().await?.state;
@@ -139,6 +143,11 @@ impl ControlService {
         message: &mut pb::UpdateServiceRequest,
     ) -> Result<(), Status> {
         if permit.rights.is_admin() {
+            if permit.author.client == DOCKER && !message.rollback {
+                let mut spec = spec_from(message.spec.take())?;
+                self.prepare_for_docker(permit, &mut spec);
+                message.spec = Some(spec.to_pb());
+            }
             return Ok(());
         }
         let state = self.read().await?.state;
@@ -156,14 +165,13 @@ impl ControlService {
 
     /// Checks a deploy, and completes the specs of its services.
     pub(super) async fn confine_stack(&self, permit: &Permit, change: &mut StackChange) -> Result<(), Status> {
+        let mut specs: Vec<_> = change.services.iter_mut().map(|service| Arc::make_mut(&mut service.spec)).collect();
         if permit.rights.is_admin() {
-            let state = self.core.consensus.local().state;
-            for service in &mut change.services {
-                rules::prepare_for_admin(&state, &change.name, Arc::make_mut(&mut service.spec));
-            }
+            rules::prepare_for_admin(&self.core.consensus.local().state, &change.name, &mut specs);
             return Ok(());
         }
         let state = self.read().await?.state;
+        rules::prefix_traefik_names(&state, &change.name, &mut specs);
         permit.check_parts(&state, change)?;
         let mut services = std::mem::take(&mut change.services);
         for service in &mut services {
@@ -171,6 +179,18 @@ impl ControlService {
         }
         change.services = services;
         Ok(())
+    }
+
+    /// Adapts an admin's spec like one in a deploy, because Docker's client deploys a file service by service.
+    fn prepare_for_docker(&self, permit: &Permit, spec: &mut ServiceSpec) {
+        let Some(stack) = spec.stack().filter(|_| permit.author.client == DOCKER).map(ToString::to_string) else {
+            return;
+        };
+        let given = spec.clone();
+        rules::prepare_for_admin(&self.core.consensus.local().state, &stack, &mut [&mut *spec]);
+        if *spec != given {
+            spec.as_given.clear();
+        }
     }
 
     async fn confine(
@@ -195,10 +215,18 @@ impl ControlService {
 
 /// Returns warnings if a change takes a stack away from its deployers.
 pub(super) fn lock_warnings(before: &State, after: &State, stack: Option<&str>) -> Vec<String> {
-    let Some(stack) = stack.filter(|stack| has_deployers(after, stack)) else { return Vec::new() };
-    let known = rules::locked(before, stack);
-    let new = rules::locked(after, stack).into_iter().filter(|why| !known.contains(why));
-    new.map(|why| format!("only admins can change or enter stack {stack} after this change: {why}")).collect()
+    let Some(own) = stack else { return Vec::new() };
+    let mut stacks = BTreeSet::from([own]);
+    if before.services_labelled_with_stack(own).next().is_none() {
+        stacks.extend(after.stack_names().into_iter().filter(|other| rules::overlaps(own, other)));
+    }
+    let mut all = Vec::new();
+    for stack in stacks.into_iter().filter(|stack| has_deployers(after, stack)) {
+        let known = rules::locked(before, stack);
+        let new = rules::locked(after, stack).into_iter().filter(|why| !known.contains(why));
+        all.extend(new.map(|why| format!("only admins can change or enter stack {stack} after this change: {why}")));
+    }
+    all
 }
 
 fn has_deployers(state: &State, stack: &str) -> bool {

@@ -114,5 +114,7 @@ forward! {
     get_sign_in_options(pb::Empty) -> pb::SignInOptions = sign_in_options;
     sign_in(pb::SignInRequest) -> pb::CallerView = sign_in;
     sign_out(pb::Empty) -> pb::Empty = sign_out;
+    change_password(pb::ChangePasswordRequest) -> pb::Empty = change_own_password;
+    note_node_call(pb::NodeCall) -> pb::Empty = note_call, object;
     read_audit(pb::AuditRequest) -> Stream<pb::AuditBatch> = audit_stream;
 }

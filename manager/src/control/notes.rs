@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rswarm_api::pb;
 use rswarm_api::{Reason, status};
 use rswarm_types::access::audit::{Author, AuthorKind, Note};
 use rswarm_types::command::Body;
 use rswarm_types::level::ACCESS_LEVEL;
 use rswarm_types::spec::Control;
 use rswarm_types::{Refusal, RequestId, TimestampMs};
+use tonic::Request;
 use tonic::{Code, Status};
 
 use super::authorize::Permit;
@@ -74,6 +76,10 @@ impl Notes {
     }
 }
 
+fn short(text: &str) -> String {
+    text.lines().next().unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect()
+}
+
 fn key(author: &Author, note: &Note) -> String {
     format!("{author:?}{note:?}")
 }
@@ -108,6 +114,18 @@ impl ControlService {
         Ok(())
     }
 
+    /// Notes a call that a token makes on a node: `remove_volume` becomes the action `volume.remove`.
+    pub(super) async fn note_call(&self, request: Request<pb::NodeCall>) -> Result<pb::Empty, Status> {
+        let permit = self.permit(&request, "NoteNodeCall")?;
+        let pb::NodeCall { call, object } = request.into_inner();
+        let action = match call.split_once('_').map(|(verb, kind)| (verb, kind.trim_end_matches('s'))) {
+            Some((verb, kind @ ("container" | "image" | "network" | "volume"))) => format!("{kind}.{verb}"),
+            _ => format!("node.{}", call.replace('_', "-")),
+        };
+        let note = Note { action: short(&action), object: short(&object), ..Note::default() };
+        self.note(&permit, note).await.map(|()| pb::Empty {})
+    }
+
     /// Returns the error of a call as its caller may see it, and notes it if the caller lacked a right.
     pub(super) async fn failed(&self, claim: &Claim, call: &str, object: &str, mut status: Status) -> Status {
         let is_noted = status.metadata_mut().remove(NOTED_KEY).is_some();
@@ -122,7 +140,6 @@ impl ControlService {
         // Many commands on a worker ask the cluster first, and continue without it. Sign-ins write their own notes.
         let is_routine = need.control < Control::Full && Reason::of(&status) == Some(Reason::WorkerDenied);
         if !is_noted && !is_routine && need.who != calls::Who::Anybody {
-            let short = |text: &str| text.lines().next().unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect();
             let (object, refusal) = (short(object), short(status.message()));
             // A refusal's note never returns an error.
             let _ = self.note(&permit, Note { action: need.action.into(), object, refusal, ..Note::default() }).await;

@@ -12,15 +12,16 @@ use rswarm_types::access::ui::UiSpec;
 use rswarm_types::access::{AccessChange, Holder, SubjectKind, Token};
 use rswarm_types::command::Body;
 use rswarm_types::edge::domain::Tls;
+use rswarm_types::level::{TEAMS_LEVEL, version_of};
 use rswarm_types::{Refusal, TimestampMs, TokenId};
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::authorize::{Ask, Permit};
 use super::{ControlService, refuse};
-use crate::sign_in::is_password;
 use crate::sign_in::oidc::{Identity, Provider};
 use crate::sign_in::throttle::Attempt;
+use crate::sign_in::{hash_password, is_password};
 
 const SESSION_LIFE: Duration = Duration::from_secs(12 * 3_600);
 /// Maximum size of a provider's code with its verifier and nonce, in bytes.
@@ -33,6 +34,8 @@ struct Proven {
     /// The hash against which the password was checked; empty for a provider's user.
     password_hash: String,
     expires_at: TimestampMs,
+    /// The reason why a provider's user has no groups.
+    remark: Option<String>,
 }
 
 impl ControlService {
@@ -69,19 +72,19 @@ impl ControlService {
         if let Some(session) = state.token_by_hash(&hash).filter(|token| token.is_session()) {
             return view(&state, session, now).ok_or_else(session_ended);
         }
-        let Proven { name, holder, password_hash, expires_at } = match proof {
+        let Proven { name, holder, password_hash, expires_at, remark } = match proof {
             Proof::Password(proof) => self.check_password(&state, &permit, proof, now).await?,
             Proof::Oidc(proof) => self.check_code(&state, &permit, &proof, now).await?,
             Proof::Copy(_) => {
                 let Token { name, holder, expires_at, .. } = own_session(&state, &permit)?.clone();
                 let user = if let Holder::User(user) = &holder { password_hash(&state, user) } else { None };
-                Proven { name, holder, password_hash: user.unwrap_or_default(), expires_at }
+                Proven { name, holder, password_hash: user.unwrap_or_default(), expires_at, remark: None }
             }
         };
         let (id, created_by) = (TokenId(self.core.consensus.environment().random()), name.clone());
         let session = Token { id, name, hash, holder, created_by, created_at: now, expires_at };
         let Some(view) = view(&state, &session, now).filter(|view| !view.grants.is_empty()) else {
-            let why = without_role(&session);
+            let why = [without_role(&session)].into_iter().chain(remark).collect::<Vec<_>>().join("; ");
             self.note_failure(&permit, &session.name, &why).await;
             return Err(Status::permission_denied(why));
         };
@@ -97,6 +100,35 @@ impl ControlService {
             Ok(Body::Access(Box::new(AccessChange::RemoveToken { id: own_session(state, &permit)?.id })))
         });
         changed.await.map(|_| pb::Empty {})
+    }
+
+    pub(super) async fn change_own_password(
+        &self,
+        request: Request<pb::ChangePasswordRequest>,
+    ) -> Result<pb::Empty, Status> {
+        let permit = self.permit(&request, "ChangePassword")?;
+        let (state, pb::ChangePasswordRequest { current, password }) = (self.read().await?.state, request.into_inner());
+        let Ok(Token { holder: Holder::User(name), .. }) = own_session(&state, &permit) else {
+            return Err(Status::failed_precondition(
+                "you have not signed in with a password; admins set one with: rswarm user passwd NAME",
+            ));
+        };
+        if state.level() < TEAMS_LEVEL {
+            let why = format!("changing your own password needs {} on every node", version_of(TEAMS_LEVEL));
+            return Err(refuse(Refusal::Unsupported(why)));
+        }
+        let proof = Password { user: name.clone(), password: current };
+        // Clients take `Unauthenticated` for the end of their session.
+        self.check_password(&state, &permit, proof, self.core.consensus.wall()).await.map_err(|status| match status
+            .code()
+        {
+            tonic::Code::Unauthenticated => Status::invalid_argument("the current password is wrong"),
+            _ => status,
+        })?;
+        let change = AccessChange::SetPassword { name: name.clone(), password_hash: hash_password(password).await? };
+        // The log stores a hash of the message, so the passwords stay out of it.
+        let ask = Ask::new(permit, "ChangePassword", &pb::Empty {});
+        self.change(ask, move |_| Ok(Body::Access(Box::new(change)))).await.map(|_| pb::Empty {})
     }
 
     async fn check_password(
@@ -116,7 +148,7 @@ impl ControlService {
         }
         self.core.sign_ins.throttle().succeeded(&attempt);
         let (password_hash, expires_at) = (known.unwrap_or_default(), now.after(SESSION_LIFE));
-        Ok(Proven { name: user.clone(), holder: Holder::User(user), password_hash, expires_at })
+        Ok(Proven { name: user.clone(), holder: Holder::User(user), password_hash, expires_at, remark: None })
     }
 
     async fn check_code(
@@ -138,7 +170,7 @@ impl ControlService {
             let secret = client_secret(state, &ui)?;
             self.provider(state, &ui).await?.redeem(&ui, secret, proof, now).await
         };
-        let Identity { subject, name, groups } = match redeemed.await {
+        let Identity { subject, name, groups, remark } = match redeemed.await {
             Ok(identity) => identity,
             Err(why) => {
                 self.note_failure(permit, "", &why).await;
@@ -147,7 +179,7 @@ impl ControlService {
         };
         self.core.sign_ins.throttle().succeeded(&attempt);
         let holder = Holder::Oidc { issuer: ui.oidc_issuer, subject, groups };
-        Ok(Proven { name, holder, password_hash: String::new(), expires_at: now.after(SESSION_LIFE) })
+        Ok(Proven { name, holder, password_hash: String::new(), expires_at: now.after(SESSION_LIFE), remark })
     }
 
     async fn provider(&self, state: &State, ui: &UiSpec) -> Result<Arc<Provider>, String> {

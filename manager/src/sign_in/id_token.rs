@@ -65,10 +65,42 @@ fn check_claims(claims: &Value, expected: &Expected<'_>) -> Result<(), String> {
     claims["sub"].as_str().filter(|subject| !subject.is_empty()).map(drop).ok_or_else(|| "names no user".into())
 }
 
-/// Returns the groups in a claim, or `None` if it is missing. A name with dots may also be a path, as in Keycloak's
-/// `realm_access.roles`.
-pub fn groups<'a>(claims: &'a Value, name: &str) -> Option<Vec<&'a str>> {
-    claims.get(name).or_else(|| name.split('.').try_fold(claims, |value, part| value.get(part))).map(texts)
+/// The reason why claims give no groups. A later variant explains more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NoGroups {
+    Missing,
+    /// The claim is only a link (OpenID Connect Core 1.0, section 5.6.2), as for Entra's users with many groups.
+    Elsewhere,
+    Unverified,
+}
+
+impl NoGroups {
+    pub fn words(self, claim: &str) -> String {
+        match self {
+            Self::Missing => {
+                format!("the provider sent no claim {claim:?}: check --oidc-scope and --oidc-groups-claim")
+            }
+            Self::Elsewhere => {
+                format!("the provider left out the claim {claim:?}, probably because the user has too many groups")
+            }
+            Self::Unverified => format!("the provider has not verified the user's {claim}"),
+        }
+    }
+}
+
+/// Returns the groups in a claim. A name with dots may also be a path, as in Keycloak's `realm_access.roles`.
+pub fn groups<'a>(claims: &'a Value, name: &str) -> Result<Vec<&'a str>, NoGroups> {
+    let found = claims.get(name).or_else(|| name.split('.').try_fold(claims, |value, part| value.get(part)));
+    let verified = &claims[format!("{name}_verified")];
+    match found {
+        None if claims["_claim_names"][name].is_null() && claims["hasgroups"].is_null() => Err(NoGroups::Missing),
+        None => Err(NoGroups::Elsewhere),
+        // Users can often enter any address.
+        Some(_) if ["email", "phone_number"].contains(&name) && verified != true && verified != "true" => {
+            Err(NoGroups::Unverified)
+        }
+        Some(value) => Ok(texts(value)),
+    }
 }
 
 /// Returns the user's name for display.
@@ -159,6 +191,17 @@ mod tests {
     }
 
     #[test]
+    fn an_address_is_a_group_only_if_the_provider_has_verified_it() {
+        for (verified, is_group) in
+            [(json!(true), true), (json!("true"), true), (json!(false), false), (json!(null), false)]
+        {
+            let claims = json!({ "email": "ops@example.org", "email_verified": verified });
+            assert_eq!(groups(&claims, "email").err(), (!is_group).then_some(NoGroups::Unverified), "{claims}");
+        }
+        assert_eq!(groups(&json!({ "_claim_names": { "groups": "src1" } }), "groups"), Err(NoGroups::Elsewhere));
+    }
+
+    #[test]
     fn each_claim_is_checked() {
         for (changes, expected) in [
             (json!({}), ""),
@@ -211,9 +254,9 @@ mod tests {
     #[test]
     fn groups_are_a_list_or_one_text_and_may_be_nested() {
         let claims = json!({"groups": ["a", 1, "b"], "https://id.test/team": "c", "realm_access": {"roles": ["d"]}});
-        assert_eq!(groups(&claims, "groups"), Some(vec!["a", "b"]));
-        assert_eq!(groups(&claims, "https://id.test/team"), Some(vec!["c"]));
-        assert_eq!(groups(&claims, "realm_access.roles"), Some(vec!["d"]));
-        assert_eq!(groups(&claims, "roles"), None);
+        assert_eq!(groups(&claims, "groups"), Ok(vec!["a", "b"]));
+        assert_eq!(groups(&claims, "https://id.test/team"), Ok(vec!["c"]));
+        assert_eq!(groups(&claims, "realm_access.roles"), Ok(vec!["d"]));
+        assert_eq!(groups(&claims, "roles"), Err(NoGroups::Missing));
     }
 }

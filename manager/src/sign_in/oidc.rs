@@ -58,6 +58,8 @@ pub struct Identity {
     pub subject: String,
     pub name: String,
     pub groups: Vec<String>,
+    /// The reason why the user has no groups.
+    pub remark: Option<String>,
 }
 
 impl Discovery {
@@ -143,21 +145,26 @@ impl Provider {
         let claims = id_token::verify(tokens["id_token"].as_str().unwrap_or_default(), &keys, &expected);
         let claims = claims.map_err(|why| printable(&format!("the provider's ID token {why}")))?;
         // Many providers put only the subject into the ID token.
-        let is_complete = id_token::groups(&claims, ui.groups_claim()).is_some() && id_token::name(&claims).is_some();
-        let mut more = Value::Null;
+        let is_complete = id_token::groups(&claims, ui.groups_claim()).is_ok() && id_token::name(&claims).is_some();
+        let (mut more, mut failure) = (Value::Null, None);
         if !is_complete && let (Some(url), Some(token)) = (user, tokens["access_token"].as_str()) {
             match send(self.http.get(url).bearer_auth(token), issuer, "the request for the user's groups").await {
                 Ok(answer) if answer["sub"] == claims["sub"] => more = answer,
                 Ok(_) => return Err("the provider describes another user than its ID token".into()),
                 // Without groups, the user has at most fewer rights.
-                Err(reason) => tracing::warn!(reason, "cannot read a user's groups from the OIDC provider"),
+                Err(reason) => {
+                    tracing::warn!(reason, "cannot read a user's groups from the OIDC provider");
+                    failure = Some(reason);
+                }
             }
         }
         let subject = claims["sub"].as_str().unwrap_or_default();
-        let groups = [&claims, &more].into_iter().find_map(|claims| id_token::groups(claims, ui.groups_claim()));
+        let [of_token, of_user] = [&claims, &more].map(|claims| id_token::groups(claims, ui.groups_claim()));
+        let groups = of_token.or_else(|first| of_user.map_err(|second| first.max(second)));
         Ok(Identity {
             subject: subject.to_owned(),
             name: printable(id_token::name(&claims).or(id_token::name(&more)).unwrap_or(subject)),
+            remark: groups.as_ref().err().map(|why| failure.unwrap_or_else(|| why.words(ui.groups_claim()))),
             groups: groups.into_iter().flatten().map(str::to_owned).collect(),
         })
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use rswarm_types::access::Token;
+use rswarm_types::access::{Holder, SubjectKind};
 use rswarm_types::id::{ID_LENGTH, from_base36};
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
@@ -60,6 +61,33 @@ impl State {
         }
         let found = by_prefix(&self.payloads, text, PayloadId).filter(|p| p.spec.kind == kind);
         one(&kind.to_string(), text, found, |p| format!("{} {}", p.id.short(), p.spec.name))
+    }
+
+    /// Returns the sessions of a provider's user.
+    pub fn oidc_sessions<'a>(&'a self, user: &'a str) -> impl Iterator<Item = &'a Token> {
+        let all = self.tokens().map(AsRef::as_ref);
+        all.filter(move |token: &&Token| matches!(&token.holder, Holder::Oidc { subject, .. } if subject == user))
+    }
+
+    /// Returns the subject of a provider's user. Only sessions know a user's name, and users may choose their names.
+    ///
+    /// # Errors
+    /// Returns an error if no user or several users have this subject or name.
+    pub fn find_oidc_user<'a>(&'a self, text: &'a str) -> Result<&'a str, Refusal> {
+        if self.subject(SubjectKind::Oidc, text).is_some() || self.oidc_sessions(text).next().is_some() {
+            return Ok(text);
+        }
+        let mut named = self.tokens().filter_map(|token| match &token.holder {
+            Holder::Oidc { subject, .. } if token.name == text => Some(subject.as_str()),
+            _ => None,
+        });
+        let first = named.next().ok_or_else(|| Refusal::not_found("user", text))?;
+        match named.find(|other| *other != first) {
+            Some(other) => {
+                Err(Refusal::Conflict(format!("several users have the name {text:?}; use {first:?} or {other:?}")))
+            }
+            None => Ok(first),
+        }
     }
 
     /// Finds a token by name, id or prefix of its id. Sessions have only an id, because their names are those of users.

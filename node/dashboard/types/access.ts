@@ -29,6 +29,7 @@ export type Alert = { id: string; tone: Tone; problem: string; note: Text };
 export type View = {
   facts: Fact[];
   is_admin: boolean;
+  has_password: boolean;
   lists: Later<Lists>;
   alerts: Alerts | null;
   recent: Later<Entry[]>;

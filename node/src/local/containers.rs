@@ -113,7 +113,7 @@ impl LocalApi {
     ) -> Result<RunStream, Status> {
         let name = request.spec.as_ref().map_or("", |spec| spec.name.as_str());
         let container = request.spec.as_ref().and_then(|spec| spec.task.as_ref()?.container.as_ref());
-        visitor.admit("run_container", &[container.map_or("", |container| container.image.as_str()), name])?;
+        visitor.admit("run_container", &[container.map_or("", |container| container.image.as_str()), name]).await?;
         Ok(visitor.while_permitted(self.run_new(request).await?))
     }
 
@@ -272,7 +272,8 @@ impl LocalApi {
     pub(super) async fn stop_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
         let stop = stop_order(request.stop)?;
         let (worker, id) = self.container(&request.name).await?;
-        done(worker.stop_container(id, stop).await)
+        let (mut watch, stop) = (Watch::new(&self.daemon, worker, id), &stop);
+        watch.call(|worker| async move { worker.stop_container(id, stop.clone()).await }).await.map(|()| pb::Empty {})
     }
 
     pub(super) async fn restart_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
@@ -504,11 +505,14 @@ async fn tell_run(
     }
     let wanted = StreamRequest { task: id, follow: true, ..StreamRequest::default() };
     let mut lines = worker.container_logs(&wanted);
-    while let Some(batch) = lines.next().await {
-        tell(Progress::Output(batch.to_pb())).await;
-        if sender.is_closed() {
-            return Ok(None);
+    let output = async {
+        while let Some(batch) = lines.next().await.filter(|_| !sender.is_closed()) {
+            tell(Progress::Output(batch.to_pb())).await;
         }
+    };
+    watch.during(output).await?;
+    if sender.is_closed() {
+        return Ok(None);
     }
     watch.end_after(0, false).await.map(Some)
 }

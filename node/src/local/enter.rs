@@ -12,6 +12,7 @@ use tonic::{Status, Streaming};
 
 use super::LocalApi;
 use super::visitor::Visitor;
+use super::watch::Watch;
 
 pub(super) type EnterStream = BoxStream<'static, Result<pb::EnterMessage, Status>>;
 
@@ -39,14 +40,16 @@ impl LocalApi {
             }
         }
         match journal_name(order.what.as_ref()) {
-            Some(call) => visitor.admit(call, &[order.container.as_str()])?,
+            Some(call) => visitor.admit(call, &[order.container.as_str()]).await?,
             None => visitor.needs_admin("enter")?,
         }
         let (worker, id) = self.container(&order.container).await?;
         let (hears, receiver) = mpsc::channel(ENTER_QUEUE);
         // The input has its own check, because a client that does not read the output would stop the other one.
         let caller = Caller { says: says.take_until(visitor.revoked()).boxed(), hears };
-        self.daemon.tasks.spawn(async move { worker.enter(id, order, caller).await }.boxed());
+        let mut watch = Watch::new(&self.daemon, worker.clone(), id);
+        // After an error, the client sees a stream without its last message.
+        self.daemon.tasks.spawn(async move { watch.during(worker.enter(id, order, caller)).await }.boxed());
         Ok(visitor.while_permitted(ReceiverStream::new(receiver).map(Ok).boxed()))
     }
 }

@@ -75,7 +75,9 @@ impl LocalApi {
     }
 
     pub(super) async fn network_list(&self, _: pb::Empty) -> Result<pb::LocalNetworkList, Status> {
-        Ok(pb::LocalNetworkList { networks: self.daemon.networks.list().iter().map(Wire::to_pb).collect() })
+        let view = self.daemon.membership.view();
+        let overlays = view.member.as_ref().map(|member| member.worker.overlays()).unwrap_or_default().to_pb();
+        Ok(pb::LocalNetworkList { networks: self.daemon.networks.list().iter().map(Wire::to_pb).collect(), overlays })
     }
 
     pub(super) async fn network(&self, request: pb::Ref) -> Result<pb::LocalNetwork, Status> {

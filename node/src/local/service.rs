@@ -41,7 +41,7 @@ macro_rules! forward {
                 async fn $done(&self, request: Request<$done_message>) -> Answer<$done_answer> {
                     let (metadata, _, message) = request.into_parts();
                     let visitor = self.visitor(metadata).await?;
-                    visitor.admit(stringify!($done), &[$(message.$done_name.as_str()),*])?;
+                    visitor.admit(stringify!($done), &[$(message.$done_name.as_str()),*]).await?;
                     let api = self.clone();
                     self.to_the_end(async move { api.$done_method(message).await }).await.map(Response::new)
                 }
@@ -50,7 +50,7 @@ macro_rules! forward {
                 async fn $heard(&self, request: Request<$heard_message>) -> Answer<$heard_answer> {
                     let (metadata, _, message) = request.into_parts();
                     let visitor = self.visitor(metadata).await?;
-                    visitor.admit(stringify!($heard), &[$(message.$heard_name.as_str()),*])?;
+                    visitor.admit(stringify!($heard), &[$(message.$heard_name.as_str()),*]).await?;
                     self.$heard_method(message).await.map(Response::new)
                 }
             )*
@@ -58,7 +58,7 @@ macro_rules! forward {
                 async fn $open(&self, request: Request<$open_message>) -> Answer<$open_answer> {
                     let (metadata, _, message) = request.into_parts();
                     let visitor = self.visitor(metadata).await?;
-                    visitor.admit(stringify!($open), &[$(message.$open_name.as_str()),*])?;
+                    visitor.admit(stringify!($open), &[$(message.$open_name.as_str()),*]).await?;
                     let items = self.$open_method(message).await?;
                     Ok(Response::new(visitor.while_permitted(items)))
                 }

@@ -95,10 +95,25 @@ impl Visitor {
     }
 
     /// Like [`Self::needs_admin`], and also writes an allowed call to the journal. `objects` are the names in its request.
-    pub fn admit(&self, call: &str, objects: &[&str]) -> Result<(), Status> {
+    /// A token's call also goes to the audit log, and fails if that cannot be written.
+    pub async fn admit(&self, call: &str, objects: &[&str]) -> Result<(), Status> {
         let is_admin = self.rights.is_admin();
         self.write_to_journal(call, objects, if is_admin { "allowed" } else { "refused" });
-        if is_admin { Ok(()) } else { Err(self.denial(call, "admin")) }
+        let noted = self.write_to_audit_log(call, objects).await;
+        if is_admin { noted } else { Err(self.denial(call, "admin")) }
+    }
+
+    async fn write_to_audit_log(&self, call: &str, objects: &[&str]) -> Result<(), Status> {
+        let Some(team) = &self.team else { return Ok(()) };
+        let object = format!("{} on {}", printable(objects.join(" ").trim()), describe::hostname()).trim().to_owned();
+        match team
+            .read(pb::NodeCall { call: call.into(), object }, |mut c, r| async move { c.note_node_call(r).await })
+            .await
+        {
+            // Managers before 0.5.0 do not know this call.
+            Err(status) if status.code() != Code::Unimplemented => Err(status),
+            _ => Ok(()),
+        }
     }
 
     pub fn denial(&self, call: &str, role: &str) -> Status {

@@ -148,6 +148,14 @@ impl Volumes {
         self.inner.store.path()
     }
 
+    /// Reads a volume's labels from the disk, without asking its plugin.
+    ///
+    /// # Errors
+    /// Returns an error if the volume does not exist or cannot be read.
+    pub fn labels(&self, name: &str) -> Result<BTreeMap<String, String>, VolumeError> {
+        Ok(self.inner.store.inspect(name)?.wish.labels)
+    }
+
     /// Returns the names of all installed plugins, including those that are not volume drivers.
     #[must_use]
     pub fn plugins(&self) -> Vec<String> {

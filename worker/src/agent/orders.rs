@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
+use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::Agent;
@@ -65,9 +65,7 @@ impl Agent {
                 local.stop_heard_ms = Some(now);
             }
         }
-        let shared = orders.networks.iter().filter(|network| !network.driver.is_local());
-        let subnets = |network: &AssignedNetwork| network.blocks.iter().map(|block| block.subnet).collect();
-        self.shared.networks.send_replace(shared.map(|n| (n.name.clone(), subnets(n))).collect());
+        self.shared.networks.send_replace(orders.networks.clone());
         self.shared.level.store(orders.node.level, std::sync::atomic::Ordering::Relaxed);
         self.orders = Some(Arc::new(orders));
         self.merge_anew();

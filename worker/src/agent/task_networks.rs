@@ -79,7 +79,7 @@ impl Agent {
     fn ensure_part(&self, networks: &LocalNetworks, target: &str) -> Result<bool, LocalNetworkError> {
         let of_cluster = self.orders.as_ref().and_then(|orders| orders.networks.get(target.parse().ok()?));
         let Some(network) = of_cluster.filter(|network| network.driver.is_local()) else { return Ok(false) };
-        let cluster = self.shared.networks.borrow().clone();
+        let cluster = self.shared.subnets();
         let around = || Ok(Surroundings { cluster, ..Surroundings::of_this_host()? });
         networks.ensure_part(network, around, self.host.wall()).map(|()| true)
     }

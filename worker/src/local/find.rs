@@ -86,7 +86,7 @@ impl Worker {
         Err(of_service(text, &service.unwrap_or_default()))
     }
 
-    pub(super) fn is_standalone(&self, id: TaskId) -> bool {
+    pub fn is_standalone(&self, id: TaskId) -> bool {
         self.standings().contains_key(&id)
     }
 

@@ -95,6 +95,7 @@ pub struct RealHost {
     pub edge: Arc<Edge>,
     pub disk: Disk,
     pub samples: Arc<Samples>,
+    pub volume_names: crate::volume_list::Names,
     pub events: EventLog,
     /// `None` if this node is in no cluster.
     pub credentials: Option<Credentials>,
@@ -217,10 +218,11 @@ impl Host for RealHost {
         self.volumes.plugins()
     }
 
-    fn volume_names(&self) -> Option<Vec<String>> {
+    fn volume_names(&self) -> Option<Vec<(String, String)>> {
         static WARNING: std::sync::Once = std::sync::Once::new();
-        let warn = |error: &std::io::Error| WARNING.call_once(|| tracing::warn!(%error, "cannot list the volumes; retrying"));
-        crate::volume_list::names(self.volumes.path()).inspect_err(warn).ok()
+        let warn =
+            |error: &std::io::Error| WARNING.call_once(|| tracing::warn!(%error, "cannot list the volumes; retrying"));
+        self.volume_names.read(&self.volumes).inspect_err(warn).ok()
     }
 
     fn image_volumes(&self, image: &str) -> Vec<String> {

@@ -49,17 +49,27 @@ fn names(cluster: &Cluster, host: &str, flags: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_wait_ends_with_its_container_after_the_node_has_left_and_created_a_cluster() {
+fn long_calls_end_with_their_container_after_the_node_has_left_and_created_a_cluster() {
     let cluster = Cluster::new(1, 0);
     let host = cluster.host("m1");
-    must(host, &format!("run --detach --name box {BUSYBOX} sleep 9999"));
-    host.spawn("waiting", &["sh", "-c", "echo started; echo code $(rswarm wait box)"]).unwrap();
-    let has_said = |text: &str| std::fs::read_to_string(host.log("waiting")).unwrap().contains(text);
-    cluster.until("the client runs", || has_said("started"));
-    for command in ["leave --force", "init", "kill box"] {
+    let script = "'echo started; until [ -e /end ]; do sleep 0.1; done; echo last; exit 7'";
+    let has_said = |name, text| std::fs::read_to_string(host.log(name)).unwrap().contains(text);
+    let calls = [
+        ("run", format!("rswarm run --rm --name box {BUSYBOX} sh -c {script}"), "last\ncode 7"),
+        ("wait", "echo started; rswarm wait box".to_owned(), "7\ncode 0"),
+        ("logs", "rswarm logs --follow box".to_owned(), "last\ncode 0"),
+        ("exec", "rswarm exec box sh -c 'echo started; sleep 9999'".to_owned(), "code 137"),
+    ];
+    for (name, line, _) in &calls {
+        host.spawn(name, &["sh", "-c", &format!("{line}; echo code $?")]).unwrap();
+        cluster.until("the client runs", || has_said(name, "started"));
+    }
+    for command in ["leave --force", "init", "exec --detach box touch /end"] {
         must(host, command);
     }
-    cluster.until("the client has the exit code", || has_said("code 137"));
+    for (name, _, end) in &calls {
+        cluster.until(&format!("{name} ends with {end:?}"), || has_said(name, end));
+    }
 }
 
 #[test]

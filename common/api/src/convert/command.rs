@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use rswarm_types::node::Symptom;
 use rswarm_types::command::*;
 use rswarm_types::level::version_of;
+use rswarm_types::node::Symptom;
 use rswarm_types::refusal::Refusal;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::validate::Violation;
@@ -26,9 +26,9 @@ wire_struct!(NewTask => pb::NewTask {
 });
 wire_struct!(Violation => pb::Violation { field, message });
 wire_struct!(Symptom => pb::Symptom { service, task, port });
-wire_struct!(HeldVolume => pb::HeldVolume { name, containers, covered });
+wire_struct!(HeldVolume => pb::HeldVolume { name, stack, containers, covered });
 wire_struct!(VolumeLocation => pb::VolumeLocation {
-    volume, service, node, at, has_run, force_update, left, had_data, is_guest, containers, covered; slot
+    volume, service, node, at, has_run, force_update, left, had_data, is_guest, containers, covered, stack; slot
 });
 wire_struct!(Home => pb::Home { node, at, sources });
 wire_struct!(RestartHistory => pb::RestartHistory {

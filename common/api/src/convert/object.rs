@@ -88,7 +88,7 @@ wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
 wire_struct!(KeptAddresses => pb::KeptAddresses { network, addresses; slot });
 wire_struct!(Service => pb::Service {
     id, previous, spec_version, revision, revisions, last_run, scalings, ports, vips, update, rebalance, removing,
-    image_port, registry_auth, author, skips_run, is_unchanged, kept_addresses; meta, spec
+    image_port, registry_auth, author, skips_run, is_unchanged, login_registries, kept_addresses; meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port
@@ -192,7 +192,7 @@ impl Wire for NodeDescription {
             roots: self.roots.to_pb(),
             path_mtu: self.path_mtu,
             ports_max: self.ports_max,
-symptoms: self.symptoms.to_pb(),
+            symptoms: self.symptoms.to_pb(),
             former: self.former.to_pb(),
             network: self.network.to_pb(),
             edge: self.edge.to_pb(),
@@ -222,7 +222,7 @@ symptoms: self.symptoms.to_pb(),
             roots: Wire::from_pb(pb.roots)?,
             path_mtu: pb.path_mtu,
             ports_max: pb.ports_max,
-symptoms: Wire::from_pb(pb.symptoms)?,
+            symptoms: Wire::from_pb(pb.symptoms)?,
             former: Wire::from_pb(pb.former)?,
             edge: Wire::from_pb(pb.edge)?,
             network: Wire::from_pb(pb.network)?,

@@ -32,12 +32,16 @@ pub struct VolumeLocation {
     pub containers: Vec<String>,
     /// See [`HeldVolume::covered`]; only in a node's report.
     pub covered: Vec<String>,
+    /// See [`HeldVolume::stack`]; only in a node's report.
+    pub stack: String,
 }
 
 /// A volume in a node's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldVolume {
     pub name: String,
+    /// The stack in the volume's label; empty = none.
+    pub stack: String,
     /// Running containers outside services that write the volume, if it allows only one writer.
     pub containers: Vec<String>,
     /// Folders below the volume's mount point in which a task's image puts an anonymous volume.

@@ -249,6 +249,9 @@ fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> boo
             (Some(_), Some(_)) => old.meta.version == new.meta.version,
             (was, is) => was == is,
         };
-        files.0 == files.1 && has_same_trial && old.ports == new.ports && old.registry_auth == new.registry_auth
+        files.0 == files.1
+            && has_same_trial
+            && old.ports == new.ports
+            && (&old.registry_auth, &old.login_registries) == (&new.registry_auth, &new.login_registries)
     })
 }

@@ -8,6 +8,7 @@ use rswarm_types::access::audit::printable;
 use rswarm_types::access::{AccessChange, Grant, Holder, Subject, SubjectKind, Token};
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
+use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::limits::{
     ALLOWED_MAX, GRANTS_MAX, OIDC_NAME_BYTES_MAX, SIGN_IN_GROUPS_MAX, SIGN_INS_MAX, SIGN_INS_PER_USER_MAX,
     SUBJECTS_MAX, TOKENS_MAX,
@@ -32,6 +33,9 @@ impl Draft {
                 let user = self.user(name)?;
                 self.end_sessions(name);
                 self.state.put_subject(Subject { password_hash: password_hash.clone(), ..user });
+            }
+            AccessChange::RemoveUser { name } if self.state.level() >= TEAMS_LEVEL && self.user(name).is_err() => {
+                self.remove_oidc_user(name)?
             }
             AccessChange::RemoveUser { name } => {
                 self.user(name)?;
@@ -93,6 +97,17 @@ impl Draft {
         } else {
             self.state.put_subject(subject);
         }
+        Ok(())
+    }
+
+    /// Ends the sessions and the own roles of a provider's user.
+    fn remove_oidc_user(&mut self, name: &str) -> Result<(), Refusal> {
+        let subject = self.state.find_oidc_user(name)?.to_owned();
+        let sessions: Vec<_> = self.state.oidc_sessions(&subject).map(|token| token.id).collect();
+        for id in sessions {
+            self.state.remove_token(id);
+        }
+        self.state.remove_subject(SubjectKind::Oidc, &subject);
         Ok(())
     }
 

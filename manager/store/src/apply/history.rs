@@ -49,7 +49,7 @@ impl Draft {
                 .collect(),
             services: services
                 .into_iter()
-                .map(|it| DeployedService { spec: it.spec, auth: it.registry_auth })
+                .map(|it| DeployedService { auth: it.login_for(&it.spec), spec: it.spec })
                 .collect(),
             ..Deploy::default()
         }

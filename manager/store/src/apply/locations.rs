@@ -168,10 +168,13 @@ impl Draft {
                 at,
                 covered,
                 containers: one.containers.clone(),
+                stack: one.stack.clone(),
                 ..Default::default()
             });
         }
-        self.forget_oldest(self.state.locations.on_node(node).into_iter().filter(|one| one.volume.starts_with('/')).collect());
+        self.forget_oldest(
+            self.state.locations.on_node(node).into_iter().filter(|one| one.volume.starts_with('/')).collect(),
+        );
         // Tasks that wait for this node are free now.
         self.changed.policies |= !gone.is_empty();
     }

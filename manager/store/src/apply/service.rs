@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
+use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::level::{ROLLBACK_LEVEL, SLEEP_LEVEL};
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::network::DEFAULT_BRIDGE;
@@ -90,8 +91,10 @@ impl Draft {
         let spec = with_number(spec, None);
         let ports = self.published_ports(id, &spec, &[])?;
         let vips = self.virtual_ips(&spec, &[])?;
+        let has_login = !auth.0.is_empty() && self.state.level() >= TEAMS_LEVEL;
         self.put_service(Service {
             id,
+            login_registries: has_login.then(|| spec.registry()).into_iter().collect(),
             meta: self.made(),
             spec,
             previous: None,
@@ -101,7 +104,7 @@ impl Draft {
             revisions: Vec::new(),
             last_run: TimestampMs(0),
             skips_run: false,
-is_unchanged: false,
+            is_unchanged: false,
             scalings: Vec::new(),
             ports,
             vips,
@@ -176,6 +179,17 @@ is_unchanged: false,
         let spec = with_number(spec, Some(&service.spec));
         if let Some(auth) = auth.filter(|auth| **auth != service.registry_auth) {
             service.registry_auth = auth.clone();
+            service.login_registries.clear();
+            self.put_service(service.clone());
+        }
+        // A user chooses where the login goes, by giving it or by keeping it for a new image. A rollback is no such choice.
+        let registry = spec.registry();
+        let is_kept = rollback.is_none() && !service.login_registries.is_empty() && registry != service.spec.registry();
+        if auth.map_or(is_kept, |auth| !auth.0.is_empty())
+            && self.state.level() >= TEAMS_LEVEL
+            && !service.login_registries.contains(&registry)
+        {
+            service.login_registries.push(registry);
             self.put_service(service.clone());
         }
         if *service.spec == *spec {

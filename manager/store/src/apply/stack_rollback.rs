@@ -16,7 +16,6 @@ use sha2::{Digest as _, Sha256};
 use super::history::Cause;
 use super::stack::is_of_stack;
 use super::{Draft, later_changes};
-use crate::rules::registry;
 
 impl Draft {
     pub(super) fn roll_back_stack(&mut self, rollback: &StackRollback) -> Result<Answer, Refusal> {
@@ -98,8 +97,8 @@ impl Draft {
                 Arc::make_mut(&mut spec).task.force_update = service.spec.task.force_update;
             }
             // The service's present login is more likely to be valid, but it must not reach another registry.
-            let kept = existing.filter(|service| registry(&service.spec) == registry(&spec));
-            let auth = kept.map_or(auth, |service| &service.registry_auth).clone();
+            let kept = existing.filter(|service| service.spec.registry() == spec.registry());
+            let auth = kept.map_or_else(|| auth.clone(), |service| service.login_for(&spec));
             // No update can change the kind of a service.
             let kind = |spec: &ServiceSpec| (spec.mode.is_global(), spec.mode.is_job());
             if let Some(service) = existing.filter(|service| kind(&service.spec) != kind(&spec)) {

@@ -1,10 +1,10 @@
 //! The bytes of the cluster and its nodes.
 
-use rswarm_types::node::Symptom;
 use rswarm_types::TunnelKey;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange};
 use rswarm_types::command::RetiredNumber;
 use rswarm_types::host_network::HostNetwork;
+use rswarm_types::node::Symptom;
 use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
@@ -39,11 +39,11 @@ records! {
         hostname, platform, cpus, memory, engine_version, engine_labels, data_path_address, control_address,
         addresses, port_problems, feature_range, tunnel_keys, is_leaving, manager_trouble,
         volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max;
-        volumes, symptoms
+        volumes;; symptoms
     }
     Symptom { service, task, port }
-    HeldVolume { name, containers, covered }
-    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered }
+    HeldVolume { name, stack, containers, covered }
+    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered;;; stack }
     HostNetwork { routes, resolvers, gateways }
     Roots { trusted, signed_by }
     GenericResource { kind, count, names }

@@ -85,6 +85,7 @@ impl Canonical for WithSpec<'_, Service> {
             rebalance,
             removing,
             registry_auth,
+            login_registries,
         } = self.0;
         id.write(out);
         meta.write(out);
@@ -117,9 +118,13 @@ impl Canonical for WithSpec<'_, Service> {
             "kept_addresses".write(out);
             kept_addresses.write(out);
         }
+        if !login_registries.is_empty() {
+            "login_registries".write(out);
+            login_registries.write(out);
+        }
         if *is_unchanged {
-"is_unchanged".write(out);
-}
+            "is_unchanged".write(out);
+        }
         if *skips_run {
             "skips_run".write(out);
         }

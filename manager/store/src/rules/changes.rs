@@ -7,6 +7,7 @@ use rswarm_types::access::allowance::{Allowed, repository};
 use rswarm_types::access::confine::{Reference, Review, has_prefix, is_limited_to};
 use rswarm_types::edge::domain;
 use rswarm_types::edge::rule::Rule;
+use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{Role, ServiceSpec};
@@ -113,7 +114,9 @@ impl Findings<'_> {
         for VolumePolicy { name, stack: _, settings } in policies {
             let VolumeSettings { drain: _, max_pause: _, backup, standby: _, failover: _, writers: _ } = settings;
             self.review(&format!("volume {name}"), |review| {
-                if !is_own(name) {
+                if state.level() >= TEAMS_LEVEL && !has_prefix(name, stack) {
+                    review.refuse("settings for a volume outside the stack".into(), "ask an admin to change them");
+                } else if !is_own(name) {
                     review.need("settings for a volume outside the stack".into(), &plain_volume(name));
                 } else if has_prefix(name, stack) {
                     review.references.push(Reference::Volume(name.clone()));
@@ -144,12 +147,12 @@ impl Findings<'_> {
 /// Returns the registry of a service's stored login, unless the command brings a login of its own.
 fn kept_login(before: &State, service: &Service, auth: Option<&RegistryAuth>) -> Option<String> {
     let is_kept = auth.is_none() && !service.registry_auth.0.is_empty();
-    before.service(service.id).filter(|_| is_kept).map(|old| registry(&old.spec))
+    before.service(service.id).filter(|_| is_kept).map(|old| old.spec.registry())
 }
 
 /// A login names no registry, so nodes would send an admin's password to the deployer's own one.
 fn check_login(review: &mut Review<'_>, login_of: Option<&str>, spec: &ServiceSpec) {
-    if login_of.is_some_and(|known| known != registry(spec)) {
+    if login_of.is_some_and(|known| known != spec.registry()) {
         let advice = "log in to the new registry and add --with-registry-auth, or remove the service first";
         review.refuse("the stored login for an image of another registry".into(), advice);
     }
@@ -179,6 +182,9 @@ fn check_claims(before: &State, review: &mut Review<'_>) {
             Reference::Volume(name) if is_taken => {
                 review.need(format!("volume {name:?}, which a service outside the stack uses"), &plain_volume(name));
             }
+            Reference::Volume(name) if is_of_other_stack(before, review.stack, name) => {
+                review.need(format!("volume {name:?}, which another stack has created"), &plain_volume(name));
+            }
             // Without any allowance, the review has refused the name already.
             Reference::Host(name) if is_taken && review.allows_domain(name) => {
                 let field = format!("domain {name:?}, which a service outside the stack serves");
@@ -187,6 +193,11 @@ fn check_claims(before: &State, review: &mut Review<'_>) {
             _ => {}
         }
     }
+}
+
+/// Returns whether a node has a volume of this name with the label of another stack.
+fn is_of_other_stack(state: &State, stack: &str, name: &str) -> bool {
+    state.volume_locations().any(|one| !one.stack.is_empty() && one.stack != stack && may_be_same(name, &one.volume))
 }
 
 /// Returns the named volumes and the host names of services, among their other references.
@@ -215,14 +226,6 @@ fn plain_volume(name: &str) -> Allowed {
 fn specs(service: &Service) -> impl Iterator<Item = &ServiceSpec> {
     let earlier = service.revisions.iter().map(|revision| &revision.spec).chain(&service.previous);
     earlier.chain([&service.spec]).map(|spec| &**spec)
-}
-
-/// Returns the registry of a spec's image; empty = Docker Hub.
-pub(crate) fn registry(spec: &ServiceSpec) -> String {
-    let name = repository(&spec.task.container.image);
-    let is_host =
-        |first: &&str| *first == "localhost" || first.contains(|c: char| c.is_ascii_uppercase() || ".:".contains(c));
-    name.split_once('/').map(|(first, _)| first).filter(is_host).unwrap_or_default().to_owned()
 }
 
 /// Returns whether a setting of the cluster names a secret.

@@ -6,24 +6,27 @@
 mod changes;
 mod owners;
 mod review;
+mod traefik;
 
 use std::collections::BTreeSet;
 
+use rswarm_types::access::Holder;
 use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::confine;
 use rswarm_types::access::{AccessChange, AccessRole, Rights};
 use rswarm_types::command::{Body, StackChange};
+use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::spec::{Role, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenId, validate};
 
 use crate::state::State;
 use changes::needs_workers;
-pub(crate) use changes::registry;
 pub use changes::{allows_copies, has_image};
 pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
-pub use review::locked;
 use review::{Findings, allowed, payload_allowance};
+pub use review::{locked, overlaps};
+pub use traefik::prefix_traefik_names;
 
 /// Constraint that keeps a deployer's tasks off the managers.
 pub const WORKERS_ONLY: &str = "node.role==worker";
@@ -41,6 +44,9 @@ pub fn check(before: &State, after: &State, token: TokenId, wall: TimestampMs, b
         Body::Note(_) => true,
         Body::Access(change) => match **change {
             AccessChange::SignIn { .. } => true,
+            AccessChange::SetPassword { ref name, .. } if before.level() >= TEAMS_LEVEL => {
+                known.is_some_and(|token| token.holder == Holder::User(name.clone()))
+            }
             AccessChange::RemoveToken { id } => id == token && is_session,
             _ => false,
         },
@@ -80,12 +86,17 @@ pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
         placement.constraints.push(WORKERS_ONLY.to_owned());
     }
     drop_short_name(state, stack, spec, &|_| true);
+    prefix_traefik_names(state, stack, &mut [spec]);
 }
 
-/// Adapts a spec from an admin's file, so that a file which deployers may deploy does not lock their stack.
-pub fn prepare_for_admin(state: &State, stack: &str, spec: &mut ServiceSpec) {
-    if let Some(allowance) = state.allowance(stack) {
-        drop_short_name(state, stack, spec, &|name| allowance.allowed.contains(&Allowed::Network(name.into())));
+/// Adapts the specs from an admin's file, so that a file which deployers may deploy does not lock their stack.
+pub fn prepare_for_admin(state: &State, stack: &str, specs: &mut [&mut ServiceSpec]) {
+    let allowed = allowed(state, stack);
+    for spec in specs.iter_mut() {
+        drop_short_name(state, stack, spec, &|name| allowed.contains(&Allowed::Network(name.into())));
+    }
+    if allowed.iter().any(|allowed| matches!(allowed, Allowed::Domain(_))) {
+        prefix_traefik_names(state, stack, specs);
     }
 }
 

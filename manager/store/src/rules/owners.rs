@@ -22,10 +22,11 @@ pub fn stack_of_payload(payload: &Payload) -> Option<&str> {
     stack_of(&payload.spec.name, &payload.spec.labels)
 }
 
-/// Returns the only existing stack whose prefix a volume has. Managers do not know the labels of volumes.
+/// Returns the only existing stack whose prefix a volume has. A volume with another stack's label has none.
 pub fn stack_of_volume<'a>(state: &'a State, name: &str) -> Option<&'a str> {
     let mut owners = stacks(state).into_iter().filter(|stack| has_prefix(name, stack));
-    let first = owners.next();
+    let first =
+        owners.next().filter(|stack| state.locations_of(name).all(|one| one.stack.is_empty() || one.stack == *stack));
     if owners.next().is_some() { None } else { first }
 }
 

@@ -20,11 +20,8 @@ use crate::state::State;
 /// that to the deployers.
 pub fn locked(state: &State, stack: &str) -> Vec<String> {
     let mut findings = Findings::new(state, stack);
-    // DNS and Traefik ignore the case of names.
-    let own = stack.to_ascii_lowercase();
-    for other in stacks(state).into_iter().filter(|other| *other != stack) {
-        let lower = other.to_ascii_lowercase();
-        if lower == own || has_prefix(&lower, &own) || has_prefix(&own, &lower) {
+    for other in stacks(state) {
+        if overlaps(stack, other) {
             findings.refuse(&format!("stack {other}"), "both stacks could own the same names", "rename one of them");
         }
     }
@@ -54,6 +51,12 @@ pub fn locked(state: &State, stack: &str) -> Vec<String> {
         }
     }
     findings.lines
+}
+
+/// Returns whether two different stacks could own the same names. DNS and Traefik ignore the case of names.
+pub fn overlaps(one: &str, other: &str) -> bool {
+    let (a, b) = (one.to_ascii_lowercase(), other.to_ascii_lowercase());
+    one != other && (a == b || has_prefix(&a, &b) || has_prefix(&b, &a))
 }
 
 /// Returns whether a failed update rolls back by itself.

@@ -18,6 +18,7 @@ use rswarm_types::spec::{
     ServiceSpec, UpdateConfig,
 };
 use rswarm_types::task_state::TaskState;
+use rswarm_types::volume::HeldVolume;
 use rswarm_types::volume::{BackupSettings, BackupTarget, DrainPolicy, Hook, VolumeChange, VolumePolicy};
 use rswarm_types::{GroupId, NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenId};
 
@@ -484,6 +485,21 @@ fn a_volume_of_another_service_cannot_be_taken_by_its_prefix() {
 }
 
 #[test]
+fn a_volume_that_another_stack_has_left_needs_an_allowance() {
+    let mut cell = cluster();
+    allow(&mut cell, "managers", "");
+    let node = cell.worker(2);
+    let mut description = Box::new(cell.state.node(node).unwrap().description.clone());
+    description.volumes =
+        Some(vec![HeldVolume { name: "shop_eu_db".into(), stack: "shop_eu".into(), ..Default::default() }]);
+    cell.run(Body::DescribeNode { node, description }).unwrap();
+    let spec = web(|spec| spec.task.container.mounts.push(volume("shop_eu_db")));
+    denied(&mut cell, create(spec.clone()), "another stack has created");
+    allow(&mut cell, "volume", "shop_eu_db");
+    passes(&mut cell, create(spec));
+}
+
+#[test]
 fn settings_of_volumes_and_their_hooks_stay_in_the_stack() {
     let mut cell = cluster();
     let target = BackupTarget { name: "vault".into(), ..BackupTarget::default() };
@@ -533,6 +549,14 @@ fn a_stored_login_is_never_sent_to_another_registry() {
     passes(&mut cell, with("registry.test/shop:2", ""));
     denied(&mut cell, with("other.test/shop:2", ""), "the stored login");
     passes(&mut cell, with("other.test/shop:2", "of the deployer"));
+
+    let login = |cell: &Cell, image: &str| {
+        cell.state.service(WEB).unwrap().login_for(&web(|spec| spec.task.container.image = image.into())).0
+    };
+    cell.run(with("registry.test/shop:3", "of an admin")).unwrap();
+    cell.run(update(&cell, None)).unwrap();
+    passes(&mut cell, with("other.test/shop:3", ""));
+    assert_eq!([login(&cell, "other.test/shop"), login(&cell, "registry.test/shop")], ["", "of an admin"]);
 }
 
 #[test]

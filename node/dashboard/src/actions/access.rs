@@ -27,6 +27,13 @@ type Planned = Result<(Change, Done), Status>;
 
 pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<Run, Status> {
     let (mirror, daemon) = (context.mirror()?, context.daemon.clone());
+    if verb == "change-password" {
+        let request = Form { mirror: &mirror, list: &pb::AccessList::default(), dialog }.change_password()?;
+        return Ok(Box::pin(async move {
+            daemon.change(request, |mut c, r| c.change_password(r)).await?;
+            Ok(Done::new("Changed your password".to_owned()))
+        }));
+    }
     if !mirror.rights.is_admin() {
         return Err(Status::permission_denied("only admins manage users, tokens, roles and allowances"));
     }
@@ -96,6 +103,15 @@ impl Form<'_> {
         let password = self.password().map_err(|hint| self.dialog.needs(hint))?;
         let done = Done::new(format!("Set the password of {name}"));
         Ok((Change::SetPassword(request::SetPassword { name, password }), done))
+    }
+
+    fn change_password(&mut self) -> Result<pb::ChangePasswordRequest, Status> {
+        self.dialog.ask("Change your password?", "Change password");
+        self.dialog.summary = text("This ends your sessions, so you must sign in again.");
+        self.dialog.command = shell::command(&["user", "passwd"]);
+        let (current, password) = (self.dialog.password("current", "Current password"), self.password());
+        self.need(!current.is_empty(), "Enter your current password.")?;
+        Ok(pb::ChangePasswordRequest { current, password: password.map_err(|hint| self.dialog.needs(hint))? })
     }
 
     fn remove_user(&mut self, name: String) -> Planned {

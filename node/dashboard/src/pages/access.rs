@@ -41,6 +41,8 @@ pub const KINDS: [(&str, &str, &str); 15] = [
 pub struct View {
     facts: Vec<Fact>,
     is_admin: bool,
+    /// The caller has signed in with a password.
+    has_password: bool,
     lists: Later<Lists>,
     /// Only for admins.
     alerts: Option<alerts::Section>,
@@ -118,6 +120,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     Ok(View {
         facts,
         is_admin: scene.mirror.rights.is_admin(),
+        has_password: scene.mirror.caller.kind == "user",
         lists: scene.ask(&calls::ACCESS, ()).show(|list| lists(scene, list)),
         alerts: scene.mirror.rights.is_admin().then(|| alerts::section(scene)),
         recent: recent.show(|entries| entries.iter().rev().map(audit::entry).collect()),

@@ -32,7 +32,8 @@ const UNFILTERED_ROWS = 10;
 export const page = {
   title: () => "Access",
   draw: (view) => {
-    const actions = view.is_admin && [
+    const own = view.has_password && actionButton({ action: "access.change-password", label: "Change my password…" });
+    const ofAdmins = view.is_admin && [
       actionButton({ action: "access.create-user", label: "New user…", icon: "person" }),
       actionButton({ action: "access.create-token", label: "New token…", icon: "key" }),
       actionButton({ action: "access.grant", label: "Grant a role…", icon: "plus", class: "primary" }),
@@ -45,7 +46,7 @@ export const page = {
         h("div", { class: "column" }, allowances(lists, view.is_admin), view.alerts && alerts(view.alerts)),
       ),
     );
-    return [heading("Access", { facts: view.facts, actions }), lists, recent(view)];
+    return [heading("Access", { facts: view.facts, actions: own ? [own, ofAdmins] : ofAdmins }), lists, recent(view)];
   },
 };
 

@@ -42,8 +42,7 @@ async fn local(engine: &Engine) -> Result<Vec<LocalNetwork>, ApiError> {
     Ok(Wire::from_pb(list.networks)?)
 }
 
-/// Returns the networks of the cluster, or the predefined networks if this node is not in a cluster or not allowed to
-/// list them.
+/// Returns the networks of the cluster. A node that cannot list them has the predefined ones, and those that it uses.
 async fn of_cluster(engine: &Engine) -> Result<Vec<Network>, ApiError> {
     let list = engine
         .daemon
@@ -55,7 +54,11 @@ async fn of_cluster(engine: &Engine) -> Result<Vec<Network>, ApiError> {
             // Hide networks that are being removed with their last container.
             Ok(networks.into_iter().filter(|network| !network.removing).collect())
         }
-        Err(refused) if refused.code == StatusCode::SERVICE_UNAVAILABLE => Ok(without_cluster().into()),
+        Err(refused) if refused.code == StatusCode::SERVICE_UNAVAILABLE => {
+            let list = engine.daemon.node(pb::Empty {}, |mut c, r| async move { c.list_networks(r).await }).await?;
+            let overlays: Vec<Network> = Wire::from_pb(list.overlays)?;
+            Ok(without_cluster().into_iter().chain(overlays).collect())
+        }
         Err(refused) => Err(refused),
     }
 }

@@ -54,7 +54,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     ("NodeApi", "ResolveImage"),
 ];
 /// Calls that no role decides about. `sign_in.rs` tests them.
-const OF_SIGN_IN: [&str; 3] = ["GetSignInOptions", "SignIn", "SignOut"];
+const OF_SIGN_IN: [&str; 4] = ["GetSignInOptions", "SignIn", "SignOut", "ChangePassword"];
 /// Calls that would change the cluster or contact Docker Hub, even with an empty request.
 const NOT_TRIED_BY_ADMINS: [&str; 4] = ["Leave", "ChangeRoot", "SearchImages", "CheckLogin"];
 

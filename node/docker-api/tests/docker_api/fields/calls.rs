@@ -420,7 +420,7 @@ pub fn replies(call: &str) -> Vec<Vec<u8>> {
         "NodeApi/ListVolumes" | "NodeApi/MeasureVolumes" => encoded(&volumes()),
         "NodeApi/ListNetworks" => {
             let local = LocalNetwork { network: network(NetworkDriver::Bridge), ..LocalNetwork::default() };
-            encoded(&pb::LocalNetworkList { networks: vec![local.to_pb()] })
+            encoded(&pb::LocalNetworkList { networks: vec![local.to_pb()], overlays: Vec::new() })
         }
         "NodeApi/CreateNetwork" => encoded(&network(NetworkDriver::Bridge).to_pb()),
         "NodeApi/Init" => encoded(&pb::InitReply { node: NodeId(1).to_pb(), ..Default::default() }),
