@@ -3220,6 +3220,8 @@ pub struct Task {
     pub allocated: bool,
     #[prost(uint64, tag = "15")]
     pub start_after: u64,
+    #[prost(string, tag = "2500")]
+    pub cause: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", optional, tag = "16")]
     pub replaces: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, tag = "17")]
@@ -3477,6 +3479,8 @@ pub struct NewTask {
     pub is_restart: bool,
     #[prost(bytes = "bytes", optional, tag = "2100")]
     pub spec_of: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "2500")]
+    pub cause: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EdgeChange {

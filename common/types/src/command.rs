@@ -407,6 +407,8 @@ pub struct NewTask {
     /// Task whose spec and version the new task gets, because the service's update cannot replace it now. `None` = the
     /// service's current spec.
     pub spec_of: Option<TaskId>,
+    /// See [`crate::task::Task::cause`].
+    pub cause: String,
 }
 
 /// Result of a command that was applied.

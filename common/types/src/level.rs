@@ -122,6 +122,9 @@ pub const IMAGE_NAMES_LEVEL: u32 = 4;
 /// Level from which a replacement can keep the spec of its predecessor, and slots remember the last runs of jobs.
 pub const HEALING_LEVEL: u32 = 4;
 
+/// Level from which a task records why it replaces a running one.
+pub const CAUSE_LEVEL: u32 = 5;
+
 /// Level from which updates can start with canaries.
 pub const CANARY_LEVEL: u32 = 4;
 

@@ -122,6 +122,8 @@ pub struct Task {
     pub start_after: TimestampMs,
     /// Task that this one replaces. This task starts after the old one has stopped.
     pub replaces: Option<TaskId>,
+    /// The reason with which the task in `replaces` is stopped once this one runs. Empty below feature level 5.
+    pub cause: String,
     /// Cluster time of the creation.
     pub created: TimestampMs,
     /// Cluster time at which the task last reached RUNNING; 0 = never.

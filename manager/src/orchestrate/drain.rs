@@ -92,7 +92,8 @@ fn start(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>, old: 
         stop(p, slot, old);
     }
     let replaces = Some(slot.views[old].task.id);
-    p.create(service, slot, Birth { replaces, is_start_first, spec_of, ..Birth::default() });
+    let cause = &reason_of(p, slot.views[old].task).unwrap_or_default();
+    p.create(service, slot, Birth { replaces, is_start_first, spec_of, cause, ..Birth::default() });
 }
 
 fn stop(p: &mut Proposal<'_>, slot: &mut SlotView<'_>, old: usize) {

@@ -123,6 +123,6 @@ pub(super) fn fill(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<
         }
     }
     let replaces = Some(slot.views[beside.unwrap_or(at)].task.id);
-    p.create(service, slot, Birth { start_after, replaces, is_restart, is_start_first: false, spec_of: Some(task) });
+    p.create(service, slot, Birth { start_after, replaces, is_restart, spec_of: Some(task), ..Birth::default() });
     true
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rswarm_types::level::CAUSE_LEVEL;
 use rswarm_scheduler::{Decision, Outcome};
 use rswarm_store::{State, kept_spec};
 use rswarm_types::command::{Change, NewTask};
@@ -66,6 +67,8 @@ pub(super) struct Birth<'a> {
     pub is_start_first: bool,
     /// Task whose version the new task keeps. `None`: it gets the current version.
     pub spec_of: Option<&'a Task>,
+    /// With `is_start_first`, the reason for the replacement.
+    pub cause: &'a str,
 }
 
 impl<'a> Proposal<'a> {
@@ -161,7 +164,7 @@ impl<'a> Proposal<'a> {
             slot.is_filled = true;
             return;
         }
-        let Birth { start_after, replaces, is_restart, is_start_first, spec_of } = birth;
+        let Birth { start_after, replaces, is_restart, is_start_first, spec_of, cause } = birth;
         let waits = start_after > self.now || slot.is_stopping() || self.waits_for.is_some() && spec_of.is_none();
         let desired = if waits && !is_start_first { DesiredState::Ready } else { DesiredState::Running };
         let node = match slot.slot {
@@ -171,7 +174,9 @@ impl<'a> Proposal<'a> {
         let start_after = if start_after > self.now { start_after } else { TimestampMs(0) };
         // If the slot has a task on a lost or leaving node, the new task replaces that one.
         let replaces = slot.spare().map(|view| view.task.id).or(replaces);
+        let cause = slot.spare().and_then(|view| view.is_given_up.as_deref()).or(is_start_first.then_some(cause));
         let task = NewTask {
+            cause: cause.filter(|_| self.state.level() >= CAUSE_LEVEL).unwrap_or_default().to_owned(),
             id: TaskId((self.ids)()),
             service: service.id,
             spec_version: service.spec_version,

@@ -125,9 +125,14 @@ pub(super) fn is_move(service: &Service, task: &Task) -> bool {
     rebalance.is_some_and(|rebalance| task.created >= rebalance.started && task.spec_version == service.spec_version)
 }
 
-/// Returns the reason for stopping a slot's old task after its replacement is running.
-pub(super) fn reason(service: &Service, replacement: &Task) -> &'static str {
-    if is_move(service, replacement) { MOVED } else { update::reason(service) }
+/// Returns the reason for stopping a slot's old task in favour of a new one. Tasks from feature level 4 have no cause.
+pub(super) fn reason<'a>(service: &Service, old: &Task, new: &'a Task) -> &'a str {
+    match new.cause.as_str() {
+        "" if is_move(service, new) => MOVED,
+        "" if old.spec_version == new.spec_version => "replaced while its node was unavailable",
+        "" => update::reason(service),
+        cause => cause,
+    }
 }
 
 /// Continues the moves of a service.

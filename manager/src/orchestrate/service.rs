@@ -213,12 +213,10 @@ fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
     let is_start_first = replacement.desired == DesiredState::Running && !replacement.is_running();
     let kept = is_start_first.then(|| older.iter().find(|at| slot.views[**at].is_running()).unwrap_or(&older[0]));
     let stopped: Vec<usize> = older.iter().filter(|at| Some(*at) != kept).copied().collect();
-    let (reason, new) = (rebalance::reason(service, replacement.task), replacement.task);
+    let new = replacement.task;
     for at in stopped {
         let old = slot.views[at].task;
-        // Without an update, a move or a drain, a slot only has two tasks after a node has come back.
-        let was_away = old.spec_version == new.spec_version && !rebalance::is_move(service, new);
-        let reason = if was_away { "replaced while its node was unavailable" } else { reason };
+        let reason = rebalance::reason(service, old, new);
         let drained = drain::reason_of(p, old);
         p.stop(&mut slot.views[at], DesiredState::Shutdown, drained.as_deref().unwrap_or(reason));
     }

@@ -316,7 +316,7 @@ impl<'a> Rollout<'a> {
                 p.stop(view, DesiredState::Shutdown, reason);
             }
         }
-        let birth = Birth { replaces, is_restart, is_start_first: kept.is_some(), ..Birth::default() };
+        let birth = Birth { replaces, is_restart, is_start_first: kept.is_some(), cause: reason, ..Birth::default() };
         p.create(self.service, slot, birth);
     }
 

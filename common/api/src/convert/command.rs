@@ -22,7 +22,7 @@ wire_struct!(StackChange => pb::StackChange {
     name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure
 });
 wire_struct!(NewTask => pb::NewTask {
-    id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of; slot
+    id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause; slot
 });
 wire_struct!(Violation => pb::Violation { field, message });
 wire_struct!(Symptom => pb::Symptom { service, task, port });

@@ -88,7 +88,8 @@ fn hidden_task(task: &Task, hides_labels: bool) -> Task {
     #[rustfmt::skip]
     let Task {
         id: _, meta: _, service: _, slot: _, node: _, spec, spec_version: _, status, desired: _, desired_reason: _,
-        stop_at: _, attachments: _, ingress: _, allocated: _, start_after: _, replaces: _, created: _, running_since: _,
+        stop_at: _, attachments: _, ingress: _, allocated: _, start_after: _, replaces: _, cause: _,
+        created: _, running_since: _,
     } = &mut shown;
     hide_quotes(&mut status.error, spec);
     *spec = Arc::new(hidden_spec(spec, hides_labels));

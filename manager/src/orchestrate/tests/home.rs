@@ -414,3 +414,17 @@ fn a_reader_that_is_created_again_follows_the_writer() {
     assert_eq!(node_of(&lab, second), home);
     assert!(crate::troubles::all(&lab.state, rswarm_types::TimestampMs(lab.now)).is_empty());
 }
+
+#[test]
+fn a_task_keeps_the_reason_for_its_replacement_after_that_reason_has_ended() {
+    let mut spec = crate::orchestrate::harness::replicated("web", 1);
+    spec.update.get_or_insert_default().order = rswarm_types::spec::UpdateOrder::StartFirst;
+    let (mut lab, web, first) = lab(2, spec);
+    lab.avail(first, rswarm_types::spec::Availability::Drain);
+    lab.pass();
+    while lab.agents() {}
+    lab.avail(first, rswarm_types::spec::Availability::Active);
+    lab.settle();
+    let reasons: String = lab.tasks(web).iter().map(|task| task.desired_reason.as_str()).collect();
+    assert_eq!(reasons, format!("node n{} is drained", first.0));
+}

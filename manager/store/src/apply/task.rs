@@ -61,6 +61,7 @@ impl Draft {
             desired: new.desired,
             start_after: new.start_after,
             replaces: new.replaces,
+cause: new.cause.clone(),
             created: self.at,
             ..Task::default()
         });

@@ -150,6 +150,7 @@ impl Canonical for WithSpec<'_, Task> {
             allocated,
             start_after,
             replaces,
+            cause,
             created,
             running_since,
         } = self.0;
@@ -171,5 +172,9 @@ impl Canonical for WithSpec<'_, Task> {
         replaces.write(out);
         created.write(out);
         running_since.write(out);
+        if !cause.is_empty() {
+            "cause".write(out);
+            cause.write(out);
+        }
     }
 }
