@@ -37,6 +37,17 @@ pub(crate) fn of_container(wanted: &str, is_privileged: bool) -> io::Result<Opti
     }
 }
 
+/// Returns a warning if the kernel has AppArmor, but containers get no profile.
+#[must_use]
+pub fn apparmor_warning() -> Option<String> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_fine =
+        is_loaded(&loaded().ok()??, NAME) || std::env::split_paths(&path).any(|folder| folder.join(PARSER).is_file());
+    (!is_fine).then(|| {
+        format!("containers run without an AppArmor profile, because {PARSER} is missing; install the package apparmor")
+    })
+}
+
 /// Returns the kernel's list of profiles, if AppArmor is active.
 fn loaded() -> io::Result<Option<String>> {
     let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled").unwrap_or_default();

@@ -34,6 +34,7 @@ mod user_map;
 mod user_namespace;
 mod watchdog;
 
+pub use apparmor::apparmor_warning;
 pub use callers::Callers;
 pub use capability::DefaultCapabilities;
 pub use cdi::{DeviceError, DeviceSpecs, Devices};

@@ -78,6 +78,7 @@ impl LocalApi {
             engine: daemon.data.engine_id(daemon.environment.random()),
             ..Default::default()
         };
+        info.warnings.extend(rswarm_runtime::apparmor_warning());
         let strays = daemon.runtime.strays();
         if !strays.is_empty() {
             info.warnings.push(format!(

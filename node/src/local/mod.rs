@@ -107,6 +107,7 @@ impl LocalApi {
             return self.enter(Order::Force(init)).await;
         }
         let mut warnings = port_warnings(Some(init.spec.data_path_port)).await;
+        warnings.extend(rswarm_runtime::apparmor_warning());
         let reply = self.enter(Order::Init(init)).await?;
         warnings.extend(reply.warnings);
         Ok(pb::InitReply { warnings, ..reply })

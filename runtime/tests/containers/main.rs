@@ -6,6 +6,7 @@ mod enter;
 mod host;
 mod mounts;
 mod older;
+mod probe;
 mod recovery;
 mod support;
 mod volumes;

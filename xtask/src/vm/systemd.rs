@@ -16,8 +16,14 @@ const SIZE: Size = Size { memory_mib: 1024, cpus: 1, counts_instructions: false 
 const HOSTS: &str = "m1:1,w1:2";
 /// Release of the machines. Programs that are built on this machine must run there.
 const RELEASE: &str = "bookworm";
-const PACKAGES: &str = "systemd,systemd-sysv,openssh-server,sudo,kmod";
+const PACKAGES: &str = "systemd,systemd-sysv,openssh-server,sudo,kmod,apparmor";
 const PASSWORD: &str = "sesame";
+
+/// Script that shows a container's limits and profile, and opens an allowed and a forbidden device.
+const PROBE: &str = "cd /sys/fs/cgroup; cat memory.max cpu.max pids.max /proc/self/attr/current
+    true > /dev/kmsg && echo allowed
+    [ -e /dev/other ] || busybox mknod /dev/other c 4 1; (true > /dev/other) 2>&1 | grep -o 'not permitted'";
+const CONFINED: &str = "67108864\n50000 100000\n50\nrswarm-default (enforce)\nallowed\nnot permitted\n";
 
 /// Script that prepares the system $1 in the folder $2 of a run: a key for root and for the user `admin`, and an `ssh`
 /// that uses only this key.
@@ -93,10 +99,29 @@ fn steps(lan: &mut Lan, emulator: &Emulator, system: &Path) -> Result<()> {
         laptop(&format!("node add --init --sudo-password-stdin {m1} {w1}")).and_then(|_| are_ready())
     })?;
     let container = || worker.ask(&["rswarm", "inspect", "--format", "{{.State.Pid}} {{.State.Status}}", "idle"]);
+    step("the worker warns while it lacks AppArmor's parser", || {
+        let script = "mv /usr/sbin/apparmor_parser /root; rswarm info 2>&1; mv /root/apparmor_parser /usr/sbin";
+        let said = worker.ask(&["sh", "-c", script])?;
+        ensure(said.contains("apparmor_parser is missing"), || said.clone())
+    })?;
     let before = step("the worker runs a container", || {
         worker.ask(&["rswarm", "load", "--input", &format!("/host{}", images::archive("busybox").display())])?;
-        worker.ask(&["rswarm", "run", "--detach", "--name", "idle", "busybox:1.35", "sleep", "100000"])?;
+        let line = "rswarm run --detach --name idle --memory 64m --cpus 0.5 --pids-limit 50 --cap-add MKNOD \
+                    --device /dev/kmsg busybox:1.35 sleep 100000";
+        worker.ask(&["sh", "-c", line])?;
         container()
+    })?;
+    let is_confined = || {
+        let seen = worker.ask(&["rswarm", "exec", "idle", "sh", "-c", PROBE])?;
+        ensure(seen == CONFINED, || format!("the container sees {seen:?}"))
+    };
+    step("its limits, device rules and AppArmor profile survive a reload of systemd", || {
+        is_confined()?;
+        // systemd writes the settings of its cgroups again when a unit starts after the reload.
+        worker.ask(&["sh", "-ec", "systemctl daemon-reload; systemctl restart ssh; systemctl daemon-reexec"])?;
+        is_confined()?;
+        let profile = worker.ask(&["rswarm", "exec", "--privileged", "idle", "cat", "/proc/self/attr/current"])?;
+        ensure(profile.starts_with("rswarm-default"), || format!("exec --privileged has the profile {profile:?}"))
     })?;
     step("an upgrade replaces both daemons, unlocks the manager, and keeps the container", || {
         laptop("swarm update --autolock")?;
@@ -106,6 +131,7 @@ fn steps(lan: &mut Lan, emulator: &Emulator, system: &Path) -> Result<()> {
             let end = machine.ask(&["tail", "-c", "13", &format!("/proc/{}/exe", daemon(machine)?.trim())])?;
             ensure(end == "another build", || format!("{} runs the previous program", machine.name))?;
         }
+        is_confined()?;
         let after = container()?;
         ensure(after == before, || format!("the container was {before:?}, and is {after:?}"))
     })?;

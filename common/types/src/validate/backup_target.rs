@@ -69,10 +69,13 @@ pub fn backup_credentials(content: &[u8]) -> Result<Vec<String>, String> {
     // As in an env file, these would be part of the value, and S3 would only say that the key is wrong.
     let is_wrapped = |variable: &&String| {
         let value = variable.split_once('=').map_or("", |(_, value)| value);
-        value != value.trim() || ['"', '\''].iter().any(|quote| value.starts_with(*quote) && value.ends_with(*quote))
+        value.contains(" #")
+            || value.contains("\t#")
+            || value != value.trim()
+            || ['"', '\''].iter().any(|quote| value.starts_with(*quote) && value.ends_with(*quote))
     };
     if let Some((key, _)) = variables.iter().find(is_wrapped).and_then(|variable| variable.split_once('=')) {
-        return Err(format!("the value of {key} has quotes or spaces around it; remove them"));
+        return Err(format!("the value of {key} has quotes or spaces around it, or a comment after it; remove them"));
     }
     // If a key is repeated, its last value counts.
     let last = |key: &str| variables.iter().rfind(|variable| is_for(variable, key));
@@ -106,6 +109,7 @@ mod tests {
             (format!("{good}RESTIC_PASSWORD_COMMAND=hidden"), "unknown key"),
             (format!("{good}AWS_SESSION_TOKEN=\"hidden\""), "AWS_SESSION_TOKEN has quotes or spaces"),
             (format!("{good}AWS_SESSION_TOKEN=hidden "), "AWS_SESSION_TOKEN has quotes or spaces"),
+            (format!("{good}AWS_SESSION_TOKEN=hidden # of the NAS"), "or a comment"),
             ("hidden words=1".to_owned(), "line 1"),
         ] {
             let error = backup_credentials(bad.as_bytes()).unwrap_err();

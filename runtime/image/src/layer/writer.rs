@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::io::{self, Read, Seek as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use crate::layer::merged::{Merged, MergedFile};
 use crate::store::disk::Disk;
 use crate::tarball::compression::decoder;
 use crate::tarball::frame::next_header;
+use crate::tarball::pack::attribute;
 use crate::tarball::tree::{Tree, TreeError};
 use crate::tarball::{Kind, Member, TarError, each_member, parts, printable};
 
@@ -64,6 +66,20 @@ fn names_of(path: &Path) -> Vec<&[u8]> {
 
 fn folder_attributes(parent: &Layered, name: &CStr, found: &Found) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     Ok(MergedFile::attributes(&open_folder(parent.holder(found), name)?.into()))
+}
+
+/// Gives a folder of the new layer the access control lists of the folder that it covers, as overlayfs does.
+fn copy_acls(lower: &OwnedFd, parent: &OwnedFd, name: &CStr, mode: u32) -> io::Result<()> {
+    let new = open_folder(parent, name)?;
+    for acl in ["system.posix_acl_access", "system.posix_acl_default"] {
+        match attribute(lower, acl) {
+            Some(value) => rustix::fs::fsetxattr(&new, acl, &value, rustix::fs::XattrFlags::empty())?,
+            // The new folder may have inherited one from its parent.
+            None if attribute(&new, acl).is_some() => rustix::fs::fremovexattr(&new, acl)?,
+            None => {}
+        }
+    }
+    Ok(rustix::fs::fchmod(&new, rustix::fs::Mode::from_raw_mode(mode))?)
 }
 
 /// Describes a folder as mkdir(2) creates it: a parent with the set-group-id bit passes on that bit and its group.
@@ -124,12 +140,14 @@ impl LayerWriter {
         for name in &self.view.resolve(path)? {
             let parent = folder.layers.as_ref().unwrap_or(&self.view.root);
             let (path, name) = (folder.path.join(name), CString::new(name.as_bytes())?);
+            let mut covered = None;
             let new = match parent.find(&name)? {
                 Some(found) if !is_folder(&found.stat) => return Err(conflict("not a folder", &path)),
                 Some(_) if look(parent.highest(), &name)?.is_some() => None,
                 Some(found) => {
                     let lower = Member::of_stat(&path, Kind::Directory, &found.stat);
                     self.kept_times.insert(path.clone(), lower.modified);
+                    covered = Some(open_folder(parent.holder(&found), &name)?);
                     Some(Member { xattrs: folder_attributes(parent, &name, &found)?, ..lower })
                 }
                 None => {
@@ -139,6 +157,7 @@ impl LayerWriter {
             };
             if let Some(member) = new {
                 self.tree.folder(parent.highest(), name.as_bytes(), &member).map_err(failed)?;
+                covered.map_or(Ok(()), |lower| copy_acls(&lower, parent.highest(), &name, member.mode))?;
             }
             let found = parent.find(&name)?.ok_or(io::ErrorKind::NotFound)?;
             folder = Folder { layers: Some(parent.enter(&name, &found)?), path };
@@ -216,9 +235,12 @@ impl LayerWriter {
             }
             Kind::Directory => {
                 self.times.push((real, member.modified));
+                let covered = merged.as_ref().map(|found| open_folder(layers.holder(found), &c_name)).transpose()?;
                 let kept = merged.map(|found| folder_attributes(layers, &c_name, &found)).transpose()?;
                 let xattrs = [kept.unwrap_or_default(), member.xattrs.clone()].concat();
-                tree.folder(parent, name, &Member { xattrs, ..member.clone() })
+                tree.folder(parent, name, &Member { xattrs, ..member.clone() }).map_err(failed)?;
+                covered.map_or(Ok(()), |lower| copy_acls(&lower, parent, &c_name, member.mode))?;
+                Ok(())
             }
             Kind::Symlink => tree.symlink(parent, name, member),
             Kind::HardLink => {
@@ -259,5 +281,19 @@ mod tests {
         let mut writer = LayerWriter::open(folder.path(), &[]).unwrap();
         let error = writer.unpack(&archive.into_inner().unwrap()[..], Path::new("")).unwrap_err();
         assert!(error.to_string().contains("larger than the whole disk"), "{error}");
+    }
+
+    #[test]
+    fn a_folder_keeps_its_access_control_lists_and_inherits_none() {
+        const ACL: &str = "system.posix_acl_default";
+        let root = tempfile::tempdir().unwrap();
+        let [below, layer] = ["below", "layer"].map(|name| root.path().join(name));
+        [&below.join("data/sub"), &layer].into_iter().for_each(|path| std::fs::create_dir_all(path).unwrap());
+        // The version, and the entries for the owner, the group and others.
+        let acl: Vec<u8> = [2, 0x7_0001, !0, 0x5_0004, !0, 0x20, !0].into_iter().flat_map(u32::to_le_bytes).collect();
+        rustix::fs::setxattr(below.join("data"), ACL, &acl, rustix::fs::XattrFlags::empty()).unwrap();
+        LayerWriter::open(&layer, &[below]).unwrap().make_folder(Path::new("data/sub/new")).unwrap();
+        let found = ["data", "data/sub"].map(|path| attribute(&std::fs::File::open(layer.join(path)).unwrap(), ACL));
+        assert_eq!(found, [Some(acl), None]);
     }
 }
