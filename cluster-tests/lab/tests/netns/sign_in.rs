@@ -115,6 +115,7 @@ fn users_sign_in_at_the_dashboards_domain() {
     let token = a_password_gives_a_session(m1, &browser);
     both_apis_answer_to_a_token(&cluster, &token);
     the_provider_names_the_user(&cluster);
+    a_viewer_changes_only_their_own_password(m1);
     guesses_are_slowed_down(m1);
     the_process_has_no_rights_and_is_replaced(&cluster, &browser);
 
@@ -191,6 +192,8 @@ fn the_provider_names_the_user(cluster: &Cluster) {
     assert_eq!(ann.send(&callback, &[]).location, format!("{SITE}/nodes"));
     let caller = remote(m1, &ann.token().unwrap(), "whoami").unwrap();
     assert!(caller.contains("ann.name") && caller.contains("viewer"), "{caller}");
+    let said = shell(m1, "rswarm user rm ann.name 2>&1").unwrap();
+    assert!(said.contains("through the groups [\"shop-team\"]") && ann.token().is_none(), "{said}");
 
     let fails = |user: &str, change: fn(String) -> String, reason: &str| {
         let browser = Browser::new(m1, user);
@@ -203,6 +206,20 @@ fn the_provider_names_the_user(cluster: &Cluster) {
     fails("expired", |url| url, "has expired");
     fails("wrong-nonce", |url| url.replace("&nonce=", "&nonce=x"), "the nonce of another sign-in");
     fails("stranger", |url| url, "has no role");
+}
+
+fn a_viewer_changes_only_their_own_password(m1: &Host) {
+    shell(m1, &format!("echo '{PASSWORD}' | rswarm user create --role viewer --password-stdin guest")).unwrap();
+    let browser = Browser::new(m1, "guest");
+    browser.sign_in("guest", PASSWORD);
+    let token = browser.token().unwrap();
+    let change = |user, current| {
+        remote(m1, &token, &format!("user passwd --password-stdin {user} <<E\n{current}\nanother horse\nE"))
+    };
+    assert!(change("", "wrong horse").is_err() && change("ops", PASSWORD).is_err());
+    change("", PASSWORD).unwrap();
+    assert_eq!(browser.token(), None);
+    assert_eq!([PASSWORD, "another horse"].map(|password| browser.sign_in("guest", password).status), [401, 200]);
 }
 
 fn guesses_are_slowed_down(m1: &Host) {

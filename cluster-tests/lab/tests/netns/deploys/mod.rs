@@ -8,6 +8,7 @@ mod canaries;
 mod history;
 mod scaling;
 mod sleep;
+mod visitors;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
@@ -21,6 +22,7 @@ fn deploys_look_after_themselves() {
     scaling::steps(&cluster);
     sleep::steps(&cluster);
     alerts::steps(&cluster);
+    visitors::steps(&cluster);
     canaries::steps(&cluster);
 }
 

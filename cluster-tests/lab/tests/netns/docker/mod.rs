@@ -3,6 +3,7 @@
 
 mod clients;
 mod endpoints;
+mod tools;
 mod versions;
 
 use std::io::{Read as _, Write as _};

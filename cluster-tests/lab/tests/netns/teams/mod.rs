@@ -4,6 +4,7 @@
 
 mod commands;
 mod docker;
+mod files;
 mod grpc;
 mod scopes;
 
@@ -160,6 +161,8 @@ fn tokens_have_only_their_roles_and_the_audit_log_names_them() {
     team.a_deployer_stays_in_its_stack();
     team.removing_a_token_ends_its_streams();
     team.a_client_cannot_choose_its_name();
+    team.a_change_on_a_node_is_in_the_audit_log();
+    team.one_file_suits_admins_and_deployers();
     team.the_read_only_socket_only_reads();
     team.commands_manage_users_tokens_and_allowances();
     team.ui_serves_the_dashboard_until_it_is_stopped();
@@ -436,6 +439,8 @@ impl Team {
             (m1, "exec", "rswarm exec shop_web.1 sh -c 'echo hello; sleep 1000'"),
             (m1, "docker-exec", "docker exec shop_web.1 sh -c 'echo hello; sleep 1000'"),
             (w1, "logs", "docker logs --follow shop_web.1"),
+            (m1, "stats", "rswarm stats --format hello shop_web.1"),
+            (m1, "forward", "rswarm port-forward shop_web.1 :80 | sed -u s/Forwarding/hello/"),
         ];
         for (host, name, line) in streams {
             let all = [variables(&token), vec!["sh".into(), "-c".into(), format!("{line}; echo; echo stream-ended")]]
@@ -461,6 +466,11 @@ impl Team {
         self.has_entry("unix:root rswarm network.remove blog_net");
         assert_eq!(ask(&socket(m1, "docker.sock"), "", "DELETE /secrets/blog_key").0, 204);
         self.has_entry("unix:root docker secret.remove blog_key");
+    }
+
+    fn a_change_on_a_node_is_in_the_audit_log(&self) {
+        run(self.cluster.host("m2"), &self.token("keeper", "admin"), "docker volume create noted").text().unwrap();
+        self.has_entry("token:keeper docker volume.create noted on m2");
     }
 
     fn the_read_only_socket_only_reads(&self) {

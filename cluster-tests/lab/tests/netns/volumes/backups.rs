@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rswarm_lab::backup::{CREDENTIALS, restic};
-use rswarm_lab::cluster::{Cluster, load, must, refused, rswarm, start};
+use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, refused, rswarm, start};
 use rswarm_lab::volume::folder;
 use rswarm_lab::{Host, Lab};
 
@@ -44,6 +44,7 @@ fn backups_restore_a_volume_and_a_whole_cluster() {
     step(&cluster, "refusals", |cluster| refusals(cluster, &bucket));
     step(&cluster, "restore", |cluster| back_up_and_restore(cluster, &bucket));
     step(&cluster, "hooks", hooks);
+    step(&cluster, "sleeper", a_sleeping_service_wakes_for_its_dump);
     step(&cluster, "folder", |cluster| damaged_folder(cluster, bucket.files));
     step(&cluster, "cluster", |cluster| new_cluster(cluster, &bucket));
 }
@@ -113,6 +114,17 @@ fn back_up_and_restore(cluster: &Cluster, bucket: &Bucket<'_>) {
     is_backup(cluster.lab.client(), &format!("{restored}/volumes/shop_data"));
     writer.remove();
     retry(cluster, "volume rm --cluster trial");
+}
+
+fn a_sleeping_service_wakes_for_its_dump(cluster: &Cluster) {
+    let flags = "--autoscale min=0,idle=10s --domain wiki.test:80,tls=off --constraint node.hostname==w1 --stop-grace-period 1s";
+    cluster.create(&format!("--name wiki {flags} --mount src=wiki,dst=/data {BUSYBOX} {HTTPD}"));
+    cluster.run("volume update --backup offsite --backup-before 'touch /data/dump' --backup-consistency none wiki");
+    cluster.until("the service sleeps", || cluster.container("w1", "wiki").is_none());
+    cluster.run("volume backup wiki");
+    assert_eq!(sh(cluster.host("w1"), &format!("ls {}", folder("wiki"))), "dump\n");
+    cluster.run("service rm wiki");
+    retry(cluster, "volume rm --cluster wiki");
 }
 
 fn hooks(cluster: &Cluster) {
