@@ -233,7 +233,9 @@ impl Reader<'_> {
             for inner in about_us {
                 let is_narrow = inner.scope == Scope::Few
                     || inner.is_for_protocol
-                    || inner.interfaces.len() > usize::from(inner.named.input) + usize::from(inner.named.output);
+                    || inner.excludes
+                    || inner.interfaces.len() + inner.sets.len()
+                        > usize::from(inner.named.input) + usize::from(inner.named.output);
                 let is_accept = inner.verdict == Verdict::Accept;
                 let lists = is_accept && is_narrow && !inner.is_for_known;
                 // An earlier rule of ours takes nothing away from a rule that accepts everything.
@@ -265,7 +267,23 @@ impl Reader<'_> {
         if seen.insert((next.clone(), rule.named.input, rule.named.output)) {
             for inner in self.rules(next)? {
                 let (named, scope) = (inner.named.and(rule.named), inner.scope.min(rule.scope));
-                self.about_us(ReadRule { named, scope, ..inner }, seen, found)?;
+                let whole = ReadRule {
+                    named,
+                    scope,
+                    interfaces: rule
+                        .interfaces
+                        .iter()
+                        .filter(|one| !inner.interfaces.contains(one))
+                        .chain(&inner.interfaces)
+                        .cloned()
+                        .collect(),
+                    sets: [&rule.sets[..], &inner.sets].concat(),
+                    excludes: rule.excludes || inner.excludes,
+                    is_for_protocol: rule.is_for_protocol || inner.is_for_protocol,
+                    is_for_known: rule.is_for_known || inner.is_for_known,
+                    ..inner
+                };
+                self.about_us(whole, seen, found)?;
             }
         }
         Ok(())

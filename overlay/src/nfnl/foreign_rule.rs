@@ -16,6 +16,8 @@ const META_OF_MANY: [u32; 8] = [4, 5, 6, 7, 8, 9, 15, 16];
 const META_BY_INDEX: [u32; 2] = [4, 5];
 const META_BY_NAME: [u32; 2] = [6, 7];
 const META_PROTOCOL: u32 = 16;
+const NOT_EQUAL: u32 = 1;
+const LOOKUP_INVERTED: u32 = 1;
 const CT_STATE: u32 = 0;
 const STATE_NEW: u32 = 8;
 const FIB_OF_SOURCE: u32 = 1;
@@ -94,6 +96,8 @@ pub(super) struct ReadRule {
     pub sets: Vec<(Sides, String)>,
     /// Whether the rule matches only some protocols.
     pub is_for_protocol: bool,
+    /// The rule matches all interfaces except those that it names.
+    pub excludes: bool,
     pub scope: Scope,
     pub verdict: Verdict,
     /// Whether the rule checks the route back to the sender.
@@ -120,6 +124,7 @@ pub(super) fn read(attributes: &[u8], links: &[u32]) -> ReadRule {
         named: Sides::default(),
         sets: Vec::new(),
         is_for_protocol: false,
+        excludes: false,
         scope: Scope::All,
         verdict: Verdict::None,
         looks_back: false,
@@ -148,10 +153,12 @@ impl Parser<'_> {
     /// Parses the next expression.
     fn take(&mut self, name: &str, data: &[u8]) {
         if let Some(key) = self.loaded_interface.take_if(|_| name == "lookup") {
+            self.rule.excludes |= number(data, 5).is_some_and(|flags| flags & LOOKUP_INVERTED != 0);
             self.rule.sets.extend(attribute(data, 1).map(|set| (Sides::of(key), trimmed(set))));
         }
         if let Some(key) = self.loaded_interface.take_if(|_| name == "cmp") {
             let value = attribute(data, 3).and_then(|data| attribute(data, 1)).unwrap_or_default();
+            self.rule.excludes |= number(data, 2) == Some(NOT_EQUAL);
             self.rule.interfaces.push(Interface::read(key, value));
             if is_our_interface(value, self.links) {
                 self.rule.named = self.rule.named.and(Sides::of(key));

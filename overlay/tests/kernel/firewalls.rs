@@ -107,10 +107,15 @@ fn rules_that_name_our_interfaces_are_never_overridden() {
             ("drop", r#"iifname { "docker0", "rswarm_gw" } tcp dport 82 reject"#),
             ("drop", "iif rswarm_gw tcp dport 82 reject"),
             ("drop", "jump user"),
+            ("drop", r#"tcp dport 81 accept; iifname "rswarm_gw*" jump out; reject"#),
+            ("drop", r#"tcp dport 81 accept; iifname "rswarm_gw*" oifname { "a", "b" } accept; reject"#),
+            ("drop", r#"tcp dport 81 accept; iifname != "rswarm_gw*" accept; reject"#),
             ("drop", r#"iifname "rswarm_gw*" tcp dport 81 accept; reject"#),
         ] {
             nft(&format!("table inet f {{ chain c {{ type filter hook forward priority 5; policy {policy}; }}; }}"));
-            nft(r#"table inet f { chain user { iifname "rswarm_gw*" tcp dport 82 reject; }; }"#);
+            nft(
+                r#"table inet f { chain user { iifname "rswarm_gw*" tcp dport 82 reject; }; chain out { oifname "a" accept; }; }"#,
+            );
             host.repair();
             assert!(passes(82), "without rules");
             nft(&format!("table inet f {{ chain c {{ {rules}; }}; }}"));
