@@ -251,8 +251,15 @@ impl ServiceSpec {
 impl Service {
     /// Returns the login for the image of one of the service's versions.
     pub fn login_for(&self, spec: &ServiceSpec) -> RegistryAuth {
-        let is_meant = self.login_registries.is_empty() || self.login_registries.contains(&spec.registry());
+        let is_hub = |name: &str| matches!(name, "" | "docker.io" | "index.docker.io");
+        let is_same = |known: &String| *known == spec.registry() || is_hub(known) && is_hub(&spec.registry());
+        let is_meant = self.login_registries.is_empty() || self.login_registries.iter().any(is_same);
         if is_meant { self.registry_auth.clone() } else { RegistryAuth::default() }
+    }
+
+    /// Returns whether the service has fallen asleep before. Sleep removes the tasks that would show that it ran.
+    pub fn has_slept(&self) -> bool {
+        self.spec.can_sleep() && self.scalings.iter().any(|scaling| scaling.to == 0)
     }
 
     /// Returns whether an update is in progress or paused. A rollback does not count.

@@ -197,7 +197,7 @@ impl ControlService {
     ) -> Look {
         let consensus = &self.core.consensus;
         let mut known = diagnose(&self.observe(snapshot, Vec::new(), Vec::new())).findings;
-        known.extend(missing_tasks(&snapshot.state));
+        known.extend(missing_tasks(&snapshot.state, &|_| true));
         let down = snapshot.state.nodes().filter(|node| node.status.state != NodeState::Ready);
         let silent = down.map(|node| node.display_name()).collect_tree();
         let mut look = Look { known, measured: None, silent, now: since(started), wall: consensus.wall() };
@@ -246,9 +246,9 @@ fn no_leader(name: String) -> Finding {
 
 /// Reports the services that have fewer tasks than they should. An update replaces tasks on purpose, so it begins no
 /// such problem, and it ends none either.
-fn missing_tasks(state: &State) -> Vec<Finding> {
+pub(super) fn missing_tasks(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec<Finding> {
     let mut found = Vec::new();
-    for service in state.services().filter(|service| !service.removing) {
+    for service in state.services().filter(|service| !service.removing && selects(service)) {
         let Counts { running: all, desired, completed } = counts(state, service);
         let running = all.saturating_sub(running_canaries(state, service, desired));
         if running >= desired || !service.spec.lacks_tasks(running, completed, desired) {
@@ -294,11 +294,11 @@ mod tests {
             spec.task.force_update = 1;
         });
         lab.settle();
-        assert!(lab.state.are_canaries_running(lab.service(web)) && missing_tasks(&lab.state).is_empty());
+        assert!(lab.state.are_canaries_running(lab.service(web)) && missing_tasks(&lab.state, &|_| true).is_empty());
         lab.fate = Box::new(|task| if task.spec.task.force_update == 0 { Fate::FailsAtOnce } else { Fate::Runs });
         lab.scale(web, 3);
         lab.settle();
-        let found = missing_tasks(&lab.state);
+        let found = missing_tasks(&lab.state, &|_| true);
         assert!(lab.service(web).canary().is_some() && found.len() == 1, "{found:?}");
     }
 
@@ -308,7 +308,8 @@ mod tests {
         let web = lab.create(50, replicated("web", 2));
         lab.create(60, replicated("idle", 0));
         lab.settle();
-        let told = |lab: &Lab| missing_tasks(&lab.state).into_iter().map(|found| found.problem).collect::<Vec<_>>();
+        let told =
+            |lab: &Lab| missing_tasks(&lab.state, &|_| true).into_iter().map(|found| found.problem).collect::<Vec<_>>();
         assert_eq!(told(&lab), [""; 0]);
         lab.lose(NodeId(2));
         lab.settle();

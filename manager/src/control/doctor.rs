@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::ControlService;
+use super::alerts::missing_tasks;
 use super::authorize::Permit;
 use crate::consensus::machine::Snapshot;
 use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
@@ -31,6 +32,8 @@ const GROUP_NODES_MAX: usize = 65;
 const GROUPS_AT_ONCE: usize = 8;
 /// Maximum number of nodes that a check of only the links examines.
 const SAMPLE_NODES_MAX: usize = 16;
+/// Time that new tasks get to start before `doctor` misses them.
+const START: std::time::Duration = std::time::Duration::from_secs(30);
 const LINKS: [Check; 5] = [Check::ControlPort, Check::DataPath, Check::PathMtu, Check::Gossip, Check::Tunnels];
 /// Maximum number of domain names to look up, and to look up at the same time.
 const NAMES_MAX: usize = 256;
@@ -113,8 +116,13 @@ impl ControlService {
     pub(super) fn troubles_for(&self, permit: &Permit, snapshot: &Snapshot) -> pb::TroubleList {
         let (state, now, wall) = (&snapshot.state, self.core.consensus.now(), self.core.consensus.wall());
         let mut troubles = troubles::of_services(state, now, &|service| permit.sees_service(service));
-        let jobs = state.services().filter(|service| permit.sees_service(service));
-        troubles.extend(jobs.filter_map(|service| troubles::unplaced_job(state, service)));
+        for service in state.services().filter(|service| permit.sees_service(service) && !service.removing) {
+            let tasks: Vec<_> = state.tasks_of_service(service.id).collect();
+            troubles.extend(troubles::failing(service, &tasks, wall, &|node| state.node_name(node)));
+            troubles.extend(troubles::unplaced_job(state, service));
+        }
+        // Clients see missing tasks from their numbers, except those that canaries make up for.
+        troubles.extend(missing_tasks(state, &|service| service.canary().is_some() && permit.sees_service(service)));
         let (mut summary, mut alerts) = (String::new(), String::new());
         if permit.sees(None) {
             troubles.extend(volumes::troubles::all(state, now, wall));
@@ -172,6 +180,12 @@ impl ControlService {
         let (latest, service) = (self.core.consensus.local(), self.clone());
         let judged = self.threads.run(latest.state.object_count(), move || {
             let mut diagnosis = diagnose(&service.observe(&latest, examined, probes));
+            let (state, now) = (&latest.state, service.core.consensus.now());
+            let mut missing = missing_tasks(state, &|own| {
+                state.tasks_of_service(own.id).map(|task| task.created).max().is_some_and(|at| now.since(at) >= START)
+            });
+            missing.retain(|new| diagnosis.findings.iter().all(|known| known.object != new.object));
+            diagnosis.findings.extend(missing);
             hide_quotes(&permit, &latest.state, &mut diagnosis.findings);
             to_pb(diagnosis, &Check::ALL, began)
         });

@@ -41,6 +41,7 @@ impl ControlService {
             // These fields name the images, ports and routes of all stacks.
             description.images.clear();
             description.port_problems.clear();
+            description.symptoms.clear();
             description.edge.iter_mut().for_each(|edge| edge.errors.clear());
         }
         pb::NodeView {

@@ -86,7 +86,7 @@ pub(super) fn check_twin(state: &State, id: ServiceId, new: &ServiceSpec, now: T
         (&was.placement.constraints, &was.container.mounts, &was.container.env, &old.spec.endpoint)
             == (&is.placement.constraints, &is.container.mounts, &is.container.env, &new.endpoint)
             && is_twin(old, id, new)
-            && state.tasks_of_service(old.id).any(runs)
+            && (old.spec.is_asleep() || state.tasks_of_service(old.id).any(runs))
     });
     twin.map_or(Ok(()), |old| {
         Err(Refusal::Conflict(format!(

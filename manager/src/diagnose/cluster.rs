@@ -3,23 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rswarm_types::ServiceId;
 use rswarm_types::level;
 use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::node::{Node, NodeState};
-use rswarm_types::sort::{CollectExt, SortExt};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
-use rswarm_types::task::{HOST_RESTARTED, Task};
-use rswarm_types::task_state::TaskState;
-use rswarm_types::{NodeId, ServiceId};
+use rswarm_types::task::Task;
 
 use super::{Check, Diagnosis, Finding, Observed, count};
 use crate::consensus::standings::Standing;
 
 /// Maximum number of log entries that a healthy manager may be behind.
 const LAG_ENTRIES_MAX: u64 = 1_000;
-/// Number of failed tasks of one service within [`FAILING_MS`] that is reported as a problem.
-const FAILURES_MIN: usize = 3;
-const FAILING_MS: u64 = 5 * 60 * 1_000;
 
 /// The leader's own standing. It is constant, because the leader always has the complete log.
 const LEADS: Standing = Standing { lacks: 0, silent_ms: Some(0), behind_ms: 0 };
@@ -265,42 +261,16 @@ fn ports(observed: &Observed, diagnosis: &mut Diagnosis) {
 fn services(observed: &Observed, diagnosis: &mut Diagnosis) {
     diagnosis.summaries.insert(Check::Services, count(observed.services.len(), "service"));
     diagnosis.findings.extend(observed.troubles.iter().cloned());
-    let mut failures: BTreeMap<ServiceId, Vec<(u64, String, Option<NodeId>)>> = BTreeMap::new();
-    let is_failed = |task: &&Arc<Task>| {
-        matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-            && !task.status.error.ends_with(HOST_RESTARTED)
-    };
-    for task in observed.tasks.iter().filter(is_failed) {
-        let at = task.status.at.0;
-        if observed.now.0.saturating_sub(at) < FAILING_MS {
-            failures.entry(task.service).or_default().push((at, task.status.error.clone(), task.node));
-        }
-    }
+    let mut tasks: BTreeMap<ServiceId, Vec<&Arc<Task>>> = BTreeMap::new();
+    observed.tasks.iter().for_each(|task| tasks.entry(task.service).or_default().push(task));
     let mut waiting: BTreeMap<ServiceId, &Arc<Task>> = BTreeMap::new();
     for task in observed.tasks.iter().filter(|task| task.is_live() && task.is_unplaced()) {
         waiting.entry(task.service).or_insert(task);
     }
     for service in &observed.services {
         let name = service.spec.name.as_str();
-        let failed = failures.remove(&service.id).unwrap_or_default();
-        if let Some(last) = failed.iter().max_by_key(|(at, ..)| *at).filter(|_| failed.len() >= FAILURES_MIN) {
-            let mut nodes: Vec<_> = failed.iter().filter_map(|(.., node)| *node).map(|n| observed.name(n)).collect();
-            nodes.order();
-            nodes.dedup();
-            diagnosis.findings.push(Finding {
-                code: "tasks-failing",
-                check: Check::Services,
-                object: format!("service {name}"),
-                is_fault: true,
-                nodes,
-                problem: format!(
-                    "service {name}: {} failed within 5 minutes, the last one: {}",
-                    count(failed.len(), "task"),
-                    last.1
-                ),
-                advice: format!("rswarm service ps --no-trunc {name}; rswarm service logs {name}"),
-            });
-        }
+        let own = tasks.remove(&service.id).unwrap_or_default();
+        diagnosis.findings.extend(crate::troubles::failing(service, &own, observed.now, &|node| observed.name(node)));
         if let Some(task) = waiting.get(&service.id) {
             diagnosis.findings.push(Finding {
                 code: "task-unplaced",

@@ -22,8 +22,10 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
         .map(|Dependency { service, condition }| format!("{service} ({condition})"))
         .collect();
     // The history may have lost the tasks that started.
-    let has_started =
-        || service.update.is_some() && !service.has_open_update() || present_tasks(state, service).any(was_started);
+    let has_started = || {
+        (service.update.is_some() || service.has_slept()) && !service.has_open_update()
+            || present_tasks(state, service).any(was_started)
+    };
     (!unmet.is_empty() && !has_started()).then(|| format!("{WAITS_FOR_SERVICES}{}", unmet.join(", ")))
 }
 

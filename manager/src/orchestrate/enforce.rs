@@ -8,6 +8,7 @@ use rswarm_types::constraint::Constraint;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TaskId};
@@ -15,13 +16,23 @@ use rswarm_types::{NodeId, TaskId};
 /// The placement constraints of a service, as in its current spec.
 pub(super) struct Placeable<'a> {
     service: &'a Service,
+    spec: &'a Arc<ServiceSpec>,
     constraints: Vec<(&'a str, Option<Constraint>)>,
 }
 
 impl<'a> Placeable<'a> {
     pub fn of(service: &'a Service) -> Self {
-        let constraints = service.spec.task.placement.constraints.iter();
-        Self { service, constraints: constraints.map(|text| (text.as_str(), Constraint::parse(text).ok())).collect() }
+        Self::with(service, &service.spec)
+    }
+
+    /// Uses the placement of another version of the service.
+    pub fn with(service: &'a Service, spec: &'a Arc<ServiceSpec>) -> Self {
+        let constraints = spec.task.placement.constraints.iter();
+        Self {
+            service,
+            spec,
+            constraints: constraints.map(|text| (text.as_str(), Constraint::parse(text).ok())).collect(),
+        }
     }
 
     /// Returns whether the node fulfils all constraints.
@@ -37,7 +48,7 @@ impl<'a> Placeable<'a> {
 
     /// Returns the reason for replacing a task that has no node yet, if its placement settings are outdated.
     pub fn outdated(&self, task: &Task) -> Option<String> {
-        let current = &self.service.spec;
+        let current = self.spec;
         let differs = || match task.spec_version == self.service.spec_version {
             true => task.spec.task.placement != current.task.placement,
             false => kept_spec(&task.spec, current) != task.spec,

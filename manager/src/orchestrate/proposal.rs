@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_types::level::CAUSE_LEVEL;
 use rswarm_scheduler::{Decision, Outcome};
 use rswarm_store::{State, kept_spec};
 use rswarm_types::command::{Change, NewTask};
+use rswarm_types::level::CAUSE_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
@@ -192,9 +192,11 @@ impl<'a> Proposal<'a> {
         slot.is_filled = true;
         self.changes.push(Change::CreateTask(Box::new(task.clone())));
         self.born.push(match spec_of {
-            Some(former) => {
-                Born { task, spec: kept_spec(&former.spec, &service.spec), spec_version: former.spec_version }
-            }
+            Some(former) => Born {
+                task,
+                spec: kept_spec(&former.spec, &self.state.spec_of_old_tasks(service)),
+                spec_version: former.spec_version,
+            },
             None => Born { task, spec: Arc::clone(&service.spec), spec_version: service.spec_version },
         });
     }

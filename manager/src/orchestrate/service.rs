@@ -132,13 +132,15 @@ fn keep_filled(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_
 /// Stops tasks that must not run on their node any more. Marks tasks for replacement if their node is down or shutting
 /// down.
 fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overload, slots: &mut [SlotView<'_>]) {
-    let (state, placeable) = (p.state, Placeable::of(service));
+    let (state, old_spec) = (p.state, p.state.spec_of_old_tasks(service));
+    let (of_new, of_old) = (Placeable::of(service), Placeable::with(service, &old_spec));
     for slot in slots {
         p.slot = Some(slot.slot);
         let can_move = leaving::can_move(service, slot);
         slot.is_held = Tie::new(p.state, service.id, slot.slot, &service.spec).is_some_and(|tie| tie.is_blocked());
         for view in slot.views.iter_mut().filter(|view| view.is_live()) {
             let node = view.task.node.map(|id| (id, p.state.node(id)));
+            let placeable = if view.task.spec_version == service.spec_version { &of_new } else { &of_old };
             let tie = Tie::of(p.state, view.task);
             if let Some(tie) = &tie {
                 if let Some(reason) = tie.reason(view.task) {

@@ -17,7 +17,7 @@ use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{ROLLED_BACK, Service, UpdateState};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, ServiceSpec};
-use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
+use rswarm_types::task::{HOST_RESTARTED, Slot, Task, WAITS_FOR_DATA};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs, shell};
 
@@ -26,6 +26,10 @@ use crate::diagnose::{Check, Finding, shorten};
 use crate::jobs::runs;
 use crate::orchestrate::home::{self, LeftBehind};
 use crate::orchestrate::{depend, restart};
+
+/// Number of failed tasks of one service within [`FAILING`] that is reported as a problem.
+const FAILURES_MIN: usize = 3;
+const FAILING: Duration = Duration::from_secs(5 * 60);
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
@@ -84,6 +88,30 @@ pub(crate) fn unplaced_job(state: &State, service: &Service) -> Option<Finding> 
     let problem = format!("{} cannot be placed: {}", task.short_name(), task.status.error);
     let advice = format!("rswarm service ps --explain {}", service.spec.name);
     Some(finding("task-unplaced", true, service, &problem, advice))
+}
+
+/// Reports tasks that keep failing. A version without live tasks does not count, so an update that helps ends the problem.
+pub(crate) fn failing(
+    service: &Service,
+    tasks: &[&Arc<Task>],
+    wall: TimestampMs,
+    name_of: &dyn Fn(NodeId) -> String,
+) -> Option<Finding> {
+    let live = LazyCell::new(|| -> BTreeSet<u64> {
+        tasks.iter().filter(|task| task.is_live()).map(|task| task.spec_version).collect_tree()
+    });
+    let counts = |task: &&&Arc<Task>| {
+        matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+            && !task.status.error.ends_with(HOST_RESTARTED)
+            && wall.since(task.status.at) < FAILING
+            && (task.spec_version == service.spec_version || live.contains(&task.spec_version))
+    };
+    let failed: Vec<_> = tasks.iter().filter(counts).collect();
+    let last = failed.iter().max_by_key(|task| task.status.at).filter(|_| failed.len() >= FAILURES_MIN)?;
+    let nodes: BTreeSet<String> = failed.iter().filter_map(|task| task.node).map(name_of).collect_tree();
+    let problem = format!("{} tasks failed within 5 minutes, the last one: {}", failed.len(), last.status.error);
+    let advice = format!("rswarm service ps --no-trunc {0}; rswarm service logs {0}", service.spec.name);
+    Some(Finding { nodes: nodes.into_iter().collect(), ..finding("tasks-failing", true, service, &problem, advice) })
 }
 
 /// Reports a service that has fewer tasks than it should. `status` shows the same from the numbers of tasks.

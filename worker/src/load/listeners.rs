@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader};
 use std::time::Duration;
 
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::edge::EdgeTable;
+use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::node::Symptom;
 use rswarm_types::spec::Protocol;
 use rswarm_types::table::Table;
@@ -24,7 +24,7 @@ const LISTENS: &str = "0A";
 pub struct Listeners(BTreeSet<(TaskId, u16)>);
 
 impl Listeners {
-    /// Checks one task of each service. Blocks, but does not wait for anything.
+    /// Checks one more task of each service. Blocks, but does not wait for anything.
     pub fn closed(
         &mut self,
         tasks: &Table<AssignedTask>,
@@ -37,13 +37,14 @@ impl Listeners {
         let serves = |task: &AssignedTask| (task.state, task.desired) == (TaskState::Running, DesiredState::Running);
         for task in tasks.iter().filter(|task| !task.is_standalone() && serves(task)) {
             let Some(Container::Running { pid, started_at_ms }) = containers.get(&task.id) else { continue };
-            if wall.since(TimestampMs(*started_at_ms)) < START || !checked.insert(task.service) {
+            if wall.since(TimestampMs(*started_at_ms)) < START || checked.contains(&task.service) {
                 continue;
             }
             let mut ports = targets(task, table);
             ports.retain(|port| !self.0.contains(&(task.id, *port)));
             // An error says nothing about the ports: the container may just have ended.
             let Some(Ok(open)) = (!ports.is_empty()).then(|| of_process(*pid)) else { continue };
+            checked.insert(task.service);
             self.0.extend(ports.intersection(&open).map(|port| (task.id, *port)));
             found.extend(ports.difference(&open).map(|&port| Symptom {
                 service: task.service,

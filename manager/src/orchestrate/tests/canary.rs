@@ -276,3 +276,29 @@ fn a_long_trial_is_no_stall_after_the_promotion() {
         assert_eq!([Duration::ZERO, MINUTE].map(stalls), [false, true]);
     }
 }
+
+#[test]
+fn old_tasks_do_not_follow_the_constraints_of_a_trial() {
+    let (mut lab, web) = lab(ServiceSpec { canary: parse_canary("tasks=1").unwrap(), ..replicated("web", 3) });
+    lab.update(web, |spec| {
+        spec.task.container.image = "new".into();
+        spec.task.placement.constraints.push("node.labels.typo==1".into());
+    });
+    lab.settle();
+    lab.scale(web, 4);
+    lab.settle();
+    assert_eq!(lab.running(web).len(), 4);
+}
+
+#[test]
+fn a_trial_cannot_send_the_old_tasks_requests_to_another_port() {
+    let on_port = |port: u16| {
+        let mut spec = ServiceSpec { canary: parse_canary("tasks=1").unwrap(), ..replicated("web", 1) };
+        spec.endpoint.ports = vec![rswarm_types::spec::PortConfig { published: 80, target: port, ..Default::default() }];
+        spec
+    };
+    let (mut lab, id) = lab(on_port(80));
+    let (version, spec) = (lab.service(id).meta.version, on_port(8080).into());
+    let refusal = lab.run(Body::UpdateService { id, version, spec, auth: None, rollback: false, revision: 0 });
+    assert!(refusal.unwrap_err().to_string().contains("changes the target port of port 80/tcp"));
+}

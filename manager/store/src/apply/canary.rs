@@ -1,8 +1,10 @@
 //! Decides whether an update begins with canaries, and promotes them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rswarm_types::command::{Answer, NewTask};
+use rswarm_types::edge::domain;
 use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::service::{NOT_PROMOTED, Service, Trial, UpdateState, UpdateStatus};
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
@@ -10,13 +12,18 @@ use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{Refusal, ServiceId, TaskId};
 
-use super::{Draft, kept_spec, last_good};
+use super::{Draft, last_good};
 use crate::state::State;
 
 impl State {
     /// Returns the spec from which the old tasks get their secrets and configs while the service tries canaries.
     pub fn spec_beside_canaries(&self, service: &Service) -> Option<Arc<ServiceSpec>> {
         service.canary().filter(|_| self.level() >= ROLLBACK_LEVEL).and_then(|_| last_good(service))
+    }
+
+    /// Returns the spec whose placement the tasks of earlier versions follow.
+    pub fn spec_of_old_tasks(&self, service: &Service) -> Arc<ServiceSpec> {
+        self.spec_beside_canaries(service).unwrap_or_else(|| Arc::clone(&service.spec))
     }
 
     /// Returns whether the service tries canaries, and all of them are running.
@@ -48,9 +55,9 @@ impl Draft {
         versions
     }
 
-    /// Gives a sleeping service a task of its current version, before the update to `new`. Its canaries would otherwise
+    /// Gives a sleeping service a task of its current version, before its update. Its canaries would otherwise
     /// get all requests. The reconcilers cannot do this, because they copy old versions from existing tasks.
-    pub(super) fn wake_old_version(&mut self, service: &Service, new: &ServiceSpec) {
+    pub(super) fn wake_old_version(&mut self, service: &Service) {
         if self
             .state
             .tasks_of_service(service.id)
@@ -68,9 +75,32 @@ impl Draft {
             desired: DesiredState::Running,
             ..NewTask::default()
         });
-        if let Some(task) = self.task(id) {
-            self.put_task(Task { spec: kept_spec(&service.spec, new), ..task });
-        }
+    }
+
+    /// Refuses a trial that would cut the old tasks off, because a service has one set of addresses and ports.
+    pub(super) fn check_trial(&self, service: &Service) -> Result<(), Refusal> {
+        let (Some(old), new) = (self.state.spec_beside_canaries(service), &service.spec) else { return Ok(()) };
+        let targets = |spec: &ServiceSpec| -> BTreeMap<String, u16> {
+            let published = spec.endpoint.ports.iter().filter(|port| port.published != 0);
+            let ports = published.map(|port| (format!("port {}/{}", port.published, port.protocol), port.target));
+            let domains = domain::of_labels(&spec.labels).into_iter().filter(|one| one.port != 0);
+            ports.chain(domains.map(|one| (format!("{}{}", one.name, one.path), one.port))).collect()
+        };
+        let before = targets(&old);
+        let moved = targets(new).into_iter().find(|(name, target)| before.get(name).is_some_and(|old| old != target));
+        let change = match moved {
+            Some((name, _)) => format!("changes the target port of {name}"),
+            None if old.endpoint.mode != new.endpoint.mode => "changes the endpoint mode".into(),
+            None if old.task.networks.iter().any(|was| new.task.networks.iter().all(|is| is.target != was.target)) => {
+                "removes a network".into()
+            }
+            None => return Ok(()),
+        };
+        Err(Refusal::Conflict(format!(
+            "canaries of service {} cannot try an update that {change}: the old tasks would be cut off\n       \
+             make this change without canaries: add --update-canary none, or leave `canary` out of the file",
+            new.name
+        )))
     }
 
     /// Lets a new update begin with canaries, if `spec` asks for them and there is something to compare them with.

@@ -97,8 +97,7 @@ impl Draft {
     fn was_up(&self, service: &Service, new: &ServiceSpec) -> bool {
         let Some(status) = &service.update else {
             let mut tasks = self.state.tasks_of_service(service.id);
-            // Sleep removes the tasks, but the service remembers that it fell asleep.
-            let has_slept = self.runs_on_demand(service) && service.scalings.iter().any(|scaling| scaling.to == 0);
+            let has_slept = self.runs_on_demand(service) && service.has_slept();
             return has_slept || tasks.any(|task| task.spec_version == service.spec_version && task.has_run());
         };
         match status.state {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use rswarm_types::payload::PayloadKind;
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
@@ -127,12 +128,14 @@ impl Draft {
     ) -> Result<Answer, Refusal> {
         let service = self.service(id)?;
         check_version("service", &service.spec.name, service.meta.version, version)?;
-        self.resume(id)?;
         let is_changed = match wanted {
-            Wanted::Spec(spec) => self.change_service(id, spec, auth, None)?,
+            Wanted::Spec(spec) => self.change_or_resume(id, spec, auth, None)?,
             Wanted::Former(revision) => {
                 let spec = revisions::former(&service, revision)?;
-                self.change_service(id, &spec, auth, Some("manually requested rollback"))?
+                // Clients send the login for the image that they know, which is the current one.
+                let (of_current, auth) = if self.state.level() >= TEAMS_LEVEL { (auth, None) } else { (None, auth) };
+                self.set_login(id, of_current, &service.spec)?;
+                self.change_or_resume(id, &spec, auth, Some("manually requested rollback"))?
             }
         };
         if !is_changed && self.state.level() >= 2 {
@@ -144,6 +147,33 @@ impl Draft {
         }
         let version = self.service(id)?.meta.version;
         Ok(Answer::Service { id, version })
+    }
+
+    /// Like [`Self::change_service`], and resumes a paused update unless the change replaces it.
+    pub(super) fn change_or_resume(&mut self, id: ServiceId, spec: &Arc<ServiceSpec>, auth: Option<&RegistryAuth>, rollback: Option<&str>) -> Result<bool, Refusal> {
+        // A version that was resumed first would no longer count as failed.
+        if self.state.level() < ROLLBACK_LEVEL {
+            self.resume(id)?;
+        }
+        let is_changed = self.change_service(id, spec, auth, rollback)?;
+        self.resume(id).map(|()| is_changed)
+    }
+
+    /// Stores a login for the registry of `spec`. No other registry gets it.
+    fn set_login(&mut self, id: ServiceId, auth: Option<&RegistryAuth>, spec: &ServiceSpec) -> Result<(), Refusal> {
+        let service = self.service(id)?;
+        let registry_auth = auth.unwrap_or(&service.registry_auth).clone();
+        let is_same = registry_auth == service.registry_auth;
+        let mut login_registries = if is_same { service.login_registries.clone() } else { Vec::new() };
+        if self.state.level() >= TEAMS_LEVEL && !registry_auth.0.is_empty() {
+            // A login from an earlier level belongs to the image that the service has now.
+            login_registries.extend((is_same && login_registries.is_empty()).then(|| service.spec.registry()));
+            login_registries.extend(auth.map(|_| spec.registry()).filter(|new| !login_registries.contains(new)));
+        }
+        if !is_same || login_registries != service.login_registries {
+            self.put_service(Service { registry_auth, login_registries, ..service });
+        }
+        Ok(())
     }
 
     /// Resumes a paused update or rollback. As in Swarm, any update of the service does this.
@@ -174,24 +204,10 @@ impl Draft {
         if !rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK)) {
             self.accept_rollback(id)?;
         }
+        self.set_login(id, auth, spec)?;
         let mut service = self.service(id)?;
         let spec = with_uname(self.resolved(spec)?, service.spec.shows_uname);
         let spec = with_number(spec, Some(&service.spec));
-        if let Some(auth) = auth.filter(|auth| **auth != service.registry_auth) {
-            service.registry_auth = auth.clone();
-            service.login_registries.clear();
-            self.put_service(service.clone());
-        }
-        // A user chooses where the login goes, by giving it or by keeping it for a new image. A rollback is no such choice.
-        let registry = spec.registry();
-        let is_kept = rollback.is_none() && !service.login_registries.is_empty() && registry != service.spec.registry();
-        if auth.map_or(is_kept, |auth| !auth.0.is_empty())
-            && self.state.level() >= TEAMS_LEVEL
-            && !service.login_registries.contains(&registry)
-        {
-            service.login_registries.push(registry);
-            self.put_service(service.clone());
-        }
         if *service.spec == *spec {
             return Ok(false);
         }
@@ -212,6 +228,7 @@ impl Draft {
         service.ports = self.published_ports(id, &spec, &service.ports)?;
         service.vips = self.virtual_ips(&spec, &service.vips)?;
         service.kept_addresses.retain(|kept| keeps_addresses(&spec, kept.network));
+        let is_everywhere = self.state.level() >= ROLLBACK_LEVEL && service.has_open_update() && !self.is_unproven(&service);
         self.remember_previous(&mut service, &spec);
         if !makes_same_tasks(&service.spec, &spec) {
             let rejected = self.rejected_versions(&service);
@@ -221,7 +238,7 @@ impl Draft {
             }
             let is_on_demand = self.runs_on_demand(&service);
             if is_on_demand && spec.canary.is_some() && rollback.is_none() {
-                self.wake_old_version(&service, &spec);
+                self.wake_old_version(&service);
             }
             service.spec_version = self.index;
             let is_restored = rollback.is_some() && self.state.level() >= ROLLBACK_LEVEL;
@@ -240,7 +257,15 @@ impl Draft {
         } else if service.canary().is_some() && spec.canary.is_none() {
             service.update.iter_mut().for_each(|status| status.promote(self.at));
         }
-        (service.spec, service.is_unchanged) = (spec, false);
+        let old = std::mem::replace(&mut service.spec, spec);
+        service.is_unchanged = false;
+        if rollback.is_none() && service.spec_version == self.index {
+            self.check_trial(&service)?;
+            // All tasks have these versions, so the failure of the next update must not bring older ones back.
+            for file in old.task.container.files.iter().filter(|file| is_everywhere && file.kind == PayloadKind::Secret) {
+                revisions::amend_last_good(&mut service, &|good| super::later_changes::copy_version(good, file));
+            }
+        }
         self.touch(&mut service.meta);
         self.put_service(service);
         Ok(true)

@@ -112,10 +112,8 @@ impl Draft {
             outcomes.push(match existing.get(&name) {
                 Some(id) => {
                     let auth = Some(&wanted.auth).filter(|auth| rollback.is_some() || !auth.0.is_empty());
-                    if self.state.level() >= 2 {
-                        self.resume(*id)?;
-                    }
-                    let changed = self.change_service(*id, &spec, auth, rollback)?;
+                    let change = if self.state.level() >= 2 { Self::change_or_resume } else { Self::change_service };
+                    let changed = change(self, *id, &spec, auth, rollback)?;
                     StackOutcome::ServiceUpdated { name, id: *id, changed }
                 }
                 None => {

@@ -15,8 +15,8 @@ use super::Draft;
 use crate::home;
 use crate::indexes::{fixed_host_ports, held_addresses};
 
-/// Returns the spec for a task that keeps an earlier version of its service. It has the current placement, because
-/// tasks of all versions must follow that. Only the platforms belong to the earlier image.
+/// Returns the spec for a task that keeps an earlier version of its service. It has the placement of `current`.
+/// Only the platforms belong to the earlier image.
 pub fn kept_spec(former: &Arc<ServiceSpec>, current: &ServiceSpec) -> Arc<ServiceSpec> {
     let placement = Placement { platforms: former.task.placement.platforms.clone(), ..current.task.placement.clone() };
     let mut spec = Arc::clone(former);
@@ -42,7 +42,7 @@ impl Draft {
         let (spec, spec_version) = match new.spec_of.map(|id| self.state.task(id)) {
             None => (Arc::clone(&service.spec), service.spec_version),
             Some(Some(former)) if former.service == new.service => {
-                (kept_spec(&former.spec, &service.spec), former.spec_version)
+                (kept_spec(&former.spec, &self.state.spec_of_old_tasks(service)), former.spec_version)
             }
             Some(_) => return,
         };
@@ -61,7 +61,7 @@ impl Draft {
             desired: new.desired,
             start_after: new.start_after,
             replaces: new.replaces,
-cause: new.cause.clone(),
+            cause: new.cause.clone(),
             created: self.at,
             ..Task::default()
         });

@@ -176,6 +176,7 @@ fn of_services(scene: &Scene<'_>, mut explanations: usize, problems: &mut Vec<Pr
         let stall = if is_stalled { " The update cannot continue." } else { "" };
         let before = problems.len();
         problems.extend(if has_ended { None } else { failing(scene, view) });
+        own.retain(|finding| finding.code != "tasks-failing" || !has_ended && problems.len() == before);
         problems.extend(waits.map(|problem| Problem { cause: problem.cause.plain(stall), ..problem }));
         problems.extend(own.into_iter().map(|finding| of_finding(mirror, finding)));
         if problems.len() == before {
@@ -315,7 +316,7 @@ fn is_live(mirror: &Mirror, finding: &pb::Finding, knows_disks: bool) -> bool {
         "disk-full" | "disk-low" => knows_disks,
         "quorum-at-risk" => mirror.nodes.values().all(|row| status::manager_status(&row.view) != "Unreachable"),
         "node-down" | "manager-lost" | "manager-lags" | "manager-waits" | "port-taken" => true,
-        "tasks-failing" | "task-unplaced" | "task-given-up" | "task-not-replaced" => true,
+        "tasks-failing" | "tasks-missing" | "task-unplaced" | "task-given-up" | "task-not-replaced" => true,
         "job-failed" | "data-left-behind" | "volume-covered" | "volume-split" | "volume-writers" => true,
         "folder-left-behind" | "port-closed" | "requests-failing" | "secret-outdated" => true,
         "route-refused" | "domain-certificate-missing" | "edge-port-taken" | "edge-error" => true,
