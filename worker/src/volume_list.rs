@@ -58,7 +58,7 @@ impl Names {
                 (name.clone(), entry.metadata().and_then(|folder| folder.modified()).unwrap_or(SystemTime::UNIX_EPOCH));
             // A volume that cannot be read still exists, and the next call tries again.
             let stack =
-                last.remove(&key).or_else(|| Some(volumes.labels(&name).ok()?.remove(STACK_LABEL).unwrap_or_default()));
+                last.remove(&key).or_else(|| Some(volumes.stored(&name).ok()?.wish.labels.remove(STACK_LABEL).unwrap_or_default()));
             known.extend(stack.clone().map(|stack| (key, stack)));
             all.push((name, stack.unwrap_or_default()));
         }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use rswarm_store::State;
+use rswarm_types::access::allowance::Allowed;
 use rswarm_types::assignment::*;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::limits::OVERLAY_MTU;
@@ -37,10 +38,15 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
     }
 }
 
-/// Returns the folders of the hosts that the deployers of any stack can write.
+/// Returns the folders of the hosts that the deployers of any stack can write. An entry without a slash in front is
+/// the start of the names of such volumes.
 pub fn deployer_folders(state: &State) -> Vec<String> {
     let allowed = state.allowances().flat_map(|allowance| &allowance.allowed);
-    allowed.filter_map(|allowed| allowed.writable_folder()).map(str::to_owned).collect()
+    let own = allowed.flat_map(|allowed| {
+        let volume = if let Allowed::Volume { name, .. } = allowed { Some(name.as_str()) } else { None };
+        allowed.writable_folder().into_iter().chain(volume)
+    });
+    own.map(str::to_owned).chain(state.allowances().map(|allowance| format!("{}_", allowance.stack))).collect()
 }
 
 /// Returns a task if `node` should know it. Finished tasks are included until their records are removed, so that the

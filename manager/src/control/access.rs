@@ -165,10 +165,20 @@ fn remaining_access(state: &State, wanted: &Change, wall: TimestampMs) -> Vec<St
         }
     }
     sessions.extend(state.tokens().map(AsRef::as_ref).filter(|token: &&Token| is_member(token)));
-    let is_theirs = |creator: &String| creator == name || sessions.iter().any(|session| session.name == *creator);
-    let valid = state.tokens().filter(|token| !token.is_session() && state.rights_of(token, wall).is_some());
-    let names: Vec<&str> =
-        valid.filter(|token| is_theirs(&token.created_by)).map(|token| token.name.as_str()).collect();
+    let tokens = || state.tokens().filter(|token| !token.is_session());
+    let mut creators: Vec<&String> = sessions.iter().map(|session| &session.name).chain([name]).collect();
+    // An admin's token can create further ones.
+    while let Some(next) =
+        tokens().find(|token| creators.contains(&&token.created_by) && !creators.contains(&&token.name))
+    {
+        creators.push(&next.name);
+    }
+    let valid =
+        tokens().filter(|token| state.rights_of(token, wall).is_some() && creators.contains(&&token.created_by));
+    let names: Vec<&str> = valid.map(|token| token.name.as_str()).collect();
+    if subject.is_some() && sessions.is_empty() {
+        all.push(format!("{name} is not signed in, so check the user's groups at the provider, and the user's tokens: rswarm token ls"));
+    }
     if !names.is_empty() {
         all.push(format!(
             "tokens that {name} has created still work; to end them: rswarm token rm {}",
@@ -278,7 +288,7 @@ mod tests {
     fn removing_a_user_names_the_tokens_that_remain() {
         let mut lab = Lab::new(0);
         run(&mut lab, token("laptop", "admin", 60_000)).unwrap();
-        let told = |name: &str, wall| remaining_tokens(&lab.state, &Change::RemoveUser(name.into()), wall);
+        let told = |name: &str, wall| remaining_access(&lab.state, &Change::RemoveUser(name.into()), wall).pop();
         assert!(told("root", WALL).unwrap().ends_with("token rm laptop"));
         assert_eq!([told("other", WALL), told("root", TimestampMs(WALL.0 + 60_000))], [None, None]);
     }

@@ -123,6 +123,8 @@ impl ControlService {
             _ => format!("node.{}", call.replace('_', "-")),
         };
         let note = Note { action: short(&action), object: short(&object), ..Note::default() };
+        // Each call is a change of its own, however many equal ones came before.
+        self.notes.forget(&permit.author, &note);
         self.note(&permit, note).await.map(|()| pb::Empty {})
     }
 

@@ -33,7 +33,8 @@ pub(super) type BackupStream = BoxStream<'static, Result<pb::BackupPart, Status>
 impl LocalApi {
     pub(super) async fn save_backup(&self, visitor: &Visitor, _: pb::Empty) -> Result<BackupStream, Status> {
         use pb::backup_part::Part;
-        visitor.admit("save_backup", &[]).await?;
+        visitor.needs_admin("save_backup")?;
+        visitor.write_to_journal("save_backup", &[], "allowed");
         match self.note_backup(visitor).await {
             Ok(()) => {}
             Err(why) if visitor.team.is_some() => {

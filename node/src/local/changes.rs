@@ -17,7 +17,7 @@ impl LocalApi {
     }
 
     async fn set_paused(&self, name: &str, is_paused: bool) -> Result<pb::Empty, Status> {
-        let (worker, id) = self.container(name).await?;
+        let (worker, id) = self.running_or_named(name).await?;
         done(worker.pause_container(id, is_paused).await)
     }
 

@@ -92,6 +92,17 @@ impl LocalApi {
         Ok((worker, found.map_err(|error| refused(&error))?))
     }
 
+    /// Like [`Self::container`], and also accepts a slot whose container runs on this node.
+    pub(super) async fn running_or_named(&self, name: &str) -> Result<(Worker, TaskId), Status> {
+        let (worker, id) = self.shown(name).await?;
+        let container = worker.standing(id).await.and_then(|standing| standing.container);
+        if container.is_some_and(|container| container.is_running()) {
+            Ok((worker, id))
+        } else {
+            self.container(name).await
+        }
+    }
+
     /// Like [`Self::container`], but for calls that only read. These accept the name of a slot on every node.
     pub(super) async fn shown(&self, name: &str) -> Result<(Worker, TaskId), Status> {
         let worker = self.worker().await?;
@@ -271,30 +282,34 @@ impl LocalApi {
 
     pub(super) async fn stop_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
         let stop = stop_order(request.stop)?;
-        let (worker, id) = self.container(&request.name).await?;
+        let (worker, id) = self.running_or_named(&request.name).await?;
         let (mut watch, stop) = (Watch::new(&self.daemon, worker, id), &stop);
         watch.call(|worker| async move { worker.stop_container(id, stop.clone()).await }).await.map(|()| pb::Empty {})
     }
 
     pub(super) async fn restart_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
         let stop = stop_order(request.stop)?;
-        let (worker, id) = self.container(&request.name).await?;
-        done(worker.restart_container(id, stop).await)
+        let (worker, id) = self.running_or_named(&request.name).await?;
+        let (mut watch, stop) = (Watch::new(&self.daemon, worker, id), &stop);
+        watch
+            .call(|worker| async move { worker.restart_container(id, stop.clone()).await })
+            .await
+            .map(|()| pb::Empty {})
     }
 
     pub(super) async fn kill_one(&self, request: pb::KillContainerRequest) -> Result<pb::Empty, Status> {
         let signal = number_of(&request.signal)?;
-        let (worker, id) = self.container(&request.name).await?;
+        let (worker, id) = self.running_or_named(&request.name).await?;
         done(worker.kill_container(id, signal).await)
     }
 
     pub(super) async fn remove_one(&self, request: pb::RemoveContainerRequest) -> Result<pb::Empty, Status> {
-        let (worker, id) = self.container(&request.name).await?;
+        let (worker, id) = self.running_or_named(&request.name).await?;
         done(worker.remove_container(id, request.force, request.volumes).await)
     }
 
     pub(super) async fn wait_for_one(&self, request: pb::WaitContainerRequest) -> Result<pb::ContainerEnd, Status> {
-        let (worker, id) = self.container(&request.name).await?;
+        let (worker, id) = self.running_or_named(&request.name).await?;
         let mut watch = Watch::new(&self.daemon, worker, id);
         let end = watch.end_after(request.runs, request.is_any).await?;
         let worker = watch.release();
@@ -492,7 +507,13 @@ async fn tell_run(
         let _ = sender.send(Ok(pb::RunProgress { progress: Some(progress) })).await;
     };
     let _ = sender.send(Ok(made(id))).await;
-    let failed = worker.run_container(id).await.map_err(|error| refused(&error))?;
+    let failed = match worker.run_container(id).await {
+        // The container's first act may be `init`.
+        Err(_) if worker.stopped().now_or_never().is_some() => {
+            watch.call(|next| async move { next.started(id).await }).await?
+        }
+        other => other.map_err(|error| refused(&error))?,
+    };
     drop(placing);
     if failed.is_some() {
         return Ok(failed);

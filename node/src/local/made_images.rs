@@ -37,7 +37,7 @@ struct Files {
 
 impl LocalApi {
     async fn files_of(&self, name: &str) -> Result<Files, Status> {
-        let (worker, id) = self.container(name).await?;
+        let (worker, id) = self.running_or_named(name).await?;
         let standing = worker.standing(id).await;
         let record = standing.ok_or_else(|| Status::not_found(format!("no such container: {name}")))?.record;
         let (images, image) = (self.daemon.images.clone(), record.spec.task.container.image.clone());

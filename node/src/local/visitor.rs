@@ -121,7 +121,7 @@ impl Visitor {
         Status::permission_denied(format!("\"{name}\" lacks the role {role}, which the call \"{call}\" needs"))
     }
 
-    fn write_to_journal(&self, call: &str, objects: &[&str], result: &str) {
+    pub fn write_to_journal(&self, call: &str, objects: &[&str], result: &str) {
         let Author { kind, name, address, client, .. } = &self.author;
         let (caller, address) = (printable(&format!("{kind}:{name}")), printable(address));
         let object = printable(&objects.join(" "));

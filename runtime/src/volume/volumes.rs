@@ -148,12 +148,12 @@ impl Volumes {
         self.inner.store.path()
     }
 
-    /// Reads a volume's labels from the disk, without asking its plugin.
+    /// Reads a volume's record from the disk, without asking its plugin.
     ///
     /// # Errors
     /// Returns an error if the volume does not exist or cannot be read.
-    pub fn labels(&self, name: &str) -> Result<BTreeMap<String, String>, VolumeError> {
-        Ok(self.inner.store.inspect(name)?.wish.labels)
+    pub fn stored(&self, name: &str) -> Result<Volume, VolumeError> {
+        self.inner.store.inspect(name)
     }
 
     /// Returns the names of all installed plugins, including those that are not volume drivers.

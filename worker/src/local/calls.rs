@@ -119,7 +119,11 @@ impl Worker {
         self.started(id).await
     }
 
-    async fn started(&self, id: TaskId) -> Result<Option<RunEnd>, CallError> {
+    /// Waits for a start that was requested before, and returns its failure if there is one.
+    ///
+    /// # Errors
+    /// If the worker stops, or the start takes too long.
+    pub async fn started(&self, id: TaskId) -> Result<Option<RunEnd>, CallError> {
         let wanted = |s: &Standing| {
             let is_this_run = s.run == s.record.runs;
             match s.phase {
@@ -523,7 +527,9 @@ impl Worker {
                 }
             }
         };
-        timeout(CALL_TIMEOUT, waiting).await.map_err(|_| too_long(id))
+        let found =
+            timeout(CALL_TIMEOUT, self.inner.stop.run_until_cancelled(waiting)).await.map_err(|_| too_long(id))?;
+        found.ok_or_else(|| CallError::Unreachable("this node's worker has stopped; try again".into()))
     }
 }
 

@@ -249,17 +249,15 @@ impl Host for RealHost {
     }
 
     async fn start(&self, task: &AssignedTask, assignments: &Assignments) -> Result<(), StartFailure> {
-        if !task.spec.task.container.mounts.is_empty() {
-            // The attempt at the arrival of the orders may have failed.
-            self.add_deployer_folders(&assignments.node.deployer_folders).map_err(|error| StartFailure {
-                text: format!("cannot record the deployers' folders: {error}"),
-                exit_code: None,
-            })?;
-        }
         let held = lock(&self.held).remove(&task.id);
         let failed = |text: String| StartFailure { text, exit_code: None };
         let expanded = self.expanded(task).map_err(failed)?;
         let task = &*expanded;
+        if !task.spec.task.container.mounts.is_empty() {
+            // The attempt at the arrival of the orders may have failed.
+            let added = self.add_deployer_folders(&self.deployer_folders(task, &assignments.node.deployer_folders));
+            added.map_err(|error| failed(format!("cannot record the deployers' folders: {error}")))?;
+        }
         let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
         let sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
         self.check_joined(task, assignments).map_err(failed)?;
@@ -438,7 +436,8 @@ impl Host for RealHost {
     }
 
     fn add_deployer_folders(&self, folders: &[String]) -> io::Result<()> {
-        if folders.is_empty() { Ok(()) } else { self.runtime.add_deployer_folders(folders) }
+        let folders: Vec<String> = folders.iter().filter(|entry| entry.starts_with('/')).cloned().collect();
+        if folders.is_empty() { Ok(()) } else { self.runtime.add_deployer_folders(&folders) }
     }
 
     fn set_edge_table(&self, table: &Arc<EdgeTable>) {

@@ -6,6 +6,7 @@ use std::path::Path;
 use rswarm_image::{Image, is_disk_full};
 use rswarm_runtime::all_mounts;
 use rswarm_runtime::volume::{PluginError, VolumeError, VolumeWish};
+use rswarm_types::access::allowance::is_ordinary_folder;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
@@ -15,6 +16,18 @@ use super::RealHost;
 use crate::host::{Host, PrepareError, VolumeRemoval};
 
 impl RealHost {
+    /// Adds the folders of a task's volumes to the managers' list, if that list names them. Only the node knows where a
+    /// volume is.
+    pub(super) fn deployer_folders(&self, task: &AssignedTask, listed: &[String]) -> Vec<String> {
+        let names = task.spec.named_volumes().filter(|mount| !mount.read_only).map(|mount| &mount.source);
+        let folder = |name: &String| {
+            let device = self.volumes.stored(name).ok().and_then(|mut volume| volume.wish.options.remove("device"));
+            device.unwrap_or_else(|| rswarm_runtime::volume::data_path(self.volumes.path(), name).display().to_string())
+        };
+        let own = names.filter(|name| listed.iter().any(|start| name.starts_with(start))).map(folder);
+        own.filter(|path| is_ordinary_folder(path)).chain(listed.iter().cloned()).collect()
+    }
+
     /// Creates the missing volumes of a container, and returns the names of all its volumes.
     pub(super) async fn make_volumes(&self, task: &AssignedTask, image: &Image) -> Result<Vec<String>, PrepareError> {
         let container = task.id.to_string();

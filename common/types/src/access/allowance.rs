@@ -247,8 +247,7 @@ impl Allowed {
         danger.map(|danger| format!("{self} {danger}"))
     }
 
-    /// Returns the host's folder in which this lets deployers create links. The system's top folders do not count: they give
-    /// root anyway, and are full of links that mounts need, such as `/var/run`.
+    /// Returns the host's folder in which this lets deployers create links.
     #[must_use]
     pub fn writable_folder(&self) -> Option<&str> {
         let path = match self {
@@ -256,8 +255,7 @@ impl Allowed {
             Self::Volume { options, .. } => options.get("device")?,
             _ => return None,
         };
-        let has_system = SYSTEM_FOLDERS.iter().any(|folder| is_within(folder, path));
-        (path.starts_with('/') && !path.starts_with("//") && !has_system).then_some(path)
+        is_ordinary_folder(path).then_some(path)
     }
 
     /// Returns whether this allows the nodes' own copies of an image.
@@ -277,6 +275,13 @@ impl fmt::Display for Allowed {
             false => write!(f, "--{kind} '{}'", value.replace('\'', "'\\''")),
         }
     }
+}
+
+/// Returns whether a path is a folder of the host, but none of the system's top folders. Those give root anyway, and are
+/// full of links that mounts need, such as `/var/run`.
+#[must_use]
+pub fn is_ordinary_folder(path: &str) -> bool {
+    path.starts_with('/') && !path.starts_with("//") && !SYSTEM_FOLDERS.iter().any(|folder| is_within(folder, path))
 }
 
 /// Returns an image's short name without its tag and digest.

@@ -104,8 +104,10 @@ pub fn quotes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let parts = of_volumes.chain(of_logs).flat_map(|value| value.split(','));
     let container = &spec.task.container;
     let programs = container.command.first().into_iter().chain(container.args.first()).map(String::as_str);
+    let lines = programs.filter(|word| word.contains([' ', '\n', '=', '@']));
+    // runc escapes these characters in its message.
     parts
-        .chain(programs.filter(|word| word.contains([' ', '\n', '=', '@'])))
+        .chain(lines.flat_map(|line| std::iter::once(line).chain(line.split(['"', '\\', '\n', '\t']))))
         .filter(|part| part.len() >= QUOTED_LENGTH_MIN && !HIDDEN.contains(*part))
 }
 

@@ -95,7 +95,7 @@ pub fn prepare_for_admin(state: &State, stack: &str, specs: &mut [&mut ServiceSp
     for spec in specs.iter_mut() {
         drop_short_name(state, stack, spec, &|name| allowed.contains(&Allowed::Network(name.into())));
     }
-    if allowed.iter().any(|allowed| matches!(allowed, Allowed::Domain(_))) {
+    if allowed.iter().any(|allowed| matches!(allowed, Allowed::Domain(_))) && !traefik::shares_names(state, stack, specs) {
         prefix_traefik_names(state, stack, specs);
     }
 }

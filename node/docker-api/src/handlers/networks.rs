@@ -42,19 +42,22 @@ async fn local(engine: &Engine) -> Result<Vec<LocalNetwork>, ApiError> {
     Ok(Wire::from_pb(list.networks)?)
 }
 
-/// Returns the networks of the cluster. A node that cannot list them has the predefined ones, and those that it uses.
+/// Returns the networks of the cluster. A node that cannot list them has the predefined ones, and a worker also those
+/// that it uses.
 async fn of_cluster(engine: &Engine) -> Result<Vec<Network>, ApiError> {
     let list = engine
         .daemon
         .read(pb::ListNetworksRequest::default(), |mut c, r| async move { c.list_networks(r).await })
         .await;
+    let is_worker = list.as_ref().err().and_then(Reason::of) == Some(Reason::WorkerDenied);
     match list.map_err(ApiError::from) {
         Ok(list) => {
             let networks: Vec<Network> = Wire::from_pb(list.networks)?;
             // Hide networks that are being removed with their last container.
             Ok(networks.into_iter().filter(|network| !network.removing).collect())
         }
-        Err(refused) if refused.code == StatusCode::SERVICE_UNAVAILABLE => {
+        Err(refused) if refused.code == StatusCode::SERVICE_UNAVAILABLE && !is_worker => Ok(without_cluster().into()),
+        Err(_) if is_worker => {
             let list = engine.daemon.node(pb::Empty {}, |mut c, r| async move { c.list_networks(r).await }).await?;
             let overlays: Vec<Network> = Wire::from_pb(list.overlays)?;
             Ok(without_cluster().into_iter().chain(overlays).collect())
