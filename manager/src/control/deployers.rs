@@ -167,7 +167,11 @@ impl ControlService {
     pub(super) async fn confine_stack(&self, permit: &Permit, change: &mut StackChange) -> Result<(), Status> {
         let mut specs: Vec<_> = change.services.iter_mut().map(|service| Arc::make_mut(&mut service.spec)).collect();
         if permit.rights.is_admin() {
-            rules::prepare_for_admin(&self.core.consensus.local().state, &change.name, &mut specs);
+            let state = self.core.consensus.local().state;
+            rules::prepare_for_admin(&state, &change.name, &mut specs);
+            if has_deployers(&state, &change.name) {
+                specs.into_iter().for_each(|spec| rules::keep_on_workers(&state, &change.name, spec));
+            }
             return Ok(());
         }
         let state = self.read().await?.state;

@@ -238,7 +238,10 @@ fn an_update_has_no_canaries_if_there_is_nothing_to_compare() {
     lab.settle();
     judge(&mut lab, web, &Counts::default());
     lab.run_for(MINUTE);
-    assert_eq!((running(&lab, web), lab.status(web).state), ((0, 0), UpdateState::Completed));
+    assert_eq!((running(&lab, web), lab.status(web).state), ((0, 0), UpdateState::RollbackCompleted));
+    lab.scale(web, 2);
+    lab.settle();
+    assert_eq!(running(&lab, web), (2, 0));
 }
 
 #[test]
@@ -294,7 +297,8 @@ fn old_tasks_do_not_follow_the_constraints_of_a_trial() {
 fn a_trial_cannot_send_the_old_tasks_requests_to_another_port() {
     let on_port = |port: u16| {
         let mut spec = ServiceSpec { canary: parse_canary("tasks=1").unwrap(), ..replicated("web", 1) };
-        spec.endpoint.ports = vec![rswarm_types::spec::PortConfig { published: 80, target: port, ..Default::default() }];
+        spec.endpoint.ports =
+            vec![rswarm_types::spec::PortConfig { published: 80, target: port, ..Default::default() }];
         spec
     };
     let (mut lab, id) = lab(on_port(80));

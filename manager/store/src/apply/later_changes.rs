@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use rswarm_types::edge::domain;
 use rswarm_types::history::{Deploy, DeployedService};
 use rswarm_types::spec::{FileRef, OnUpdate, Placement, ServiceSpec};
 
@@ -50,14 +51,49 @@ pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &S
     }
 }
 
+/// Gives `target` the domains and Traefik's labels of `source`.
+pub(super) fn copy_routes(target: &mut ServiceSpec, source: &ServiceSpec) {
+    let routes = |spec: &ServiceSpec| -> Vec<String> {
+        let of_traefik = spec.labels.keys().filter(|key| key.to_ascii_lowercase().starts_with("traefik.")).cloned();
+        domain::labels(&spec.labels).map(|(key, _)| key.clone()).chain(of_traefik).collect()
+    };
+    let (old, new) = (routes(target), routes(source));
+    target.labels.retain(|key, _| !old.contains(key));
+    target.labels.extend(source.labels.clone().into_iter().filter(|(key, _)| new.contains(key)));
+}
+
+/// Gives `target` the changes of tasks between `old` and `new`, in the settings and variables that it shares with `old`.
+fn copy_task(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
+    macro_rules! fields {
+        ($($($field:ident).+),*) => { $(if target.$($field).+ == old.$($field).+ {
+            target.$($field).+.clone_from(&new.$($field).+);
+        })* };
+    }
+    macro_rules! of_container {
+        ($($field:ident)*) => { fields!($(task.container.$field),*) };
+    }
+    of_container!(image labels command args hostname dir user groups privileges tty open_stdin read_only stop_signal stop_grace
+        healthcheck mounts hosts dns init sysctls cap_add cap_drop ulimits oom_score_adj files devices);
+    fields!(endpoint, task.resources, task.generic_resources, task.restart, task.networks, task.log_driver);
+    let (own, old, new) = (&mut target.task.container.env, &old.task.container.env, &new.task.container.env);
+    let is_for = |line: &str, other: &str| line.split('=').next() == other.split('=').next();
+    let deployed: Vec<String> =
+        own.iter().chain(old).filter(|line| own.contains(line) != old.contains(line)).cloned().collect();
+    let others = |all: &[String]| -> Vec<String> {
+        all.iter().filter(|line| !deployed.iter().any(|one| is_for(line, one))).cloned().collect()
+    };
+    copy_items(own, &others(old), &others(new));
+}
+
 /// Gives `target` this version of a secret or config, unless it keeps its version.
 pub(super) fn copy_version(target: &mut ServiceSpec, new: &FileRef) {
     let follows = |file: &&mut FileRef| file.id == new.id && file.on_update != OnUpdate::Keep;
     target.task.container.files.iter_mut().filter(follows).for_each(|file| file.version = new.version);
 }
 
-/// Gives `target` the changes that other commands have made to a stack between `old` and `new`.
-pub(super) fn copy_to_entry(target: &mut Deploy, old: &Deploy, new: &Deploy) {
+/// Gives `target` the changes that other commands have made to a stack between `old` and `new`. `works` tells by its
+/// name whether a service runs well with them.
+pub(super) fn copy_to_entry(target: &mut Deploy, old: &Deploy, new: &Deploy, works: &dyn Fn(&str) -> bool) {
     target.services.retain(|own| new.spec(&own.spec.name).is_some() || old.spec(&own.spec.name).is_none());
     for service in &new.services {
         let is_same = |own: &DeployedService| own.spec.name == service.spec.name;
@@ -67,6 +103,9 @@ pub(super) fn copy_to_entry(target: &mut Deploy, old: &Deploy, new: &Deploy) {
             (Some(own), None) => own.clone_from(service),
             (Some(own), Some(deployed)) => {
                 let spec = Arc::make_mut(&mut own.spec);
+                if works(&spec.name) {
+                    copy_task(spec, deployed, &service.spec);
+                }
                 copy_settings(spec, deployed, &service.spec);
                 let is_rotated = |file: &&FileRef| version_in(deployed, file).is_some_and(|was| was < file.version);
                 service.spec.task.container.files.iter().filter(is_rotated).for_each(|file| copy_version(spec, file));
@@ -94,5 +133,28 @@ fn copy_items<T: Clone + PartialEq>(target: &mut Vec<T>, old: &[T], new: &[T]) {
         if !old.contains(item) && !target.contains(item) {
             target.push(item.clone());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollback_keeps_the_later_changes_of_tasks_that_its_deploy_has_not_touched() {
+        let spec = |image: &str, user: &str, env: &str| {
+            let mut spec = ServiceSpec::default();
+            let container = &mut spec.task.container;
+            (container.image, container.user, container.env) =
+                (image.into(), user.into(), env.split(' ').map(Into::into).collect());
+            spec
+        };
+        let mut target = spec("a:1", "root", "V=1 PASSWORD=old DEBUG=1");
+        copy_task(
+            &mut target,
+            &spec("a:2", "root", "V=2 PASSWORD=old DEBUG=1"),
+            &spec("a:3", "web", "V=3 PASSWORD=new"),
+        );
+        assert_eq!(target, spec("a:1", "web", "V=1 PASSWORD=new"));
     }
 }

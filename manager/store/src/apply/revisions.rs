@@ -19,7 +19,14 @@ pub(super) fn former(service: &Service, number: u64) -> Result<Arc<ServiceSpec>,
         // While canaries run, the last change may be a scaling, or may have replaced other canaries.
         let before_canaries = service.canary().and_then(|_| last_good(service));
         return before_canaries.or_else(|| service.previous.clone()).ok_or_else(|| {
-            Refusal::Conflict(format!("service \"{name}\" does not have a previous spec to roll back to"))
+            let good = last_good_at(service).map(|at| &service.revisions[at]).filter(|revision| revision.was_up);
+            let advice = good.map(|good| {
+                format!("\n       to go further back: rswarm service rollback --to {} {name}", good.number)
+            });
+            Refusal::Conflict(format!(
+                "service \"{name}\" does not have a previous spec to roll back to{}",
+                advice.unwrap_or_default()
+            ))
         });
     }
     let known = &service.revisions;
@@ -64,7 +71,9 @@ fn is_promoted(status: &UpdateStatus) -> bool {
 impl Draft {
     /// Returns whether the service's update was neither promoted nor has given all requests to its version.
     pub(super) fn is_unproven(&self, service: &Service) -> bool {
-        let Some(status) = service.update.as_ref().filter(|_| service.has_open_update()) else { return false };
+        let Some(status) = service.update.as_ref().filter(|_| service.has_open_update()) else {
+            return self.has_only_failed(service);
+        };
         let has_all_requests = || {
             let mut live = self.state.tasks_of_service(service.id).filter(|task| task.is_live()).peekable();
             status.state == UpdateState::Updating
@@ -75,11 +84,29 @@ impl Draft {
         self.state.level() >= ROLLBACK_LEVEL && !is_promoted(status) && !has_all_requests()
     }
 
+    /// Returns whether an update has gone on despite its failures, and no task has worked since.
+    fn has_only_failed(&self, service: &Service) -> bool {
+        let monitor = service.spec.update.unwrap_or_default().monitor;
+        let works = |task: &Arc<Task>| {
+            task.is_live()
+                && task.spec_version == service.spec_version
+                && task.has_run()
+                && self.at.since(task.running_since) >= monitor
+        };
+        self.state.level() >= ROLLBACK_LEVEL
+            && service
+                .update
+                .as_ref()
+                .is_some_and(|status| status.state == UpdateState::Completed && !status.failures.is_empty())
+            && self.state.tasks_of_service(service.id).next().is_some()
+            && !self.state.tasks_of_service(service.id).any(works)
+    }
+
     /// Decides where a rollback leads after `new` has replaced the service's spec.
     pub(super) fn remember_previous(&mut self, service: &mut Service, new: &ServiceSpec) {
         let old = Arc::clone(&service.spec);
         service.previous = Some(Arc::clone(&old));
-        if self.state.level() < ROLLBACK_LEVEL || !service.has_open_update() {
+        if self.state.level() < ROLLBACK_LEVEL || !service.has_open_update() && !self.has_only_failed(service) {
             return;
         }
         if makes_same_tasks(&old, new) {
@@ -101,7 +128,7 @@ impl Draft {
             return has_slept || tasks.any(|task| task.spec_version == service.spec_version && task.has_run());
         };
         match status.state {
-            UpdateState::Completed | UpdateState::RollbackCompleted => true,
+            UpdateState::Completed | UpdateState::RollbackCompleted => !self.has_only_failed(service),
             _ if self.state.level() < ROLLBACK_LEVEL => false,
             // Rejecting canaries must not replace the tasks beside which they ran.
             UpdateState::Updating => is_promoted(status) || new.canary.is_some() && !self.is_unproven(service),

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use rswarm_types::payload::PayloadKind;
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
@@ -13,6 +12,7 @@ use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::level::{ROLLBACK_LEVEL, SLEEP_LEVEL};
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::network::DEFAULT_BRIDGE;
+use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{ROLLED_BACK, Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceMode, ServiceSpec, TaskSpec};
 use rswarm_types::{Refusal, ServiceId, TimestampMs};
@@ -150,7 +150,13 @@ impl Draft {
     }
 
     /// Like [`Self::change_service`], and resumes a paused update unless the change replaces it.
-    pub(super) fn change_or_resume(&mut self, id: ServiceId, spec: &Arc<ServiceSpec>, auth: Option<&RegistryAuth>, rollback: Option<&str>) -> Result<bool, Refusal> {
+    pub(super) fn change_or_resume(
+        &mut self,
+        id: ServiceId,
+        spec: &Arc<ServiceSpec>,
+        auth: Option<&RegistryAuth>,
+        rollback: Option<&str>,
+    ) -> Result<bool, Refusal> {
         // A version that was resumed first would no longer count as failed.
         if self.state.level() < ROLLBACK_LEVEL {
             self.resume(id)?;
@@ -228,7 +234,9 @@ impl Draft {
         service.ports = self.published_ports(id, &spec, &service.ports)?;
         service.vips = self.virtual_ips(&spec, &service.vips)?;
         service.kept_addresses.retain(|kept| keeps_addresses(&spec, kept.network));
-        let is_everywhere = self.state.level() >= ROLLBACK_LEVEL && service.has_open_update() && !self.is_unproven(&service);
+        let is_everywhere =
+            self.state.level() >= ROLLBACK_LEVEL && service.has_open_update() && !self.is_unproven(&service);
+        let was_on_trial = self.state.spec_beside_canaries(&service).is_some();
         self.remember_previous(&mut service, &spec);
         if !makes_same_tasks(&service.spec, &spec) {
             let rejected = self.rejected_versions(&service);
@@ -260,14 +268,28 @@ impl Draft {
         let old = std::mem::replace(&mut service.spec, spec);
         service.is_unchanged = false;
         if rollback.is_none() && service.spec_version == self.index {
+            if was_on_trial {
+                // The routes of the replaced trial were in force for all visitors.
+                let is_previous = service.previous == revisions::last_good(&service);
+                let good =
+                    revisions::amend_last_good(&mut service, &|good| super::later_changes::copy_routes(good, &old));
+                service.previous = if is_previous { good } else { service.previous };
+            }
             self.check_trial(&service)?;
             // All tasks have these versions, so the failure of the next update must not bring older ones back.
-            for file in old.task.container.files.iter().filter(|file| is_everywhere && file.kind == PayloadKind::Secret) {
+            for file in old.task.container.files.iter().filter(|file| is_everywhere && file.kind == PayloadKind::Secret)
+            {
                 revisions::amend_last_good(&mut service, &|good| super::later_changes::copy_version(good, file));
             }
         }
         self.touch(&mut service.meta);
+        // Without old tasks, nothing could bring the old version back, and the next start would ship the canaries.
+        let is_emptied = was_on_trial && service.canary().is_some() && service.spec.tasks_at_most() == 0;
+        let version = service.meta.version;
         self.put_service(service);
+        if is_emptied {
+            self.roll_back(id, version, "because the service was scaled to 0 before its canaries were promoted");
+        }
         Ok(true)
     }
 

@@ -25,7 +25,17 @@ impl Draft {
         if before.services.is_empty() {
             return Err(Refusal::not_found("stack", name));
         }
-        let target = Arc::clone(self.state.rollback_target(name, *to)?);
+        let target = self.state.rollback_target(name, *to)?;
+        // Like the rollback of a service, the rejection of an unfinished deploy keeps what others have changed meanwhile.
+        let is_open = |latest: &Arc<Deploy>| {
+            let is_its = |service: &Service| {
+                latest.spec(&service.spec.name).is_some_and(|spec| super::makes_same_tasks(spec, &service.spec))
+            };
+            latest.origin != Origin::Other
+                && self.services_of_stack(name).iter().any(|own| self.is_unproven(own) && is_its(own))
+        };
+        let is_rejection = *to == 0 && self.state.deploys_of(name).pop().is_some_and(is_open);
+        let target = if is_rejection { self.with_later_changes(target) } else { Deploy::clone(target) };
         let outcomes = self.restore_entry(&target, &format!("rollback of the stack to deploy {}", target.number))?;
         self.abandon_before(&mut before, &unproven);
         self.record(before, Cause::Rollback(target.number))?;
@@ -65,15 +75,18 @@ impl Draft {
         if self.state.level() < ROLLBACK_LEVEL {
             return target;
         }
+        let works = |name: &str| {
+            self.state.find_service(name).is_ok_and(|own| !own.spec.mode.is_job() && !self.is_unproven(own))
+        };
         let mut later = self.state.deploys_of(&entry.stack);
         later.retain(|other| other.number > entry.number);
         for (old, new) in later.iter().zip(later.iter().skip(1)) {
             if new.origin == Origin::Other {
-                later_changes::copy_to_entry(&mut target, old, new);
+                later_changes::copy_to_entry(&mut target, old, new, &works);
             }
         }
         if let Some(latest) = later.last() {
-            later_changes::copy_to_entry(&mut target, latest, &self.present_entry(&entry.stack));
+            later_changes::copy_to_entry(&mut target, latest, &self.present_entry(&entry.stack), &works);
         }
         target
     }

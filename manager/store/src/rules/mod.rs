@@ -95,8 +95,21 @@ pub fn prepare_for_admin(state: &State, stack: &str, specs: &mut [&mut ServiceSp
     for spec in specs.iter_mut() {
         drop_short_name(state, stack, spec, &|name| allowed.contains(&Allowed::Network(name.into())));
     }
-    if allowed.iter().any(|allowed| matches!(allowed, Allowed::Domain(_))) && !traefik::shares_names(state, stack, specs) {
+    if allowed.iter().any(|allowed| matches!(allowed, Allowed::Domain(_)))
+        && !traefik::shares_names(state, stack, specs)
+    {
         prefix_traefik_names(state, stack, specs);
+    }
+}
+
+/// Keeps the constraint that [`prepare`] has added, if an admin's file has the same constraints as the deployer's.
+pub fn keep_on_workers(state: &State, stack: &str, spec: &mut ServiceSpec) {
+    let Ok(known) = state.find_service(&spec.name) else { return };
+    let (old, new) = (&known.spec.task.placement.constraints, &mut spec.task.placement.constraints);
+    if old.split_last().is_some_and(|(last, rest)| last == WORKERS_ONLY && rest == &new[..])
+        && needs_workers(state, stack)
+    {
+        new.clone_from(old);
     }
 }
 
