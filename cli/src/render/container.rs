@@ -104,7 +104,7 @@ pub fn listing(containers: Vec<pb::Container>, filters: &Filters, shown: Shown) 
 /// Returns the creation time of the container that the filter `before` or `since` names.
 fn bound(containers: &[pb::Container], filters: &Filters, key: &str) -> Result<Option<u64>> {
     let Some(wanted) = filters.values(key).last() else { return Ok(None) };
-    let found = containers.iter().find(|c| c.name == wanted || (!wanted.is_empty() && c.id.starts_with(wanted)));
+    let found = rswarm_docker_api::docker_json::find_listed(containers.iter(), wanted);
     let found = found.ok_or_else(|| Error::NotFound(format!("container \"{wanted}\" of --filter {key} not found")))?;
     Ok(Some(found.created_at))
 }

@@ -10304,6 +10304,9 @@ pub struct Container {
     /// Networks in which the container has addresses. `aliases` and `blocks` are empty.
     #[prost(message, repeated, tag = "690")]
     pub joined: ::prost::alloc::vec::Vec<JoinedNetwork>,
+    /// Since 0.5.0; empty = unknown.
+    #[prost(string, tag = "2500")]
+    pub image_id: ::prost::alloc::string::String,
     /// All mounts of the container, including the volumes that its image declares.
     #[prost(message, repeated, tag = "770")]
     pub mounted: ::prost::alloc::vec::Vec<MountPoint>,

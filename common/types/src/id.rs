@@ -142,9 +142,16 @@ impl TaskId {
         (id.container_id() == text).then_some(id)
     }
 
+    /// Returns the short id in a task's name as logs print it, such as `web.1.6adezkqjftdk@node`, or else the whole text.
+    pub fn in_short_name(text: &str) -> &str {
+        let name = text.split('@').next().unwrap_or(text);
+        let id = name.rsplit_once('.').filter(|(slot, id)| slot.contains('.') && id.len() >= SHORT_ID_LENGTH);
+        id.map_or(text, |(_, id)| id)
+    }
+
     /// Returns whether the id starts with a text, in its own form or in that of [`Self::container_id`].
     pub fn starts_with(self, text: &str) -> bool {
-        self.to_string().starts_with(text) || self.container_id().starts_with(text)
+        self.to_string().starts_with(Self::in_short_name(text)) || self.container_id().starts_with(text)
     }
 }
 
@@ -155,6 +162,14 @@ pub struct MemberId(pub u64);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_is_found_by_the_names_in_its_logs() {
+        let id = TaskId(u128::MAX);
+        for text in [format!("web.1.{}", id.short()), format!("web.1.{id}@n1.example.org"), "ffffffffffff".into()] {
+            assert!(id.starts_with(&text) && !TaskId(1).starts_with(&text), "{text}");
+        }
+    }
 
     #[test]
     fn ids_survive_print_and_parse_at_the_bounds() {

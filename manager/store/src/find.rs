@@ -136,6 +136,7 @@ impl State {
     /// # Errors
     /// Returns `NotFound` if nothing matches, and `Conflict` if the prefix matches several tasks.
     pub fn find_task(&self, text: &str) -> Result<&Arc<Task>, Refusal> {
+        let text = text.trim_start_matches('/');
         let id = text.rsplit('.').next().unwrap_or(text);
         let is_named = |task: &&Arc<Task>| !task.is_attachment() && (id.len() == text.len() || task.name() == text);
         let id = id.parse().ok().or_else(|| TaskId::from_container_id(id));
@@ -149,7 +150,19 @@ impl State {
                 return Ok(task);
             }
         }
-        let found = by_prefix(&self.tasks, text, TaskId).filter(|task| !task.is_attachment());
+        let short = TaskId::in_short_name(text);
+        let named = by_prefix(&self.tasks, short, TaskId)
+            .filter(|task| short == text || text.starts_with(&format!("{}.", task.spec.name)));
+        // Docker's clients print the start of the container's id. Fewer digits could also mean another task's own id.
+        let bound = |fill: &str| {
+            u128::from_str_radix(&[text, &fill.repeat(32usize.checked_sub(text.len())?)].concat(), 16).ok().map(TaskId)
+        };
+        let bounds = bound("0").zip(bound("f")).filter(|_| text.len() >= rswarm_types::id::SHORT_ID_LENGTH);
+        let others =
+            bounds.into_iter().flat_map(|(first, last)| self.tasks.range(first..=last)).map(|(_, row)| &row.record);
+        let found = named
+            .chain(others.filter(|task| !task.id.to_string().starts_with(text)))
+            .filter(|task| !task.is_attachment());
         one("task", text, found, |t| t.name())
     }
 }

@@ -126,6 +126,7 @@ impl LocalApi {
         let shown = |mut c: ContainerView| {
             let name = if c.image_id.is_empty() { &c.image } else { &c.image_id };
             let image = images.entry(name.clone()).or_insert_with(|| self.daemon.images.get(name));
+            c.image_id = image.as_ref().map_or(c.image_id, |image| image.id.to_string());
             let image = image.as_ref().map(|image| &image.config);
             c.expose(image.map(|image| &image.exposed_ports[..]).unwrap_or_default());
             let mounted = self.mount_points(&c.task.to_string(), image, c.mounts.clone(), &volumes);
@@ -136,6 +137,7 @@ impl LocalApi {
             id: c.task.to_string(),
             name: c.name,
             image: c.image,
+            image_id: c.image_id,
             command: c.command,
             created_at: c.created_at_ms,
             state: c.state,

@@ -36,7 +36,9 @@ fn word(scope: Scope) -> &'static str {
 /// Returns whether an event matches the filters.
 pub fn is_wanted(event: &pb::Event, scope: Scope, filters: &Filters) -> bool {
     let name = event.attributes.get("name").map_or("", String::as_str);
-    let is_named = |value: &str| !value.is_empty() && (name == value || is_id_of(&event.id, value));
+    let is_named = |value: &str| {
+        !value.is_empty() && (name == value || name == format!("{value}.{}", event.id) || is_id_of(&event.id, value))
+    };
     // The filter `health_status` also matches `health_status: healthy`.
     let bare = event.action.split(':').next().unwrap_or_default();
     filters.equals("type", &event.kind)

@@ -1,6 +1,8 @@
 //! Docker's `ContainerSummary` object for lists of containers, and the filters for containers.
 
 use rswarm_api::{Wire, WireError, pb};
+use rswarm_types::NetworkId;
+use rswarm_types::id::SHORT_ID_LENGTH;
 use rswarm_types::parse::fits_container;
 use rswarm_types::spec::{PortConfig, PublishMode};
 
@@ -48,6 +50,13 @@ pub fn is_port(text: &str) -> bool {
     PortFilter::read(text).is_some()
 }
 
+/// Returns the container that the filter `before` or `since` names. A slot means its newest container.
+pub fn find_listed<'a>(all: impl Iterator<Item = &'a pb::Container> + Clone, text: &str) -> Option<&'a pb::Container> {
+    let name = Some(text.trim_start_matches('/')).filter(|name| !name.is_empty())?;
+    let named = all.clone().filter(|one| one.name == name || one.name == format!("{name}.{}", one.id));
+    named.max_by_key(|one| one.created_at).or_else(|| all.clone().find(|one| is_id_of(&one.id, name)))
+}
+
 impl Listed {
     /// # Errors
     /// If this version does not understand the response.
@@ -65,16 +74,26 @@ impl Listed {
             |wanted: &str| self.mounts.iter().any(|m| m.mount.source == wanted || m.mount.target == wanted);
         let is_published = |p: &&PortConfig| p.published != 0;
         let port = PortFilter::read;
+        // A shorter text is more likely a name.
+        let has_id = |id: &str, text: &str| {
+            text.len() >= SHORT_ID_LENGTH
+                && id.trim_start_matches("sha256:").starts_with(text.trim_start_matches("sha256:"))
+        };
+        let is_network = |joined: &pb::JoinedNetwork, text: &str| {
+            NetworkId::from_pb(joined.id.clone()).is_ok_and(|id| has_id(&id.to_string(), text))
+        };
         filters.any("id", |value| is_id_of(&c.id, value))
             && filters.any("name", |pattern| fits_container(pattern, &c.name))
             && filters.labels("label", &c.labels)
             && filters.equals("status", &c.state)
             && filters.equals("health", &c.health)
             && filters.equals("service", &c.service)
-            && filters.any("ancestor", |value| image_name(value) == image_name(&c.image))
+            && filters.any("ancestor", |value| image_name(value) == image_name(&c.image) || has_id(&c.image_id, value))
             && filters.any("exited", |value| c.exit_code.is_some_and(|code| value == code.to_string()))
             && filters.any("volume", is_mounted)
-            && filters.any("network", |value| c.networks.iter().any(|name| name == value))
+            && filters.any("network", |value| {
+                c.networks.iter().any(|name| name == value) || c.joined.iter().any(|joined| is_network(joined, value))
+            })
             && filters.any("publish", |value| {
                 port(value).is_some_and(|w| self.ports.iter().filter(is_published).any(|p| w.fits(p.published, p)))
             })

@@ -31,7 +31,7 @@ pub use cluster::cluster;
 pub use event::{EVENT_FILTERS, event, is_wanted};
 pub use image::{Step, find_image, fits_reference, image, image_listed, image_name, parent, steps};
 pub use info::{go_arch, id, info, node_address, security_options};
-pub use listed::{CONTAINER_FILTERS, Listed, is_port};
+pub use listed::{CONTAINER_FILTERS, Listed, find_listed, is_port};
 pub use mount_point::MountPoint;
 pub use network::{Attached, OnNetwork, local_network, network, scope};
 pub use node::{architecture, node};
@@ -48,7 +48,7 @@ pub fn container_id(id: &str) -> String {
 
 /// Returns whether a container's id starts with a text, in its own form or in that of Docker's API.
 pub fn is_id_of(id: &str, text: &str) -> bool {
-    id.starts_with(text) || container_id(id).starts_with(text)
+    id.starts_with(rswarm_types::TaskId::in_short_name(text)) || container_id(id).starts_with(text)
 }
 
 /// Returns an object with the fields that all kinds have.

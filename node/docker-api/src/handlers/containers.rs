@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 
 use super::{images, tasks};
 use crate::answer::{ApiError, Response, empty, json, ok, stream as streamed, violates};
-use crate::docker_json::{self, CONTAINER_FILTERS, Listed, container_id, find_image, is_id_of, is_port};
+use crate::docker_json::{self, CONTAINER_FILTERS, Listed, container_id, find_image, find_listed, is_port};
 use crate::filters::Filters;
 use crate::folded::field;
 use crate::json::{Json, Object, some_or_null};
@@ -134,10 +134,8 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
     let mut containers = all(engine, asked.is("size")).await?;
     let bound = |key: &str| -> Result<Option<u64>, ApiError> {
         let Some(name) = filters.values(key).last() else { return Ok(None) };
-        let is_it = |c: &&Listed| c.container.name == name || (!name.is_empty() && is_id_of(&c.container.id, name));
-        let found = containers.iter().find(is_it);
-        found
-            .map(|c| Some(c.container.created_at))
+        find_listed(containers.iter().map(|listed| &listed.container), name)
+            .map(|found| Some(found.created_at))
             .ok_or_else(|| ApiError::not_found(format!("No such container: {name}")))
     };
     let (before, since) = (bound("before")?, bound("since")?);
