@@ -22,6 +22,7 @@ use rswarm_types::node::{GenericResource, PortProblem};
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{PortConfig, Resources};
 use rswarm_types::units::TimestampMs;
+use rswarm_types::volume::HeldVolume;
 use rswarm_types::{NodeId, TaskId};
 use tokio::sync::watch;
 
@@ -126,8 +127,8 @@ pub trait Host: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the names of this node's named volumes with their stacks, or `None` if they cannot be read.
-    fn volume_names(&self) -> Option<Vec<(String, String)>> {
+    /// Returns this node's named volumes without their users, or `None` if they cannot be read.
+    fn named_volumes(&self) -> Option<Vec<HeldVolume>> {
         None
     }
 

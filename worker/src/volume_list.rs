@@ -14,7 +14,7 @@ use rswarm_types::errors::chain;
 use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::spec::{ANONYMOUS_LABEL, Mount, STACK_LABEL};
 use rswarm_types::task_state::DesiredState;
-use rswarm_types::volume::{HELD_VOLUMES_MAX, HeldVolume};
+use rswarm_types::volume::{HELD_VOLUMES_MAX, HeldVolume, storage};
 
 use crate::enter::Caller;
 use crate::host::Host;
@@ -37,13 +37,13 @@ impl Worker {
     }
 }
 
-/// The stacks of the volumes that were read last, by each volume's name and the time at which its folder changed.
+/// The volumes that were read last, by each volume's name and the time at which its folder changed.
 #[derive(Debug, Default)]
-pub(crate) struct Names(Mutex<BTreeMap<(String, SystemTime), String>>);
+pub(crate) struct Names(Mutex<BTreeMap<(String, SystemTime), HeldVolume>>);
 
 impl Names {
-    /// Returns the volumes with their stacks, except the 64 digits of anonymous ones. It opens only new volumes.
-    pub fn read(&self, volumes: &Volumes) -> io::Result<Vec<(String, String)>> {
+    /// Returns the volumes, except the 64 digits of anonymous ones. It opens only new volumes.
+    pub fn read(&self, volumes: &Volumes) -> io::Result<Vec<HeldVolume>> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut last, mut all) = (std::mem::take(&mut *known), Vec::new());
         for entry in std::fs::read_dir(volumes.path())? {
@@ -57,10 +57,13 @@ impl Names {
             let key =
                 (name.clone(), entry.metadata().and_then(|folder| folder.modified()).unwrap_or(SystemTime::UNIX_EPOCH));
             // A volume that cannot be read still exists, and the next call tries again.
-            let stack =
-                last.remove(&key).or_else(|| Some(volumes.stored(&name).ok()?.wish.labels.remove(STACK_LABEL).unwrap_or_default()));
-            known.extend(stack.clone().map(|stack| (key, stack)));
-            all.push((name, stack.unwrap_or_default()));
+            let read = last.remove(&key).or_else(|| {
+                let mut wish = volumes.stored(&name).ok()?.wish;
+                let stack = wish.labels.remove(STACK_LABEL).unwrap_or_default();
+                Some(HeldVolume { stack, storage: storage(&wish.options), ..HeldVolume::default() })
+            });
+            known.extend(read.clone().map(|volume| (key, volume)));
+            all.push(HeldVolume { name, ..read.unwrap_or_default() });
         }
         Ok(all)
     }
@@ -72,9 +75,8 @@ pub(crate) fn held(
     orders: &Assignments,
     runs: &dyn Fn(&AssignedTask) -> bool,
 ) -> Option<Vec<HeldVolume>> {
-    let stacks = BTreeMap::from_iter((orders.node.level >= DATA_LEVEL).then(|| host.volume_names())??);
-    let mut all: BTreeMap<String, BTreeSet<String>> =
-        stacks.keys().map(|name| (name.clone(), BTreeSet::new())).collect();
+    let named = (orders.node.level >= DATA_LEVEL).then(|| host.named_volumes())??;
+    let mut all: BTreeMap<_, _> = named.into_iter().map(|one| (one.name.clone(), (one, BTreeSet::new()))).collect();
     let live = orders.tasks.iter().filter(|task| task.desired == DesiredState::Running);
     for task in live.filter(|task| task.spec.writes_data()) {
         let container = &task.spec.task.container;
@@ -84,26 +86,21 @@ pub(crate) fn held(
                 mount.is_named_volume() && !mount.read_only && Path::new(&mount.target) != Path::new(&path)
             };
             let mount = above.max_by_key(|mount| mount.target.len()).filter(is_covered);
-            if let Some(covered) =
+            if let Some((_, covered)) =
                 mount.and_then(|mount| all.get_mut(&task.spec.volume_name(mount, task.service, task.slot)?))
             {
                 covered.insert(path);
             }
         }
     }
-    let held = |(name, covered): (String, BTreeSet<String>)| {
+    let held = |(name, (volume, covered)): (String, (HeldVolume, BTreeSet<String>))| {
         let writes =
             |task: &&AssignedTask| task.spec.named_volumes().any(|mount| mount.source == name && !mount.read_only);
         let own = orders.tasks.iter().filter(|task| task.is_standalone() && runs(task));
         let is_exclusive = orders.volumes.iter().any(|group| group.exclusive.contains(&name));
         let containers =
             if is_exclusive { own.filter(writes).map(|task| task.spec.name.clone()).collect() } else { Vec::new() };
-        HeldVolume {
-            stack: stacks.get(&name).cloned().unwrap_or_default(),
-            name,
-            containers,
-            covered: covered.into_iter().collect(),
-        }
+        HeldVolume { containers, covered: covered.into_iter().collect(), ..volume }
     };
     (all.len() <= HELD_VOLUMES_MAX).then(|| all.into_iter().map(held).collect())
 }

@@ -16,6 +16,7 @@ use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{PortConfig, Protocol, PublishMode};
 use rswarm_types::units::TimestampMs;
+use rswarm_types::volume::HeldVolume;
 use rswarm_types::{NetworkId, NodeId, TaskId};
 use rswarm_worker::host::{
     Check, Container, Containers, Host, Networks, PrepareError, ProbeResult, StartFailure, StopSignal, VolumeRemoval,
@@ -358,7 +359,7 @@ impl Host for Handle {
         Ok(())
     }
 
-    fn volume_names(&self) -> Option<Vec<(String, String)>> {
+    fn named_volumes(&self) -> Option<Vec<HeldVolume>> {
         Some(
             self.kernel
                 .inner
@@ -366,7 +367,7 @@ impl Host for Handle {
                 .get()?
                 .names(self.process.host)
                 .into_iter()
-                .map(|name| (name, String::new()))
+                .map(|name| HeldVolume { name, ..HeldVolume::default() })
                 .collect(),
         )
     }

@@ -2781,6 +2781,8 @@ pub struct HeldVolume {
     pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
     pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub storage: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeLocation {
@@ -2810,6 +2812,8 @@ pub struct VolumeLocation {
     pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "13")]
     pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "14")]
+    pub storage: ::prost::alloc::string::String,
 }
 /// Addresses outside the cluster's networks that a host uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -37,7 +37,16 @@ pub fn warnings(node: &Node, nodes: &[Node], service: &Service, tasks: &[Task]) 
         let then = outlook(&service.spec, &task, can_move);
         Some(one_line(&format!("{what} on {name}: {} {then}", task.short_name())))
     };
-    latest.into_values().filter(|task| task.node == Some(node.id)).filter_map(line).collect()
+    let of_folders = |task: &Task| {
+        let folders = service.spec.loose_folders().filter(|_| can_move).collect::<Vec<_>>().join(", ");
+        let text = format!(
+            "folder {folders} stays on {name}: on another node, {} has these files only if it is shared",
+            task.short_name()
+        );
+        (!folders.is_empty()).then(|| one_line(&text))
+    };
+    let here = latest.into_values().filter(|task| task.node == Some(node.id));
+    here.flat_map(|task| [line(task), of_folders(task)]).flatten().collect()
 }
 
 /// Returns what becomes of a task's slot. `can_move`: another node is available and matches the constraints.

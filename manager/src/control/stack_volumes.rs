@@ -147,7 +147,7 @@ pub(super) fn turned_off(state: &State, change: &StackChange) -> Vec<String> {
     let mut warnings = Vec::new();
     for old in state.volume_policies() {
         let listed = change.volumes.iter().find(|policy| policy.name == old.name);
-        if listed.is_none() && old.stack != change.name {
+        if listed.is_none() && !state.is_replaced_by(old, change) {
             continue;
         }
         let (before, after) = (&old.settings, listed.map(|policy| policy.settings.clone()).unwrap_or_default());
@@ -241,5 +241,12 @@ mod tests {
         assert!(warnings("shop", Vec::new()).contains("turns off standby copies for volume shop_data"));
         assert_eq!(warnings("shop", vec![policy]), "");
         assert_eq!(warnings("blog", Vec::new()), "");
+
+        let mut spec = database(1);
+        spec.task.container.mounts[0].source = "shop_data".into();
+        lab.create(50, spec);
+        lab.settle();
+        let without_mount = StackChange { name: "shop".into(), ..StackChange::default() };
+        assert_eq!(turned_off(&lab.state, &without_mount).concat(), "", "a rollback would find its volume unprotected");
     }
 }

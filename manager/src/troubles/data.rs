@@ -6,10 +6,10 @@ use rswarm_store::State;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::node::Node;
-use rswarm_types::service::Service;
-use rswarm_types::spec::{Availability, Mount, MountKind, ServiceSpec};
+use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::spec::{Availability, Mount, MountKind, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Slot;
-use rswarm_types::volume::VolumeLocation;
+use rswarm_types::volume::{VolumeLocation, storage};
 use rswarm_types::{NodeId, ServiceId};
 
 use super::{Finding, finding};
@@ -30,6 +30,9 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
         }
         for (problem, advice) in undivided(state, service) {
             found.push(finding("data-left-behind", false, service, &problem, advice));
+        }
+        for (problem, advice) in ignored_options(state, service) {
+            found.push(finding("volume-options", false, service, &problem, advice));
         }
         let own = nodes(state, service);
         for (name, _) in service.spec.located_volumes(service.id, Slot::Number(1)) {
@@ -94,7 +97,11 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         }
         let (id, spec) = (service.id, &*service.spec);
         let mut warn = |text: String| all.insert(format!("service {}: {text}", spec.name));
-        for (problem, advice) in second_writers(after, service).into_iter().chain(undivided(after, service)) {
+        for (problem, advice) in second_writers(after, service)
+            .into_iter()
+            .chain(undivided(after, service))
+            .chain(ignored_options(after, service))
+        {
             warn(format!("{problem}\n         {advice}"));
         }
         for slot in (1..=spec.tasks_at_most().clamp(1, SLOTS_MAX)).map(Slot::Number) {
@@ -201,12 +208,13 @@ fn of_namesake(before: &State, after: &State, new: &Service) -> Vec<String> {
     former.filter(|one| one.has_run && !one.is_guest && !after.is_in_use(one)).map(told).collect()
 }
 
-/// Reports the only task of a service if it has left the node on which it wrote to a folder.
+/// Reports a task that has left the node on which it wrote to a folder.
 pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
     let (spec, name) = (&service.spec, &service.spec.name);
-    // With `--volume-wait`, the folder counts as data, and has the same finding as a volume.
-    let folders = spec.written_folders().filter(|_| spec.tasks_at_most() == 1 && spec.task.placement.volume_wait.is_none());
-    let moved = folders.filter_map(|path| state.location(path, name, Slot::Number(1))).find(|one| one.left.is_some())?;
+    let slots = |path| {
+        (1..=spec.tasks_at_most().min(SLOTS_MAX)).filter_map(move |slot| state.location(path, name, Slot::Number(slot)))
+    };
+    let moved = spec.loose_folders().flat_map(slots).find(|one| one.left.is_some())?;
     let (path, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
     let problem = format!("it runs on {here}, but wrote the folder {path} on {there}");
     let advice = format!(
@@ -234,11 +242,18 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
                 format!("service {service}: the volume at {target} has no name, so its data ends with the old task")
             });
         }
-        let name = old.spec.volume_name(mount, id, first).filter(|name| !new.volume_names(id, first).contains(name))?;
+        let name = old.spec.volume_name(mount, id, first)?;
+        let is_same = |next: &&Mount| new.volume_name(next, id, first).as_ref() == Some(&name);
+        if let Some(next) = next.filter(is_same) {
+            return (next.volume.subpath != mount.volume.subpath).then(|| {
+                format!("service {service}: {target} gets another subpath of volume {name}; its files do not move")
+            });
+        }
         let node = state.node_name(state.location(&name, &old.spec.name, first).filter(|one| one.has_run)?.node);
         let next = next.and_then(|next| new.volume_name(next, id, first)).filter(|name| !name.is_empty());
         let change = next.map_or("has no named volume any more".into(), |next| format!("changes to {next}"));
-        Some(format!("service {service}: {target} {change}; its data stays in volume {name} on node {node}"))
+        let settings = if state.volume_policy(&name).is_some() { ", and so do its settings" } else { "" };
+        Some(format!("service {service}: {target} {change}; its data stays in volume {name} on node {node}{settings}"))
     };
     let mounts = old.spec.task.container.mounts.iter();
     mounts.filter(|mount| mount.kind != MountKind::Tmpfs && !mount.read_only).filter_map(warning).collect()
@@ -249,7 +264,19 @@ fn undivided(state: &State, service: &Service) -> Vec<(String, String)> {
     let (spec, first) = (&service.spec, Slot::Number(1));
     let told = |name: String| {
         let former = if spec.is_stateful { name.strip_suffix("-1")?.to_owned() } else { format!("{name}-1") };
-        let old = state.location(&former, &spec.name, first).filter(|old| old.has_run && !state.is_in_use(old))?;
+        let is_divided =
+            |one: &VolumeLocation| state.user_of(one).is_some_and(|user| user.spec.is_stateful) && state.is_in_use(one);
+        if let Some(other) = state.locations_of(&former).find(|one| !spec.is_stateful && is_divided(one)) {
+            let problem = format!("it uses volume {name}, but the stateful service {} writes {former}", other.service);
+            return Some((problem, format!("to share that data, mount the volume with `name: {former}`")));
+        }
+        // A rollback returns to the earlier data.
+        let is_back = service.update.as_ref().is_some_and(|status| {
+            matches!(status.state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted)
+        });
+        let old = state
+            .location(&former, &spec.name, first)
+            .filter(|old| old.has_run && !is_back && !state.is_in_use(old))?;
         let node = state.node(old.node)?.display_name();
         Some((
             format!("it uses volume {name}, but its earlier data is in volume {former} on node {node}"),
@@ -257,6 +284,26 @@ fn undivided(state: &State, service: &Service) -> Vec<(String, String)> {
         ))
     };
     spec.volume_names(service.id, first).into_iter().filter_map(told).collect()
+}
+
+/// Returns a problem and advice for each volume that a node has with another type or device than the service asks for.
+fn ignored_options(state: &State, service: &Service) -> Vec<(String, String)> {
+    let told = |mount: &Mount| {
+        let (name, wanted) =
+            (service.spec.volume_name(mount, service.id, Slot::Number(1))?, storage(&mount.volume.options));
+        // A mount that only names its volume takes it as it is.
+        let is_defined = !wanted.is_empty() || mount.volume.labels.contains_key(STACK_LABEL);
+        let mut reports =
+            state.locations_of(&name).take_while(|one| one.service.is_empty() && is_defined && !wanted.contains("{{"));
+        let node = state.node_name(reports.find(|one| one.storage != wanted)?.node);
+        Some((
+            format!(
+                "volume {name} exists on {node} with another type or device; the new options do not apply there, and move no data"
+            ),
+            format!("save its files, and then use a volume with a new name, or remove {name} on {node}"),
+        ))
+    };
+    service.spec.named_volumes().filter_map(told).collect()
 }
 
 /// Returns a problem and advice for each volume that several replicas write, although nobody has said that they may.
@@ -270,7 +317,7 @@ fn second_writers(state: &State, service: &Service) -> Vec<(String, String)> {
         (
             problem,
             format!(
-                "a database needs one replica, or a stateful service; if this is intended: rswarm volume update --writers many {name}"
+                "a database needs one replica, or a volume for each; if this is intended: rswarm volume update --writers many {name}"
             ),
         )
     };

@@ -273,3 +273,17 @@ fn a_folder_that_stays_on_a_dead_node_is_reported_until_the_user_accepts_that() 
     lab.run_for(60 * SECOND);
     assert_eq!(told(&lab).concat(), "");
 }
+
+#[test]
+fn a_volume_whose_new_options_do_not_apply_is_reported() {
+    let mut lab = Lab::new(1);
+    let mut description = Box::new(lab.node(NodeId(2)).description.clone());
+    let held =
+        rswarm_types::volume::HeldVolume { name: "data".into(), storage: "tmpfs tmpfs".into(), ..Default::default() };
+    description.volumes = Some(vec![held]);
+    lab.run(Body::DescribeNode { node: NodeId(2), description }).unwrap();
+    let db = lab.create(50, with_mount("src=data,dst=/data"));
+    assert_eq!(told(&lab).concat(), "");
+    lab.update(db, |spec| *spec = with_mount(&format!("src=data,dst=/data,volume-label={STACK_LABEL}=shop")));
+    assert!(told(&lab).concat().starts_with("volume-options"), "{:?}", told(&lab));
+}

@@ -1,10 +1,11 @@
 //! Reads the record of where each named volume is. `apply/locations.rs` writes it.
 
-use rswarm_types::service::Service;
 use imbl::{OrdMap, OrdSet};
+use rswarm_types::command::StackChange;
+use rswarm_types::service::Service;
 use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::task::Slot;
-use rswarm_types::volume::VolumeLocation;
+use rswarm_types::volume::{VolumeLocation, VolumePolicy};
 use rswarm_types::{NodeId, ServiceId};
 
 use crate::State;
@@ -69,6 +70,18 @@ impl State {
     /// Returns where a slot has used a volume last.
     pub fn location(&self, volume: &str, service: &str, slot: Slot) -> Option<&VolumeLocation> {
         self.locations.rows.get(&(volume.to_owned(), service.to_owned(), slot)).map(|row| &*row.record)
+    }
+
+    /// Returns whether a deploy ends the settings from its stack's earlier file. A volume that was used and that the file
+    /// no longer mounts keeps them, as after `stack rm`, because a rollback may return to it.
+    pub fn is_replaced_by(&self, policy: &VolumePolicy, change: &StackChange) -> bool {
+        let mut mounts = change.services.iter().flat_map(|service| service.spec.named_volumes());
+        let has_policy =
+            |name: &str| name == policy.name || self.volume_policy(name).is_some_and(|own| own.name == policy.name);
+        policy.stack == change.name
+            && !policy.stack.is_empty()
+            && (mounts.any(|mount| has_policy(&mount.source))
+                || !self.volume_locations().any(|one| one.has_run && has_policy(&one.volume)))
     }
 
     /// Returns the service of a location, unless it was removed.

@@ -39,6 +39,7 @@ use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{HostAddress, Resources};
 use rswarm_types::template;
 use rswarm_types::units::TimestampMs;
+use rswarm_types::volume::HeldVolume;
 use rswarm_types::{NodeId, TaskId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, watch};
@@ -218,7 +219,7 @@ impl Host for RealHost {
         self.volumes.plugins()
     }
 
-    fn volume_names(&self) -> Option<Vec<(String, String)>> {
+    fn named_volumes(&self) -> Option<Vec<HeldVolume>> {
         static WARNING: std::sync::Once = std::sync::Once::new();
         let warn =
             |error: &std::io::Error| WARNING.call_once(|| tracing::warn!(%error, "cannot list the volumes; retrying"));

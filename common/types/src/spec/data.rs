@@ -96,6 +96,12 @@ impl ServiceSpec {
         paths.map(String::as_str).filter(move |path| *path != "/" && !path.ends_with(".sock") && !is_of_system(path))
     }
 
+    /// Returns the written folders that probably hold the only copy of their data, although no task waits for them.
+    pub fn loose_folders(&self) -> impl Iterator<Item = &str> {
+        let has_own = !self.mode.is_global() && (self.tasks_at_most() == 1 || self.is_stateful);
+        self.written_folders().filter(move |_| has_own && self.task.placement.volume_wait.is_none())
+    }
+
     /// Returns whether a slot of this spec and one of another write the same volume or folder, if they are on one node.
     pub fn writes_with(&self, own: (ServiceId, Slot), other: &Self, theirs: (ServiceId, Slot)) -> bool {
         let written = |spec: &Self, (service, slot)| -> Vec<String> {

@@ -34,6 +34,8 @@ pub struct VolumeLocation {
     pub covered: Vec<String>,
     /// See [`HeldVolume::stack`]; only in a node's report.
     pub stack: String,
+    /// See [`HeldVolume::storage`]; only in a node's report.
+    pub storage: String,
 }
 
 /// A volume in a node's report.
@@ -42,8 +44,17 @@ pub struct HeldVolume {
     pub name: String,
     /// The stack in the volume's label; empty = none.
     pub stack: String,
+    /// See [`storage`].
+    pub storage: String,
     /// Running containers outside services that write the volume, if it allows only one writer.
     pub containers: Vec<String>,
     /// Folders below the volume's mount point in which a task's image puts an anonymous volume.
     pub covered: Vec<String>,
+}
+
+/// Returns the options of a volume that say where its data is; empty = in rswarm's folder. The option `o` is left out,
+/// because it may contain a password.
+#[must_use]
+pub fn storage(options: &std::collections::BTreeMap<String, String>) -> String {
+    ["type", "device"].into_iter().filter_map(|key| options.get(key).map(String::as_str)).collect::<Vec<_>>().join(" ")
 }

@@ -59,6 +59,19 @@ impl Planner<'_> {
         };
         let to = to.map_err(|why| self.cannot("move", &why))?;
         self.note_others(group, "move");
+        let users = group
+            .volumes
+            .iter()
+            .flat_map(|name| self.state.locations_of(name))
+            .filter_map(|one| self.state.user_of(one));
+        let folders: std::collections::BTreeSet<String> =
+            users.flat_map(|user| user.spec.written_folders()).map(str::to_owned).collect();
+        for folder in folders {
+            self.note(format!(
+                "warning: its tasks also write the folder {folder}, which stays on {}",
+                self.state.node_name(owner)
+            ));
+        }
         Ok(Some(step(group, Step::Begin { to, limit, is_drain: false })))
     }
 

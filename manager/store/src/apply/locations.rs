@@ -169,6 +169,7 @@ impl Draft {
                 covered,
                 containers: one.containers.clone(),
                 stack: one.stack.clone(),
+                storage: one.storage.clone(),
                 ..Default::default()
             });
         }

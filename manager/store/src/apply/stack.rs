@@ -38,7 +38,7 @@ impl Draft {
         let unproven = self.unproven_services(&stack.name);
         let outcomes = self.change_stack(stack, None)?;
         self.abandon_before(&mut before, &unproven);
-        self.deploy_policies(&stack.name, &stack.volumes)?;
+        self.deploy_policies(stack)?;
         self.record(before, if stack.rolls_back_on_failure { Cause::WatchedDeploy } else { Cause::Deploy })?;
         Ok(Answer::Stack(outcomes))
     }

@@ -42,8 +42,8 @@ records! {
         volumes;; symptoms
     }
     Symptom { service, task, port }
-    HeldVolume { name, stack, containers, covered }
-    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered;;; stack }
+    HeldVolume { name, stack, storage, containers, covered }
+    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered;;; stack, storage }
     HostNetwork { routes, resolvers, gateways }
     Roots { trusted, signed_by }
     GenericResource { kind, count, names }

@@ -60,9 +60,9 @@ wrappers!(
 /// The options after a semicolon have no bytes if they are `None`, so that older states keep their digests. The
 /// flags after a second semicolon have none if they are `false`, and the lists after a third if they are empty.
 macro_rules! records {
-    ($($type:ty { $($field:ident),* $(,)? $(; $($option:ident),* $(; $($flag:ident),* $(; $list:ident)?)?)? })*) => { $(impl Canonical for $type {
+    ($($type:ty { $($field:ident),* $(,)? $(; $($option:ident),* $(; $($flag:ident),* $(; $($list:ident),*)?)?)? })*) => { $(impl Canonical for $type {
         fn write(&self, out: &mut Vec<u8>) {
-            let Self { $($field,)* $($($option,)* $($($flag,)* $($list)?)?)? } = self;
+            let Self { $($field,)* $($($option,)* $($($flag,)* $($($list),*)?)?)? } = self;
             $($field.write(out);)*
             $($(if let Some(value) = $option {
                 stringify!($option).write(out);
@@ -71,10 +71,10 @@ macro_rules! records {
             $($($(if *$flag {
                 stringify!($flag).write(out);
             })*)?)?
-            $($($(if !$list.is_empty() {
+            $($($($(if !$list.is_empty() {
                 stringify!($list).write(out);
                 $list.write(out);
-            })?)?)?
+            })*)?)?)?
         }
     })* };
 }

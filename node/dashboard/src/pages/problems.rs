@@ -318,7 +318,7 @@ fn is_live(mirror: &Mirror, finding: &pb::Finding, knows_disks: bool) -> bool {
         "node-down" | "manager-lost" | "manager-lags" | "manager-waits" | "port-taken" => true,
         "tasks-failing" | "tasks-missing" | "task-unplaced" | "task-given-up" | "task-not-replaced" => true,
         "job-failed" | "data-left-behind" | "volume-covered" | "volume-split" | "volume-writers" => true,
-        "folder-left-behind" | "port-closed" | "requests-failing" | "secret-outdated" => true,
+        "folder-left-behind" | "port-closed" | "requests-failing" | "secret-outdated" | "volume-options" => true,
         "route-refused" | "domain-certificate-missing" | "edge-port-taken" | "edge-error" => true,
         code => code.starts_with("update-") || finding.check == "volumes",
     }

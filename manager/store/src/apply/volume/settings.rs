@@ -1,6 +1,7 @@
 //! Commands for the settings of volumes.
 
 use rswarm_types::Refusal;
+use rswarm_types::command::StackChange;
 use rswarm_types::limits::VOLUME_POLICIES_MAX;
 use rswarm_types::volume::{VolumeGroup, VolumePolicy, VolumeSettings};
 
@@ -12,8 +13,9 @@ impl Draft {
     }
 
     /// Replaces the settings from a stack's file. Settings from `volume update` stay, unless the file has the same name.
-    pub(in crate::apply) fn deploy_policies(&mut self, stack: &str, policies: &[VolumePolicy]) -> Result<(), Refusal> {
-        let own = self.state.volume_policies().filter(|policy| policy.stack == stack && !stack.is_empty());
+    pub(in crate::apply) fn deploy_policies(&mut self, change: &StackChange) -> Result<(), Refusal> {
+        let (stack, policies) = (&change.name, &change.volumes);
+        let own = self.state.volume_policies().filter(|policy| self.state.is_replaced_by(policy, change));
         let old: Vec<String> = own.map(|policy| policy.name.clone()).collect();
         let of_stack = |policy: &VolumePolicy| VolumePolicy { stack: stack.to_owned(), ..policy.clone() };
         self.replace_policies(&old, &policies.iter().map(of_stack).collect::<Vec<_>>())
