@@ -24,7 +24,8 @@ pub(super) const READ_WITHIN: Duration = Duration::from_secs(2);
 /// Time after which rswarm assumes that a server has processed a line, even if it has closed the connection since then.
 const DONE_WITHIN: Duration = Duration::from_millis(50);
 /// Maximum time to wait until the server closes the connection after this side has closed it.
-const ENDED_WITHIN: Duration = Duration::from_millis(500);
+/// Leaving earlier can reset the connection, and the server then loses the lines that it has not read.
+const ENDED_WITHIN: Duration = READ_WITHIN;
 /// A proxy that accepts connections for an unreachable server usually closes them within this time. It doubles after
 /// each connection that ended before its lines were confirmed.
 const CLOSED_WITHIN: Duration = Duration::from_millis(100);
