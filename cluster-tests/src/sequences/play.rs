@@ -37,6 +37,9 @@ struct User {
     /// The file whose services should run. `None` = nothing, or unknown after a rollback.
     asked: Option<File>,
     has_stack: bool,
+    has_stopped_web: bool,
+    /// A rollback may have returned to 0 replicas. A service without tasks is updated without canaries.
+    may_lack_web: bool,
     /// `None` = unknown after a rollback.
     secret: Option<u64>,
     /// Versions of the web server that may have all traffic.
@@ -146,7 +149,7 @@ impl Player<'_> {
             return Ok(());
         }
         let user = &mut self.user;
-        if file.has_canary && user.has_stack && !file.sleeps {
+        if file.has_canary && user.has_stack && !file.sleeps && !user.may_lack_web {
             user.on_trial = Some(file.web_version);
         } else {
             user.on_trial = None;
@@ -179,6 +182,14 @@ impl Player<'_> {
                     self.user.asked.iter_mut().for_each(|asked| asked.replicas = Some(count));
                 }
             }
+            (Action::RestartWeb, _) => {
+                // Scaling to 0 rolls back canaries that wait, so the file no longer says which version runs.
+                (self.user.asked, self.user.has_stopped_web) = (None, true);
+                for count in [0, 2] {
+                    self.run(Command::Scale(format!("{STACK}_web"), count), is_deployer).await;
+                    self.wait(OFF[0]).await;
+                }
+            }
             (Action::Promote, _) => {
                 if self.run(Command::Promote, is_deployer).await.is_some() {
                     self.user.promoted.extend(self.user.on_trial.take());
@@ -188,6 +199,7 @@ impl Player<'_> {
                 let command = if action == Action::RollBackWeb { Command::RollBackWeb } else { Command::RollBackStack };
                 if self.run(command, is_deployer).await.is_some() {
                     (self.user.asked, self.user.secret) = (None, None);
+                    self.user.may_lack_web = self.user.has_stopped_web;
                 }
             }
             (Action::Rotate, _) => {

@@ -28,6 +28,8 @@ pub enum Action {
     Redeploy,
     RemoveStack,
     Scale(u64),
+    /// Scales the web service to 0, and back.
+    RestartWeb,
     Promote,
     RollBackWeb,
     RollBackStack,
@@ -75,7 +77,7 @@ impl Script {
             vec![Rename, Redeploy, RemoveStack, Deploy, UpdateDatabase, Join],
             vec![Share, AddVolume, AddFolder, UpdateDatabase, Protect(Protection::Managed), Protect(Protection::None)],
             vec![Scale(0), Scale(1), Scale(2), Autoscale, Pin, RollBackStack],
-            vec![Canary, UpdateWeb, UpdateWeb, BreakWeb, Promote, RollBackWeb, RollBackStack, Rotate],
+            vec![Canary, UpdateWeb, UpdateWeb, BreakWeb, Promote, RollBackWeb, RollBackStack, Rotate, RestartWeb],
             vec![Drain, Activate, Move, Join, Reboot, RemoveNode],
             vec![copies, copies, Pin, Reboot, CutPower, FailOver],
         ];
