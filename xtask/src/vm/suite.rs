@@ -9,7 +9,8 @@ use super::steps::step;
 use crate::json::Json;
 use crate::{Result, sh};
 
-const SIZE: Size = Size { memory_mib: 1536, cpus: 2, counts_instructions: false };
+/// With two emulated CPUs, one can run into a stale breakpoint after the kernel has patched its code, and the kernel panics.
+const SIZE: Size = Size { memory_mib: 1536, cpus: 1, counts_instructions: false };
 /// Factor for the tests' timeouts, because the machine may be emulated.
 const PATIENCE: &str = "RSWARM_TEST_PATIENCE=10";
 
