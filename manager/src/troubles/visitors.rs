@@ -1,8 +1,9 @@
-//! Reports services whose tasks run, but do not serve their visitors.
+//! Reports services whose tasks run, but do not serve their visitors, and changes that visitors would notice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_store::State;
+use rswarm_types::edge::domain::{self, Domain};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 
@@ -35,4 +36,40 @@ pub(super) fn findings(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec
         found.push(finding("port-closed", false, service, &format!("nothing listens on its port {ports}"), advice));
     }
     found
+}
+
+/// Returns what a command must say if it has opened a protected domain, or has ended a trial by scaling to 0.
+pub(super) fn warnings(old: &Service, new: &Service) -> Vec<String> {
+    let name = &new.spec.name;
+    let is_open = |one: &Domain| one.own.allow.is_empty() && one.own.auth.is_empty() && one.own.forward_auth.is_empty();
+    let [before, after] = [old, new].map(|service| domain::of_labels(&service.spec.labels));
+    let was_closed = |now: &Domain| {
+        before
+            .iter()
+            .any(|was| (&was.name, &was.path, &was.rules) == (&now.name, &now.path, &now.rules) && !is_open(was))
+    };
+    let opened = after.iter().filter(|now| is_open(now) && was_closed(now));
+    let opened =
+        opened.map(|now| format!("service {name}: {}{} has no allow list or login any more", now.name, now.path));
+    let is_emptied = old.canary().is_some() && new.canary().is_none() && new.spec.tasks_at_most() == 0;
+    let emptied = format!(
+        "service {name}: scaling to 0 has rolled its canaries back; until it runs again, updates get no canaries"
+    );
+    opened.chain(is_emptied.then_some(emptied)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_opens_a_domain_is_named() {
+        let [open, closed] = ["shop.test", "shop.test,allow=10.0.0.0/8"].map(|text| {
+            let mut service = Service::default();
+            domain::add(&mut std::sync::Arc::make_mut(&mut service.spec).labels, text);
+            service
+        });
+        assert!(warnings(&closed, &open).concat().contains("has no allow list"));
+        assert_eq!([warnings(&open, &closed).len(), warnings(&open, &open).len()], [0, 0]);
+    }
 }

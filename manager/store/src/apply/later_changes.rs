@@ -11,13 +11,10 @@ use rswarm_types::spec::{FileRef, OnUpdate, Placement, ServiceSpec};
 pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
     #[rustfmt::skip]
     let ServiceSpec {
-        name: _, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
+        name: _, labels: _, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
         is_stateful, starts_in_parallel, as_given: _, shows_uname: _,
     } = new;
-    target.labels.retain(|key, _| labels.contains_key(key) || !old.labels.contains_key(key));
-    for (key, value) in labels.iter().filter(|(key, value)| old.labels.get(*key) != Some(value)) {
-        target.labels.insert(key.clone(), value.clone());
-    }
+    copy_labels(target, old, new);
     copy_items(&mut target.depends_on, &old.depends_on, depends_on);
     let Placement { constraints, preferences, max_replicas_per_node, platforms: _, volume_wait } = &task.placement;
     let (placement, former) = (&mut target.task.placement, &old.task.placement);
@@ -48,6 +45,24 @@ pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &S
     // If the update has brought its own version of a file, further versions may not suit the old program either.
     for file in target.task.container.files.iter_mut().filter(|file| old.task.container.files.contains(file)) {
         file.version = version_in(new, file).unwrap_or(file.version);
+    }
+}
+
+fn copy_labels(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
+    let labels = &new.labels;
+    target.labels.retain(|key, _| labels.contains_key(key) || !old.labels.contains_key(key));
+    for (key, value) in labels.iter().filter(|(key, value)| old.labels.get(*key) != Some(value)) {
+        target.labels.insert(key.clone(), value.clone());
+    }
+}
+
+/// Gives `target` the labels and domains that a further deploy has changed without new tasks. They cannot have failed.
+pub(super) fn copy_labels_to_entry(target: &mut Deploy, old: &Deploy, new: &Deploy) {
+    for own in &mut target.services {
+        let both = old.spec(&own.spec.name).zip(new.spec(&own.spec.name));
+        if let Some((old, new)) = both.filter(|(old, new)| super::makes_same_tasks(old, new)) {
+            copy_labels(Arc::make_mut(&mut own.spec), old, new);
+        }
     }
 }
 

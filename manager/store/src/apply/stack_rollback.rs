@@ -83,6 +83,8 @@ impl Draft {
         for (old, new) in later.iter().zip(later.iter().skip(1)) {
             if new.origin == Origin::Other {
                 later_changes::copy_to_entry(&mut target, old, new, &works);
+            } else if old.state == DeployState::Replaced {
+                later_changes::copy_labels_to_entry(&mut target, old, new);
             }
         }
         if let Some(latest) = later.last() {

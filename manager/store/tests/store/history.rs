@@ -396,6 +396,18 @@ fn a_failed_deploy_keeps_what_other_commands_have_changed() {
 }
 
 #[test]
+fn a_failed_deploy_keeps_the_allow_list_of_a_further_deploy() {
+    let mut cell = Cell::new();
+    let mut limited = service("web", "web:2");
+    limit_and_scale(&mut limited);
+    for (number, spec) in [service("web", "web:1"), service("web", "web:2"), limited].into_iter().enumerate() {
+        deploy_with(&mut cell, vec![spec], |change| change.rolls_back_on_failure = number > 0);
+    }
+    end(&mut cell, 3, "it crashed");
+    assert!(image(&cell) == "web:1" && named(&cell, "web").spec.labels.contains_key("allow"));
+}
+
+#[test]
 fn a_rollback_restores_changed_and_pruned_jobs_without_a_run() {
     let job = |name, image| ServiceSpec { mode: ServiceMode::GlobalJob, ..service(name, image) };
     let mut cell = Cell::new();
