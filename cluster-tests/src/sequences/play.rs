@@ -149,8 +149,9 @@ impl Player<'_> {
             return Ok(());
         }
         let user = &mut self.user;
-        if file.has_canary && user.has_stack && !file.sleeps && !user.may_lack_web {
+        if file.has_canary && user.has_stack && !file.sleeps {
             user.on_trial = Some(file.web_version);
+            user.promoted.extend(user.on_trial.filter(|_| user.may_lack_web));
         } else {
             user.on_trial = None;
             user.promoted.insert(file.web_version);
