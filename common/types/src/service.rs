@@ -215,7 +215,7 @@ pub struct Service {
     pub last_run: TimestampMs,
     /// A rollback has restored this version of a job, so it does not run again.
     pub skips_run: bool,
-    /// The last update has changed nothing. Docker's API then shows the current spec as the previous one.
+    /// True after an update without a change. Docker's API then shows the current spec as the previous one.
     pub is_unchanged: bool,
     /// The latest automatic changes of the number of tasks, oldest first. They do not change the service's version.
     pub scalings: Vec<Scaling>,

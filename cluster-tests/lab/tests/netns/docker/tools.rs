@@ -34,7 +34,7 @@ fn services_look_as_in_docker(cluster: &Cluster) {
     );
     assert!(sh(m1, &tasks).contains("running"));
 
-    // The first update stores the client's own spelling of the spec.
+    // Docker's client adds its defaults to the spec, so only its second update changes nothing.
     let update = "docker service update --no-resolve-image";
     sh(m1, &format!("{update} --detach --label-add a=new web; {update} --detach web"));
     assert_eq!(sh(m1, "docker service inspect --format {{.PreviousSpec.Labels.a}} web"), "new");
