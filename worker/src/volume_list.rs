@@ -63,7 +63,9 @@ impl Names {
                 Some(HeldVolume { stack, storage: storage(&wish.options), ..HeldVolume::default() })
             });
             known.extend(read.clone().map(|volume| (key, volume)));
-            all.push(HeldVolume { name, ..read.unwrap_or_default() });
+            // No stack has this name, so no deployer can claim the volume meanwhile.
+            let unread = || HeldVolume { stack: "(unknown)".into(), ..HeldVolume::default() };
+            all.push(HeldVolume { name, ..read.unwrap_or_else(unread) });
         }
         Ok(all)
     }

@@ -291,7 +291,7 @@ fn undivided(state: &State, service: &Service) -> Vec<(String, String)> {
     spec.volume_names(service.id, first).into_iter().filter_map(told).collect()
 }
 
-/// Returns a problem and advice for each volume that a node has with another type or device than the service asks for.
+/// Returns a problem and advice for each volume that a node has with other storage than the service asks for.
 fn ignored_options(state: &State, service: &Service) -> Vec<(String, String)> {
     let told = |mount: &Mount| {
         let (name, wanted) =
@@ -303,7 +303,7 @@ fn ignored_options(state: &State, service: &Service) -> Vec<(String, String)> {
         let node = state.node_name(reports.find(|one| one.storage != wanted)?.node);
         Some((
             format!(
-                "volume {name} exists on {node} with another type or device; the new options do not apply there, and move no data"
+                "volume {name} exists on {node} with another type, device or server; the new options do not apply there, and move no data"
             ),
             format!("save its files, and then use a volume with a new name, or remove {name} on {node}"),
         ))

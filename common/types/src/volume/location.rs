@@ -52,9 +52,21 @@ pub struct HeldVolume {
     pub covered: Vec<String>,
 }
 
-/// Returns the options of a volume that say where its data is; empty = in rswarm's folder. The option `o` is left out,
-/// because it may contain a password.
+/// Returns the options of a volume that say where its data is; empty = in rswarm's folder. Of the option `o`, only the
+/// server's address counts, because the rest may contain a password.
 #[must_use]
 pub fn storage(options: &std::collections::BTreeMap<String, String>) -> String {
-    ["type", "device"].into_iter().filter_map(|key| options.get(key).map(String::as_str)).collect::<Vec<_>>().join(" ")
+    let option = |key: &str| options.get(key).map(String::as_str);
+    let server = option("o").and_then(|list| list.split(',').find(|item| item.starts_with("addr=")));
+    [option("type"), option("device"), server].into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_storage_of_a_volume_has_its_server_but_no_password() {
+        let options = [("type", "cifs"), ("device", "//nas/db"), ("o", "password=secret,addr=192.0.2.7,rw")];
+        let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        assert_eq!(super::storage(&options), "cifs //nas/db addr=192.0.2.7");
+    }
 }
