@@ -88,7 +88,7 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         all.extend(
             old.filter(|old| old.spec != service.spec)
                 .into_iter()
-                .flat_map(|old| super::visitors::warnings(old, service)),
+                .flat_map(|old| super::visitors::warnings(after, old, service)),
         );
         if let Some(old) = old.filter(|old| old.spec.task != service.spec.task) {
             all.extend(dropped_volumes(before, old, &service.spec));

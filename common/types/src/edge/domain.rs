@@ -208,6 +208,21 @@ pub fn of_labels(all: &BTreeMap<String, String>) -> Vec<Domain> {
     labels(all).filter_map(|(_, text)| parse(text).ok()).flatten().collect()
 }
 
+/// Returns each valid domain with the options that follow its name and path in a text of its own.
+#[must_use]
+pub fn with_options(all: &BTreeMap<String, String>) -> Vec<(Domain, Vec<String>)> {
+    let mut found = Vec::new();
+    for (_, text) in labels(all) {
+        let (Ok(domains), Ok(mut fields)) = (parse(text), rule::fields(text)) else { continue };
+        fields.retain(|field| rule::option(field).is_some_and(|(key, _)| !["name", "path", "port"].contains(&&*key)));
+        for one in domains {
+            let port = (one.port != 0).then(|| format!("port={}", one.port));
+            found.push((one, fields.iter().cloned().chain(port).collect()));
+        }
+    }
+    found
+}
+
 /// Stores a text for [`parse`] in the first free label.
 pub fn add(all: &mut BTreeMap<String, String>, text: &str) {
     let mut keys = std::iter::once(LABEL.to_owned()).chain((2..).map(|number: u64| format!("{LABEL}.{number}")));

@@ -3,6 +3,7 @@
 pub mod certificate;
 pub mod changes;
 pub mod domain;
+pub mod guards;
 pub mod htpasswd;
 pub mod network;
 pub mod path;

@@ -3,9 +3,13 @@
 
 use std::sync::Arc;
 
-use rswarm_types::edge::domain;
+use rswarm_types::edge::domain::{self, Domain};
+use rswarm_types::edge::{guards, rule};
 use rswarm_types::history::{Deploy, DeployedService};
+use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::spec::{FileRef, OnUpdate, Placement, ServiceSpec};
+
+use crate::State;
 
 /// Gives `target` the settings that differ between `old` and `new`, except those that need new tasks.
 pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
@@ -49,11 +53,35 @@ pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &S
 }
 
 fn copy_labels(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
-    let labels = &new.labels;
-    target.labels.retain(|key, _| labels.contains_key(key) || !old.labels.contains_key(key));
-    for (key, value) in labels.iter().filter(|(key, value)| old.labels.get(*key) != Some(value)) {
-        target.labels.insert(key.clone(), value.clone());
+    let (own, old, new) = (&mut target.labels, &old.labels, &new.labels);
+    // The same key can stand for another domain in each version, so domains go by their names and paths.
+    let has_others = domain::labels(own).ne(domain::labels(old));
+    let apart: Vec<&String> = domain::labels(old).chain(domain::labels(new)).map(|(key, _)| key).collect();
+    let is_apart = |key: &String| has_others && apart.contains(&key);
+    own.retain(|key, _| new.contains_key(key) || !old.contains_key(key) || is_apart(key));
+    for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value) && !is_apart(key)) {
+        own.insert(key.clone(), value.clone());
     }
+    if has_others {
+        let (was, is) = (domain::of_labels(old), domain::of_labels(new));
+        let is_changed =
+            |place: &Domain| was.iter().find(|one| one.meets(place)) != is.iter().find(|one| one.meets(place));
+        domain::remove(own, is_changed);
+        for (one, options) in domain::with_options(new).into_iter().filter(|(one, _)| is_changed(one)) {
+            domain::add(own, &rule::join([one.to_string()].into_iter().chain(options)));
+        }
+    }
+}
+
+/// Returns the spec for an automatic rollback. Nobody is there to read a warning, so it opens no protected domain.
+pub(super) fn with_guards(mut target: Arc<ServiceSpec>, current: &ServiceSpec, state: &State) -> Arc<ServiceSpec> {
+    let Some(cluster) = state.cluster().filter(|_| state.level() >= ROLLBACK_LEVEL) else { return target };
+    for (place, text) in guards::opened(&current.labels, &target.labels, &cluster.spec.edge.rules) {
+        let labels = &mut Arc::make_mut(&mut target).labels;
+        domain::remove(labels, |one| one.meets(&place));
+        domain::add(labels, &text);
+    }
+    target
 }
 
 /// Gives `target` the labels and domains that a further deploy has changed without new tasks. They cannot have failed.

@@ -207,13 +207,17 @@ impl Draft {
         auth: Option<&RegistryAuth>,
         rollback: Option<&str>,
     ) -> Result<bool, Refusal> {
-        if !rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK)) {
+        let is_automatic = rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK));
+        if !is_automatic {
             self.accept_rollback(id)?;
         }
         self.set_login(id, auth, spec)?;
         let mut service = self.service(id)?;
         let spec = with_uname(self.resolved(spec)?, service.spec.shows_uname);
-        let spec = with_number(spec, Some(&service.spec));
+        let mut spec = with_number(spec, Some(&service.spec));
+        if is_automatic {
+            spec = super::later_changes::with_guards(spec, &service.spec, &self.state);
+        }
         if *service.spec == *spec {
             return Ok(false);
         }

@@ -450,3 +450,23 @@ fn old_tasks_get_a_rotated_secret_but_not_that_of_a_deploy_on_trial() {
     rotate(&mut cell);
     assert_eq!(used(&cell), [3, 3]);
 }
+
+#[test]
+fn a_failed_deploy_restores_domains_by_name_and_opens_none() {
+    use rswarm_types::edge::domain;
+    let mut cell = Cell::new();
+    for (image, domains) in [
+        ("web:1", "a.test old.test a.test/admin,allow=10.0.0.1 b.test"),
+        ("web:2", "a.test a.test/admin,allow=10.0.0.1 b.test,allow=10.0.0.2"),
+        ("web:2", "a.test a.test/admin,allow=10.0.0.1 www.test b.test,allow=10.0.0.2"),
+    ] {
+        let mut spec = service("web", image);
+        domains.split(' ').for_each(|text| domain::add(&mut spec.labels, text));
+        deploy_with(&mut cell, vec![spec], |change| change.rolls_back_on_failure = image != "web:1");
+    }
+    end(&mut cell, 3, "it crashed");
+    let all = domain::of_labels(&named(&cell, "web").spec.labels);
+    let mut all: Vec<String> = all.iter().map(|one| format!("{one} {}", one.own.allow.len())).collect();
+    all.sort();
+    assert_eq!(all, ["a.test 0", "a.test/admin 1", "b.test 1", "old.test 0", "www.test 0"]);
+}

@@ -1,0 +1,65 @@
+//! Compares the logins and allow lists in two versions of a service's labels.
+
+use std::collections::BTreeMap;
+
+use super::domain::{self, Domain};
+use super::rule::{self, Rule};
+
+type Labels = BTreeMap<String, String>;
+
+/// Keys of the options that decide who may visit.
+const KEYS: [&str; 5] = ["allow", "auth", "forward_auth", "forward_auth_header", "rule"];
+
+/// Returns the protected domains of `before` that anybody can visit with `after`, also through a shorter path or a
+/// wildcard. Each comes with a text that protects it again. `rules` are the cluster's named rules.
+#[must_use]
+pub fn opened(before: &Labels, after: &Labels, rules: &Labels) -> Vec<(Domain, String)> {
+    let guards = |rule: &Rule| !(rule.allow.is_empty() && rule.auth.is_empty() && rule.forward_auth.is_empty());
+    let is_guard = |name: &String| rules.get(name).is_none_or(|text| Rule::parse(text).is_ok_and(|rule| guards(&rule)));
+    let is_closed = |one: &Domain| guards(&one.own) || one.rules.iter().any(is_guard);
+    let (before, after) = (domain::with_options(before), domain::with_options(after));
+    let mut all: Vec<(Domain, String)> = Vec::new();
+    // A new, longer path can open a part of a protected domain too.
+    for (place, _) in before.iter().chain(&after) {
+        let Some(((was, old), (is, new))) = serving(&before, place).zip(serving(&after, place)) else { continue };
+        if is_closed(was) && !is_closed(is) && !all.iter().any(|(known, _)| known.meets(place)) {
+            let kept = old.iter().filter(|field| rule::option(field).is_some_and(|(key, _)| KEYS.contains(&&*key)));
+            let options = new.iter().chain(kept.filter(|field| !new.contains(field))).cloned();
+            all.push((place.clone(), rule::join([place.to_string()].into_iter().chain(options))));
+        }
+    }
+    all
+}
+
+fn serving<'a>(all: &'a [(Domain, Vec<String>)], place: &Domain) -> Option<&'a (Domain, Vec<String>)> {
+    let serves = |one: &Domain| {
+        let rest = place.path.strip_prefix(&one.path);
+        domain::covers(&one.name, &place.name) && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    all.iter().filter(|(one, _)| serves(one)).max_by_key(|(one, _)| (one.name == place.name, one.path.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_open_if_the_domain_that_serves_it_has_no_login() {
+        for (before, after, texts) in [
+            ("a.test:81,auth=pw", "a.test:80,tls=off", "a.test,tls=off,port=80,auth=pw"),
+            ("a.test a.test/admin,auth=pw", "a.test", "a.test/admin,auth=pw"),
+            ("a.b.test,rule=staff", "*.b.test", "a.b.test,rule=staff"),
+            ("a.test,auth=pw", "a.test,auth=pw a.test/api", "a.test/api,auth=pw"),
+            ("a.test/admin,auth=pw", "a.test/ad", ""),
+            ("a.test,auth=pw a.test/api", "a.test,auth=other a.test/api", ""),
+        ] {
+            let [before, after] = [before, after].map(|texts| {
+                let mut labels = Labels::new();
+                texts.split(' ').for_each(|text| domain::add(&mut labels, text));
+                labels
+            });
+            let found: String = opened(&before, &after, &Labels::new()).into_iter().map(|(_, text)| text).collect();
+            assert_eq!(found, texts);
+        }
+    }
+}
