@@ -38,6 +38,8 @@ struct User {
     asked: Option<File>,
     has_stack: bool,
     has_stopped_web: bool,
+    /// The user has waited since the stack was created. Until then, it may have no running task to compare canaries with.
+    has_waited: bool,
     /// A rollback may have returned to 0 replicas. A service without tasks is updated without canaries.
     may_lack_web: bool,
     /// `None` = unknown after a rollback.
@@ -151,13 +153,13 @@ impl Player<'_> {
         let user = &mut self.user;
         if file.has_canary && user.has_stack && !file.sleeps {
             user.on_trial = Some(file.web_version);
-            user.promoted.extend(user.on_trial.filter(|_| user.may_lack_web));
+            user.promoted.extend(user.on_trial.filter(|_| user.may_lack_web || !user.has_waited));
         } else {
             user.on_trial = None;
             user.promoted.insert(file.web_version);
         }
         if !std::mem::replace(&mut user.has_stack, true) {
-            user.secret = Some(0);
+            (user.secret, user.has_waited) = (Some(0), false);
         }
         user.may_be_stuck |= is_deployer && file.pinned_to.is_some();
         (user.asked, user.file) = (Some(file.clone()), file);
@@ -303,7 +305,7 @@ impl Player<'_> {
             let running = self.rows().since(moment);
             unchanged = if running == last { unchanged + 1 } else { 0 };
             let problems = self.stage.problems().await;
-            self.user.is_calm = problems.is_empty();
+            (self.user.is_calm, self.user.has_waited) = (problems.is_empty(), true);
             verdict = match unchanged >= if problems.is_empty() { 1 } else { LOOKS_WITH_PROBLEM } {
                 true => self.judge_tasks(&running, &problems, must_run),
                 false => Err(Violation::new("no rest", format!("tasks keep changing; status: {problems:?}"))),

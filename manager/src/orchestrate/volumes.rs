@@ -153,8 +153,12 @@ pub(super) fn adopt_existing(
 ) -> Adoptions {
     let has_volumes = |spec: &ServiceSpec| spec.named_volumes().next().is_some();
     let is_due = memory.with_data.iter().any(|service| !nodes.is_empty() || memory.agenda.get(*service).is_some());
-    let may_have_data =
-        |node: &NodeId| nodes.contains(node) || state.tasks_on_node(*node).any(|task| has_volumes(&task.spec));
+    // A new service may ask for the volume of a removed one, whose tasks are gone.
+    let may_have_data = |node: &NodeId| {
+        nodes.contains(node)
+            || state.has_volumes_on(*node)
+            || state.tasks_on_node(*node).any(|task| has_volumes(&task.spec))
+    };
     let is_needed = || {
         state.volume_policies().next().is_some()
             || state.volume_groups().next().is_some()

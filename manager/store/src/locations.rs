@@ -67,6 +67,11 @@ impl State {
         self.locations.from(volume, String::new())
     }
 
+    #[must_use]
+    pub fn has_volumes_on(&self, node: NodeId) -> bool {
+        self.locations.by_node.contains_key(&node)
+    }
+
     /// Returns where a slot has used a volume last.
     pub fn location(&self, volume: &str, service: &str, slot: Slot) -> Option<&VolumeLocation> {
         self.locations.rows.get(&(volume.to_owned(), service.to_owned(), slot)).map(|row| &*row.record)

@@ -432,3 +432,15 @@ fn the_target_keeps_room_for_the_task_and_alone_gets_its_image() {
     lab.settle();
     assert_eq!((lab.running_nodes(db), lab.running_nodes(greedy)), (vec![3], vec![2]));
 }
+
+#[test]
+fn a_service_that_is_created_again_after_a_drain_gets_its_volume() {
+    let (mut lab, db) = lab(database(1));
+    lab.run(Body::RemoveService { id: db }).expect("removed");
+    lab.run_for(20 * SECOND);
+    lab.avail(SOURCE, Availability::Drain);
+    lab.run_for(20 * SECOND);
+    lab.create(61, database(1));
+    lab.settle();
+    assert_eq!(group(&lab, DATA).owner, Some(SOURCE));
+}
