@@ -6,6 +6,7 @@ use std::time::Duration;
 use rswarm_api::pb::domain_view::State;
 use rswarm_api::{Wire, pb};
 use rswarm_types::edge::domain::{self, covers};
+use rswarm_types::edge::guards::guards;
 use rswarm_types::edge::rule::{self, url_host};
 use rswarm_types::edge::settings::{DEFAULT_DIRECTORY, EdgeSpec};
 use rswarm_types::session::LogLine;
@@ -107,7 +108,12 @@ async fn set_rule(client: &Client, args: &SetRule, is_new: bool) -> Result<()> {
         None if !is_new => Err(Refusal::not_found("rule", name).into()),
         _ => Ok(()),
     };
+    let is_guard = |text: &String| rule::Rule::parse(text).is_ok_and(|rule| guards(&rule));
+    let was_guard = settings(client).await?.1.edge.rules.get(name).is_some_and(is_guard);
     change_settings(client, change).await?;
+    if was_guard && !is_guard(&rule::join(options.iter().cloned())) {
+        note(&format!("warning: rule {name} has no allow list or login any more; an update replaces all options\n"));
+    }
     line(name)
 }
 

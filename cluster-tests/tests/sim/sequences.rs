@@ -25,7 +25,8 @@ fn no_sequence_of_commands_loses_a_row_or_hides_a_failure() {
 #[test]
 fn the_sequences_that_lost_data_in_0_4_0_lose_none() {
     use Action::*;
-    let all: [&[Action]; 8] = [
+    let all: [&[Action]; 9] = [
+        &[Deploy, RemoveStack, Drain, Deploy],
         &[Deploy, Rename],
         &[Deploy, RemoveStack, Join, Protect(Protection::Standby)],
         &[Deploy, Share, Redeploy],

@@ -82,14 +82,12 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
 /// Returns what a command that has changed these services must say about their data and their visitors.
 pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<Item = ServiceId>) -> Vec<String> {
     let (sharing, mut all) = (std::cell::LazyCell::new(|| Sharing::of(after)), BTreeSet::new());
-    let services = services.filter_map(|id| after.service(id)).filter(|service| !service.removing);
-    for service in services {
+    for service in services.filter_map(|id| after.service(id)) {
+        all.extend(super::visitors::warnings(before, after, service));
+        if service.removing {
+            continue;
+        }
         let old = before.service(service.id);
-        all.extend(
-            old.filter(|old| old.spec != service.spec)
-                .into_iter()
-                .flat_map(|old| super::visitors::warnings(after, old, service)),
-        );
         if let Some(old) = old.filter(|old| old.spec.task != service.spec.task) {
             all.extend(dropped_volumes(before, old, &service.spec));
         }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_store::State;
-use rswarm_types::edge::guards;
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 
@@ -39,31 +38,14 @@ pub(super) fn findings(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec
 }
 
 /// Returns what a command must say if it has opened a protected domain, or has ended a trial by scaling to 0.
-pub(super) fn warnings(state: &State, old: &Service, new: &Service) -> Vec<String> {
+pub(super) fn warnings(before: &State, after: &State, new: &Service) -> Vec<String> {
     let name = &new.spec.name;
-    let rules = state.cluster().map(|cluster| cluster.spec.edge.rules.clone()).unwrap_or_default();
-    let opened = guards::opened(&old.spec.labels, &new.spec.labels, &rules).into_iter();
-    let opened = opened.map(|(place, _)| format!("service {name}: {place} has no allow list or login any more"));
-    let is_emptied = old.canary().is_some() && new.canary().is_none() && new.spec.tasks_at_most() == 0;
+    let opened = after.opened_since(before, new.id).into_iter();
+    let opened = opened.map(|one| format!("{} has no allow list or login any more", one.place));
+    let was_on_trial = before.service(new.id).is_some_and(|old| old.canary().is_some());
+    let is_emptied = was_on_trial && new.canary().is_none() && new.spec.tasks_at_most() == 0;
     let emptied = format!(
         "service {name}: scaling to 0 has rolled its canaries back; until it runs again, updates get no canaries"
     );
     opened.chain(is_emptied.then_some(emptied)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_change_that_opens_a_domain_is_named() {
-        let [open, closed] = ["shop.test", "shop.test,allow=10.0.0.0/8"].map(|text| {
-            let mut service = Service::default();
-            rswarm_types::edge::domain::add(&mut std::sync::Arc::make_mut(&mut service.spec).labels, text);
-            service
-        });
-        let warnings = |old, new| warnings(&State::default(), old, new);
-        assert!(warnings(&closed, &open).concat().contains("has no allow list"));
-        assert_eq!([warnings(&open, &closed).len(), warnings(&open, &open).len()], [0, 0]);
-    }
 }

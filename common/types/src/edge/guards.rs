@@ -1,4 +1,4 @@
-//! Compares the logins and allow lists in two versions of a service's labels.
+//! Compares the logins and allow lists of domains before and after a change.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,36 @@ type Labels = BTreeMap<String, String>;
 /// Keys of the options that decide who may visit.
 const KEYS: [&str; 5] = ["allow", "auth", "forward_auth", "forward_auth_header", "rule"];
 
-/// Returns the protected domains of `before` that anybody can visit with `after`, also through a shorter path or a
-/// wildcard. Each comes with a text that protects it again. `rules` are the cluster's named rules.
+/// A path that has lost its protection.
+pub struct Opened {
+    pub place: Domain,
+    /// The domain that serves it now.
+    pub by: Domain,
+    /// A text for [`domain::add`] that protects it again.
+    pub remedy: String,
+}
+
+/// Returns whether a rule keeps anybody out.
 #[must_use]
-pub fn opened(before: &Labels, after: &Labels, rules: &Labels) -> Vec<(Domain, String)> {
-    let guards = |rule: &Rule| !(rule.allow.is_empty() && rule.auth.is_empty() && rule.forward_auth.is_empty());
+pub fn guards(rule: &Rule) -> bool {
+    !(rule.allow.is_empty() && rule.auth.is_empty() && rule.forward_auth.is_empty())
+}
+
+/// Returns the protected domains of `before` that anybody can visit with `after`, also through a shorter path or a
+/// wildcard. Both come from [`domain::with_options`]. `rules` are the cluster's named rules.
+#[must_use]
+pub fn opened(before: &[(Domain, Vec<String>)], after: &[(Domain, Vec<String>)], rules: &Labels) -> Vec<Opened> {
     let is_guard = |name: &String| rules.get(name).is_none_or(|text| Rule::parse(text).is_ok_and(|rule| guards(&rule)));
     let is_closed = |one: &Domain| guards(&one.own) || one.rules.iter().any(is_guard);
-    let (before, after) = (domain::with_options(before), domain::with_options(after));
-    let mut all: Vec<(Domain, String)> = Vec::new();
+    let mut all: Vec<Opened> = Vec::new();
     // A new, longer path can open a part of a protected domain too.
-    for (place, _) in before.iter().chain(&after) {
-        let Some(((was, old), (is, new))) = serving(&before, place).zip(serving(&after, place)) else { continue };
-        if is_closed(was) && !is_closed(is) && !all.iter().any(|(known, _)| known.meets(place)) {
+    for (place, _) in before.iter().chain(after) {
+        let Some(((was, old), (is, new))) = serving(before, place).zip(serving(after, place)) else { continue };
+        if is_closed(was) && !is_closed(is) && !all.iter().any(|known| known.place.meets(place)) {
             let kept = old.iter().filter(|field| rule::option(field).is_some_and(|(key, _)| KEYS.contains(&&*key)));
             let options = new.iter().chain(kept.filter(|field| !new.contains(field))).cloned();
-            all.push((place.clone(), rule::join([place.to_string()].into_iter().chain(options))));
+            let remedy = rule::join([place.to_string()].into_iter().chain(options));
+            all.push(Opened { place: place.clone(), by: is.clone(), remedy });
         }
     }
     all
@@ -56,9 +70,9 @@ mod tests {
             let [before, after] = [before, after].map(|texts| {
                 let mut labels = Labels::new();
                 texts.split(' ').for_each(|text| domain::add(&mut labels, text));
-                labels
+                domain::with_options(&labels)
             });
-            let found: String = opened(&before, &after, &Labels::new()).into_iter().map(|(_, text)| text).collect();
+            let found: String = opened(&before, &after, &Labels::new()).into_iter().map(|one| one.remedy).collect();
             assert_eq!(found, texts);
         }
     }

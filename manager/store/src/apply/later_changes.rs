@@ -4,12 +4,9 @@
 use std::sync::Arc;
 
 use rswarm_types::edge::domain::{self, Domain};
-use rswarm_types::edge::{guards, rule};
+use rswarm_types::edge::rule;
 use rswarm_types::history::{Deploy, DeployedService};
-use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::spec::{FileRef, OnUpdate, Placement, ServiceSpec};
-
-use crate::State;
 
 /// Gives `target` the settings that differ between `old` and `new`, except those that need new tasks.
 pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
@@ -71,17 +68,6 @@ fn copy_labels(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
             domain::add(own, &rule::join([one.to_string()].into_iter().chain(options)));
         }
     }
-}
-
-/// Returns the spec for an automatic rollback. Nobody is there to read a warning, so it opens no protected domain.
-pub(super) fn with_guards(mut target: Arc<ServiceSpec>, current: &ServiceSpec, state: &State) -> Arc<ServiceSpec> {
-    let Some(cluster) = state.cluster().filter(|_| state.level() >= ROLLBACK_LEVEL) else { return target };
-    for (place, text) in guards::opened(&current.labels, &target.labels, &cluster.spec.edge.rules) {
-        let labels = &mut Arc::make_mut(&mut target).labels;
-        domain::remove(labels, |one| one.meets(&place));
-        domain::add(labels, &text);
-    }
-    target
 }
 
 /// Gives `target` the labels and domains that a further deploy has changed without new tasks. They cannot have failed.

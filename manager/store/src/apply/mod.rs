@@ -7,6 +7,7 @@ mod cluster;
 mod container_networks;
 mod edge;
 mod edge_network;
+mod guards;
 mod history;
 mod later_changes;
 mod locations;

@@ -191,10 +191,12 @@ impl Draft {
         let Ok(service) = self.service(id) else { return };
         let status = service.update.as_ref().filter(|status| status.state == UpdateState::Updating);
         let Some(status) = status.filter(|_| service.meta.version == version) else { return };
+        let before = self.state.clone();
         let outcome = match last_good(&service) {
             Some(spec) => self.change_service(id, &spec, None, Some(&format!("{ROLLED_BACK} {reason}"))),
             None => Err(Refusal::Conflict("no former spec is known".into())),
         };
+        self.keep_guards(&before);
         match (outcome, self.service(id)) {
             // Drop the failed spec, so that a later rollback cannot return to it.
             (Ok(_), Ok(changed)) => self.put_service(Service { previous: None, ..changed }),

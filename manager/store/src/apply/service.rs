@@ -207,17 +207,13 @@ impl Draft {
         auth: Option<&RegistryAuth>,
         rollback: Option<&str>,
     ) -> Result<bool, Refusal> {
-        let is_automatic = rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK));
-        if !is_automatic {
+        if !rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK)) {
             self.accept_rollback(id)?;
         }
         self.set_login(id, auth, spec)?;
         let mut service = self.service(id)?;
         let spec = with_uname(self.resolved(spec)?, service.spec.shows_uname);
-        let mut spec = with_number(spec, Some(&service.spec));
-        if is_automatic {
-            spec = super::later_changes::with_guards(spec, &service.spec, &self.state);
-        }
+        let spec = with_number(spec, Some(&service.spec));
         if *service.spec == *spec {
             return Ok(false);
         }

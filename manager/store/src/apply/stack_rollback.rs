@@ -56,7 +56,8 @@ impl Draft {
         let result = match before.deploy(stack, deploy.restores).map(|target| self.with_later_changes(target)) {
             Some(target) => self
                 .restore_entry(&target, &format!("{ROLLED_BACK} with deploy {number} of its stack: {failure}"))
-                .and_then(|_| self.check_domains(&before))
+                .map(|_| self.keep_guards(&before))
+                .and_then(|()| self.check_domains(&before))
                 // Services that rolled themselves back meanwhile are no state that anybody wants to return to.
                 .and_then(|()| self.record(deploy.as_ref().clone(), Cause::Rollback(target.number))),
             None => Err(Refusal::Conflict("it has no earlier deploy".into())),

@@ -470,3 +470,18 @@ fn a_failed_deploy_restores_domains_by_name_and_opens_none() {
     all.sort();
     assert_eq!(all, ["a.test 0", "a.test/admin 1", "b.test 1", "old.test 0", "www.test 0"]);
 }
+
+#[test]
+fn a_failed_deploy_keeps_the_login_of_a_domain_that_it_gave_to_another_service() {
+    use rswarm_types::edge::domain;
+    let mut cell = Cell::new();
+    for (name, text) in [("web", "a.test"), ("www", "a.test,allow=10.0.0.1")] {
+        let mut spec = service(name, "web:1");
+        domain::add(&mut spec.labels, text);
+        deploy_with(&mut cell, vec![spec], |change| {
+            (change.prune, change.rolls_back_on_failure) = (true, name == "www")
+        });
+    }
+    end(&mut cell, 2, "it crashed");
+    assert_eq!(domain::of_labels(&named(&cell, "web").spec.labels)[0].own.allow.len(), 1);
+}
