@@ -225,7 +225,8 @@ fn kernel_wireguard_is_used_if_available_and_works_with_user_space_peers() {
                 let url = format!("http://10.1.1.1{to}/big");
                 let big = sh_in(sandbox, &format!("curl -s --max-time 60 {url} | head -c {PART} | wc -c"));
                 assert_eq!(big.trim(), PART.to_string(), "{from} to {to}");
-                sh_in(sandbox, &format!("ping -c 1 -W 2 -M do -s 1362 10.1.1.1{to}"));
+                // The rest of the download may still fill the queues, so ping repeats until it has an answer.
+                sh_in(sandbox, &format!("ping -c 1 -w 30 -M do -s 1362 10.1.1.1{to}"));
             }
         }
         for host in &hosts {
