@@ -161,7 +161,8 @@ impl Player<'_> {
         if !std::mem::replace(&mut user.has_stack, true) {
             (user.secret, user.has_waited) = (Some(0), false);
         }
-        user.may_be_stuck |= is_deployer && file.pinned_to.is_some();
+        // If a volume is split, the pin may name another node than its owner.
+        user.may_be_stuck |= (is_deployer || user.split.contains(VOLUMES[0])) && file.pinned_to.is_some();
         (user.asked, user.file) = (Some(file.clone()), file);
         if action == Action::Sleep && self.user.file.sleeps {
             self.wait(OFF[1]).await;
@@ -170,6 +171,12 @@ impl Player<'_> {
     }
 
     async fn remove_stack(&mut self, is_deployer: bool) {
+        // `status` reports nothing about a stack that is gone, so the user reads it first.
+        if self.user.has_lost_a_machine {
+            self.wait(OFF[0]).await;
+            let problems = self.stage.problems().await.join(" ");
+            self.user.split.extend(VOLUMES.into_iter().filter(|volume| problems.contains(volume)).map(str::to_owned));
+        }
         if self.run(Command::RemoveStack, is_deployer).await.is_some() {
             (self.user.asked, self.user.has_stack) = (None, false);
         }
@@ -207,6 +214,10 @@ impl Player<'_> {
             }
             (Action::Rotate, _) => {
                 let secret = self.played.steps as u64;
+                // Like every update, a rotation ends the report of an earlier rollback.
+                if self.stage.problems().await.iter().any(|problem| problem.contains("rolled back")) {
+                    self.user.asked = None;
+                }
                 if self.run(Command::Rotate(secret), is_deployer).await.is_some() {
                     self.user.secret = Some(secret);
                 }
