@@ -31,6 +31,7 @@ mod output;
 mod patience;
 mod platform;
 mod progress;
+mod project_files;
 mod render;
 mod sealed;
 mod secret;

@@ -126,7 +126,11 @@ fn sandbox(assignments: &Assignments, task: &AssignedTask, (netns, number): (Pat
 fn links(task: &AssignedTask) -> Vec<(String, String)> {
     let of_networks = task.spec.task.networks.iter().flat_map(|network| links_on(&network.driver_opts));
     let all = task.host.links.iter().map(String::as_str).chain(of_networks).map(link_parts);
-    all.map(|(container, name)| (name.to_owned(), container.to_owned())).collect()
+    let all = all.map(|(container, name)| (name.to_owned(), container.to_owned()));
+    // Programs from compose files listen on their own names, and their health checks call them. A virtual address
+    // allows neither.
+    let own = task.spec.task.networks.iter().filter(|_| task.spec.is_compose()).flat_map(|network| &network.aliases);
+    own.map(|alias| (alias.clone(), task.id.to_string())).chain(all).collect()
 }
 
 fn addresses_in(network: NetworkId, list: &[(NetworkId, Addresses)]) -> Vec<IpAddr> {

@@ -131,7 +131,10 @@ pub(crate) fn config(plan: &ContainerPlan, resolved: &Resolved<'_>) -> Value {
         "readonlyPaths": read_only,
     });
     if plan.seccomp && !resolved.is_embedded {
-        linux["seccomp"] = seccomp::oci(&plan.capabilities);
+        linux["seccomp"] = match plan.host.seccomp_profile.as_str() {
+            "" => seccomp::oci(&plan.capabilities),
+            text => seccomp::custom::oci(text, &plan.capabilities),
+        };
     }
     let annotations = plan.labels.iter().chain(&host.annotations).filter(|(key, _)| !key.is_empty());
     let annotations: Map<String, Value> = annotations.map(|(k, v)| (k.clone(), json!(v))).collect();

@@ -109,6 +109,9 @@ pub struct PlannedHost {
     /// Parent of the container's cgroup, as the user wrote it; empty = the runtime's default parent.
     #[serde(default)]
     pub cgroup_parent: String,
+    /// A seccomp profile as JSON; empty = the default.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub seccomp_profile: String,
     /// Whether processes wait for free memory instead of being killed.
     #[serde(default)]
     pub keeps_out_of_memory: bool,

@@ -8,6 +8,7 @@
 //!
 //! Without a manager, containers continue unchanged: nothing is started or stopped.
 
+mod project_files;
 mod wake;
 mod worker;
 

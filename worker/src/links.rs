@@ -18,7 +18,7 @@ pub fn env(
     image: impl Fn(&AssignedTask) -> ImageConfig,
 ) -> Vec<String> {
     let mut env = Vec::new();
-    for (name, alias) in task.host.links.iter().map(|link| link_parts(link)) {
+    for (name, alias) in task.host.links.iter().filter(|_| task.is_standalone()).map(|link| link_parts(link)) {
         let is_it =
             |other: &&AssignedTask| other.is_standalone() && (other.spec.name == name || other.id.to_string() == name);
         let Some(other) = assignments.tasks.iter().find(is_it) else { continue };

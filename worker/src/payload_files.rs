@@ -70,7 +70,11 @@ impl PayloadFiles {
             self.mounted()?;
             removed(&dir)?;
             fs::create_dir(&dir)?;
-            contents.iter().enumerate().try_for_each(|(place, content)| fs::write(path(place), content))
+            contents.iter().enumerate().try_for_each(|(place, content)| match &files[place] {
+                file if !file.fills.is_empty() => fs::write(path(place), ""),
+                file if file.is_archive => crate::project_files::unpack(content, &path(place), users),
+                _ => fs::write(path(place), content),
+            })
         };
         let hand_over = |(place, file): (usize, &FileRef)| {
             let owner = users.map_or(Ok((file.uid, file.gid)), |users| users.owner(file.uid, file.gid));
@@ -85,10 +89,12 @@ impl PayloadFiles {
             Err(_) if path(files.len() - 1).exists() => Ok(()),
             contents => replace(contents?),
         };
-        written.and_then(|()| files.iter().enumerate().try_for_each(hand_over)).map_err(|error| {
-            self.remove(subject.task);
-            format!("cannot write secrets and configs to {}: {error}", self.0.display())
-        })
+        written
+            .and_then(|()| files.iter().enumerate().filter(|(_, file)| !file.is_archive).try_for_each(hand_over))
+            .map_err(|error| {
+                self.remove(subject.task);
+                format!("cannot write secrets and configs to {}: {error}", self.0.display())
+            })
     }
 
     /// Updates the files of a running container in place, and returns the signals to send.

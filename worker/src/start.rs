@@ -205,6 +205,7 @@ impl WorkerConfig {
             gateway: Mutex::default(),
             builds: self.builds.clone(),
             payloads,
+            docker_socket: self.run_dir.join("docker.sock"),
             facts: NodeFacts {
                 id: node,
                 hostname: self.description.hostname.clone(),

@@ -163,7 +163,7 @@ pub struct Allow {
     /// Secret outside the stack
     #[arg(long, value_name = "SECRET")]
     pub secret: Vec<String>,
-    /// Security option: seccomp=unconfined, apparmor=PROFILE, userns=host or oom-score-adj=LOWEST
+    /// Security option: seccomp=unconfined, apparmor=PROFILE, userns=host, oom-score-adj=LOWEST, or access to the host, such as privileged, pid=host or network=host
     #[arg(long, value_name = "OPTION")]
     pub security_opt: Vec<String>,
     /// Sysctl, without a value

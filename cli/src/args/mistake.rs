@@ -8,8 +8,8 @@ use rswarm_types::parse::nearest;
 
 /// Commands that users of Docker expect, by group, with the replacement. `NAME` stands for the word after the command.
 const ELSEWHERE: [(&str, &[&str], &str); 26] = [
-    ("", &["compose", "deploy", "up"], "a compose file is deployed with: rswarm stack deploy -c FILE STACK"),
-    ("", &["down"], "a stack is removed with: rswarm stack rm STACK"),
+    ("", &["compose"], "a compose project is started with: rswarm up, and removed with: rswarm down"),
+    ("", &["deploy"], "a compose file is deployed with: rswarm stack deploy -c FILE STACK"),
     ("", &["scale"], "services are scaled with: rswarm service scale SERVICE=REPLICAS"),
     (
         "",
@@ -235,7 +235,7 @@ mod tests {
                 "error: invalid value 'many' for '--replicas <N>': it is no whole number\n",
             ),
             ("plugin ls", "error: \"rswarm plugin\" is not supported\n"),
-            ("compose up -d", "error: a compose file is deployed with: rswarm stack deploy -c FILE STACK\n"),
+            ("compose up -d", "error: a compose project is started with: rswarm up, and removed with: rswarm down\n"),
             (
                 "service create -v a:/b nginx",
                 "error: unexpected argument '-v' found; did you mean '--mount source=NAME,target=PATH'?\n",

@@ -36,6 +36,7 @@ pub mod service_flags;
 pub mod service_update;
 pub mod stack;
 pub mod ui;
+pub mod up;
 pub mod volume;
 
 use crate::errors;
@@ -139,6 +140,8 @@ pub enum Command {
     /// Manage stacks
     #[command(subcommand)]
     Stack(stack::Stack),
+    Up(Box<up::Up>),
+    Down(up::Down),
     /// Manage the domains and certificates of services
     #[command(subcommand)]
     Edge(edge::Edge),

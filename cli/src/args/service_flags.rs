@@ -12,6 +12,8 @@ use super::container_flags::{CapFlags, HealthFlags, LogFlags};
 pub struct SpecFlags {
     #[command(flatten)]
     pub caps: CapFlags,
+    #[command(flatten)]
+    pub access: super::host_flags::AccessFlags,
     /// Session affinity: none, or client-ip to send all connections of a client address to the same task
     #[arg(long, value_name = "AFFINITY")]
     pub endpoint_affinity: Option<String>,

@@ -41,6 +41,9 @@ pub struct Files {
     /// Reject keys that have no effect, instead of ignoring them
     #[arg(long)]
     pub strict: bool,
+    /// Give the files the meaning that they have for docker compose; the stack remembers this
+    #[arg(long)]
+    pub compose: bool,
 }
 
 /// Deploy a new stack or update an existing stack
@@ -116,9 +119,11 @@ pub struct Wanted {
     /// Prune services that are no longer referenced
     #[arg(long)]
     pub prune: bool,
-    /// Query the registry to resolve image digests: always, changed or never
-    #[arg(long, value_name = "WHEN", default_value = "always", value_parser = ["always", "changed", "never"])]
-    pub resolve_image: String,
+    /// Query the registry to resolve image digests: always, changed or never [default: always, or with --compose each pull_policy]
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "changed", "never"])]
+    pub resolve_image: Option<String>,
+    #[command(flatten)]
+    pub project: super::up::ProjectFlags,
     /// Send registry authentication details to the nodes
     #[arg(long)]
     pub with_registry_auth: bool,

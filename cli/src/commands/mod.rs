@@ -69,9 +69,11 @@ mod stack;
 mod stack_build;
 mod stack_diff;
 mod stack_history;
+mod stack_home;
 mod status;
 mod swarm_import;
 mod ui;
+mod up;
 mod volume;
 
 /// Runs a command that talks to the daemon.
@@ -131,6 +133,8 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Node(args) => node::run(client, args).await,
         Command::Service(args) => service::run(client, *args).await,
         Command::Stack(args) => stack::run(client, args).await,
+        Command::Up(args) => up::up(client, *args).await,
+        Command::Down(args) => up::down(client, args).await,
         Command::Edge(args) => edge::run(client, args).await,
         Command::Ui(args) => ui::run(client, &args).await,
         Command::Audit(args) => audit::run(client, &args).await,

@@ -9,7 +9,7 @@ use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::{Wire, pb};
 use rswarm_client::deploy::{Lookup, Options};
 use rswarm_client::lists::nodes_of;
-use rswarm_stack::{ComposeFile, Input, StackError};
+use rswarm_stack::{Compose, ComposeFile, Home, Input, Pull, StackError};
 use rswarm_types::ServiceId;
 use rswarm_types::command::Fate;
 use rswarm_types::node::Node;
@@ -23,6 +23,7 @@ use super::data_checks::{confirm_writers, warn_of_covered};
 use super::image::credentials;
 use super::stack_build::{self, Building};
 use super::stack_history::{self, Watch};
+use super::stack_home::{self, ToVolume};
 use super::{
     access, edge, list_tasks, names_for, names_of, placement, services, services_of_stack, some_nodes, stack_diff,
 };
@@ -33,6 +34,7 @@ use crate::errors::{Error, Result, shortened, with_list_of};
 use crate::filter::Filters;
 use crate::output::{line, note, out};
 use crate::patience::waits_for;
+use crate::project_files;
 use crate::render;
 use crate::view::{NodeView, Progress, ServiceView};
 use crate::wait::Awaited;
@@ -49,10 +51,11 @@ const REST_BYTES_MAX: u64 = 1 << 30;
 
 pub async fn run(client: &Client, command: Stack) -> Result<()> {
     match command {
-        Stack::Deploy(args) => deploy(client, args).await,
+        Stack::Deploy(args) => deploy(client, &args, &compose_files(&args.wanted.files.compose_file)?).await,
         Stack::Diff(args) => {
             let building = Building { style: Style::of(&args.wanted.progress, false)?, is_trial: true };
-            match stack_diff::show(client, change_of(client, &args.wanted, building).await?).await? {
+            let files = compose_files(&args.wanted.files.compose_file)?;
+            match stack_diff::show(client, change_of(client, &args.wanted, &files, building).await?.0).await? {
                 true => Err(Error::Differs),
                 false => Ok(()),
             }
@@ -67,6 +70,10 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         Stack::Services(args) => stack_services(client, args).await,
         Stack::Rm(args) => rm(client, args).await,
     }
+}
+
+pub fn compose_files(paths: &[PathBuf]) -> Result<Vec<ComposeFile>> {
+    paths.iter().map(compose_file).collect()
 }
 
 fn compose_file(path: &PathBuf) -> Result<ComposeFile> {
@@ -99,19 +106,22 @@ fn read_all(mut file: impl Read) -> std::io::Result<Vec<u8>> {
     }
 }
 
-/// Reads the compose files and passes them to `load`.
-fn with_files<T>(
+/// Passes the compose files to `load`. With `home`, they have Compose's meaning.
+pub fn with_files<T>(
     name: &str,
     args: &Files,
+    files: &[ComposeFile],
+    home: Option<Home>,
     load: impl FnOnce(&Input<'_>) -> std::result::Result<T, Vec<StackError>>,
 ) -> Result<T> {
-    let files = args.compose_file.iter().map(compose_file).collect::<Result<Vec<_>>>()?;
+    let compose = home.map(|home| Compose { home, look: &project_files::look, pack: &project_files::pack });
     // Skip variables that are not valid UTF-8, because `${…}` can only insert text.
     let env: BTreeMap<String, String> =
         std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect_tree();
     let input = Input {
         name,
-        files: &files,
+        files,
+        compose: compose.as_ref(),
         env_files: &args.env_file,
         profiles: &args.profile,
         is_strict: args.strict,
@@ -124,16 +134,36 @@ fn with_files<T>(
 /// Runs `stack config`.
 pub fn config(args: &Config) -> Result<()> {
     let is_interpolated = !args.skip_interpolation;
-    let config = with_files("stack", &args.files, |input| rswarm_stack::config(input, is_interpolated))?;
+    let home = args.files.compose.then(|| Home { is_here: true, node_name: "this node".into(), ..Home::default() });
+    let config = with_files("stack", &args.files, &compose_files(&args.files.compose_file)?, home, |input| {
+        rswarm_stack::config(input, is_interpolated)
+    })?;
     config.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     out(&config.text)
 }
 
-/// Returns the change to the cluster that the compose files describe. Builds their images first.
-async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result<pb::StackChange> {
-    let mut loaded = with_files(&args.stack, &args.files, rswarm_stack::load)?;
+/// Returns the change to the cluster that the compose files describe, and the folders to copy before it. Builds their
+/// images first.
+async fn change_of(
+    client: &Client,
+    args: &Wanted,
+    files: &[ComposeFile],
+    building: Building,
+) -> Result<(pb::StackChange, Vec<ToVolume>)> {
+    let present = services(client).await;
+    // Without an answer, errors in the files come first.
+    let (home, moves) = stack_home::find(client, args, files, present.as_deref().unwrap_or_default()).await?;
+    let is_compose = home.is_some();
+    let mut loaded = with_files(&args.stack, &args.files, files, home, rswarm_stack::load)?;
     loaded.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
-    let present: Vec<ServiceView> = services(client).await?;
+    let present: Vec<ServiceView> = present?;
+    if is_compose && !args.prune {
+        stack_home::warn_of_orphans(&loaded, &present);
+    }
+    if let Some(word) = args.project.pull.as_deref().filter(|word| *word != "missing") {
+        let pull = if word == "always" { Pull::Always } else { Pull::Never };
+        loaded.pulls = loaded.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
+    }
     let problems = client.daemon().check_stack(&loaded).await;
     Error::gather(problems.into_iter().map(|status| client.explain(status)).collect())?;
     let built = match args.no_build {
@@ -146,23 +176,27 @@ async fn change_of(client: &Client, args: &Wanted, building: Building) -> Result
             other => Status::unknown(other.to_string()),
         })
     };
-    let lookup = match args.resolve_image.as_str() {
-        "always" => Lookup::Always,
-        "changed" => Lookup::Changed,
+    let lookup = match args.resolve_image.as_deref() {
+        None if is_compose => Lookup::Policy,
+        None | Some("always") => Lookup::Always,
+        Some("changed") => Lookup::Changed,
         _ => Lookup::Never,
     };
     let options = Options { prune: args.prune, lookup, built, login: &login, sends_logins: args.with_registry_auth };
     let before = waits_for("the registries of the images have not answered yet");
     let answer = client.daemon().stack_change(loaded, &present, options).await;
-    let (change, notes) = answer.map_err(|status| client.explain(status))?;
+    let (mut change, notes) = answer.map_err(|status| client.explain(status))?;
     waits_for(before);
     notes.iter().for_each(|text| note(&format!("{text}\n")));
-    Ok(change)
+    for task in change.services.iter_mut().filter_map(|service| service.spec.as_mut()?.task.as_mut()) {
+        task.force_update += u64::from(args.project.force_recreate);
+    }
+    Ok((change, moves))
 }
 
-async fn deploy(client: &Client, args: Deploy) -> Result<()> {
+pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Result<()> {
     let building = Building { style: Style::of(&args.wanted.progress, args.wait.quiet)?, is_trial: args.dry_run };
-    let change = change_of(client, &args.wanted, building).await?;
+    let (change, moves) = change_of(client, &args.wanted, files, building).await?;
     let change = pb::StackChange { rolls_back_on_failure: args.rollback_on_failure, ..change };
     let watch = match args.rollback_on_failure {
         true => Some(Watch::prepare(client, &change.name).await?),
@@ -174,6 +208,7 @@ async fn deploy(client: &Client, args: Deploy) -> Result<()> {
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
     let specs: Vec<ServiceSpec> = Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?;
     confirm_writers(client, &specs, &change.volumes).await?;
+    stack_home::move_folders(client, &moves, &change, &specs).await?;
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let awaited = tell(&answer)?;
@@ -241,7 +276,7 @@ fn nothing_found(stack: &str) -> Error {
     Error::NotFound(with_list_of("stack", format!("nothing found in stack: {stack}")))
 }
 
-async fn tasks_of(client: &Client, stack: &str) -> Result<Vec<Task>> {
+pub async fn tasks_of(client: &Client, stack: &str) -> Result<Vec<Task>> {
     let request = pb::ListTasksRequest { stack: stack.to_owned(), ..Default::default() };
     list_tasks(client, request).await
 }
@@ -286,7 +321,7 @@ fn note_nothing(stack: &str) {
     note(&format!("Nothing found in stack: {stack}\n"));
 }
 
-async fn rm(client: &Client, args: Rm) -> Result<()> {
+pub async fn rm(client: &Client, args: Rm) -> Result<()> {
     let mut failed = Vec::new();
     for stack in &args.stacks {
         match client.change(reference(stack), async |mut c, r| c.remove_stack(r).await).await {
@@ -305,7 +340,7 @@ async fn rm(client: &Client, args: Rm) -> Result<()> {
 }
 
 /// Waits until the removed services are gone, which means that their tasks have stopped.
-async fn gone(client: &Client, outcomes: &[pb::StackOutcome]) -> Result<()> {
+pub async fn gone(client: &Client, outcomes: &[pb::StackOutcome]) -> Result<()> {
     for outcome in outcomes {
         let Some(Outcome::ServiceRemoved(named)) = &outcome.outcome else { continue };
         let id = id_of(named)?;

@@ -36,6 +36,12 @@ pub fn service_spec(args: &Create, around: &Surroundings<'_>) -> Result<ServiceS
     }
     container.labels = problems.labels("--container-label", &args.container_label);
     container.env = environment(&args.env, around, &mut problems);
+    super::host::apply(
+        &args.flags.access,
+        (std::sync::Arc::make_mut(&mut container.host), &mut container.privileges),
+        around,
+        &mut problems,
+    );
     container.groups.clone_from(&args.group);
     container.devices.clone_from(&args.device);
     container.mounts = problems.each("--mount", &args.mount, parse_mount);

@@ -1,99 +1,96 @@
-//! Flags of `run` that give a container access to its node.
+//! Flags that give a container access to its node.
 
-use rswarm_types::Bytes;
-use rswarm_types::disk::{DiskLimit, DiskMeasure};
 use rswarm_types::host_access::{HostAccess, is_usual_runtime};
 use rswarm_types::network::Addresses;
 use rswarm_types::parse::mount::driver_name;
-use rswarm_types::parse::{parse_bytes, parse_publish};
+use rswarm_types::parse::parse_publish;
+use rswarm_types::seccomp;
 use rswarm_types::spec::{NetworkAttachment, Privileges};
 use rswarm_types::standalone::{ADDRESS_OPTION, MAC_OPTION, parse_mac};
 use rswarm_types::validate;
 
-use super::Problems;
-use crate::args::host_flags::{DiskFlags, HostFlags};
+use super::{Problems, Surroundings};
+use crate::args::host_flags::{AccessFlags, HostFlags};
 
-/// Returns the access to its node that the flags give a container. Security options that services support too are
-/// stored in `privileges`.
-pub fn host_access(flags: &HostFlags, privileges: &mut Privileges, problems: &mut Problems) -> HostAccess {
-    let mut is_host = |flag: &str, text: &Option<String>, own: &[&str]| match text.as_deref() {
-        Some("host") => true,
-        Some(text) if !own.contains(&text) => {
-            let allowed: Vec<&str> = own.iter().copied().filter(|word| !word.is_empty()).chain(["host"]).collect();
-            problems.add(flag, format!("\"{text}\"\n       allowed: {}", allowed.join(", ")));
-            false
-        }
-        _ => false,
-    };
-    let shares_uts = is_host("--uts", &flags.uts, &[""]);
-    let shares_cgroups = is_host("--cgroupns", &flags.cgroupns, &["", "private"]);
-    privileges.shares_users = is_host("--userns", &flags.userns, &[""]);
+/// Returns the access to its node that the flags of `run` give a container. Some security options are stored in
+/// `privileges`.
+pub fn host_access(
+    flags: &HostFlags,
+    privileges: &mut Privileges,
+    around: &Surroundings<'_>,
+    problems: &mut Problems,
+) -> HostAccess {
+    match flags.userns.as_deref() {
+        None | Some("" | "host") => privileges.shares_users = flags.userns.as_deref() == Some("host"),
+        Some(text) => problems.add("--userns", format!("\"{text}\"\n       allowed: host")),
+    }
     if let Some(name) = flags.runtime.as_ref().filter(|name| !is_usual_runtime(name)) {
         problems
             .add("--runtime", format!("\"{name}\": the runtime is set for the whole node: rswarm daemon --runtime"));
     }
-    let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let exposed = problems.each("--expose", &flags.expose, parse_publish).concat();
     let mut host = HostAccess {
-        privileged: flags.privileged,
-        device_rules: flags.device_cgroup_rule.clone(),
-        shares_uts,
-        shares_cgroups,
-        shared_memory: problems.read("--shm-size", flags.shm_size.as_ref(), parse_bytes).unwrap_or(Bytes(0)),
-        domain: text(&flags.domainname),
-        cpu_shares: flags.cpu_shares.unwrap_or_default(),
         cpu_period_us: flags.cpu_period.unwrap_or_default(),
         cpu_quota_us: flags.cpu_quota.unwrap_or_default().max(0).unsigned_abs(),
-        cpus: text(&flags.cpuset_cpus),
-        memory_nodes: text(&flags.cpuset_mems),
         volumes_from: flags.volumes_from.clone(),
-        volume_driver: driver_name(&text(&flags.volume_driver)),
+        volume_driver: driver_name(flags.volume_driver.as_deref().unwrap_or_default()),
         exposed: exposed.iter().map(|port| format!("{}/{}", port.target, port.protocol)).collect(),
         links: flags.link.clone(),
-        disk_limits: disk_limits(&flags.disks, problems),
-        annotations: problems.labels("--annotation", &flags.annotation),
-        cgroup_parent: text(&flags.cgroup_parent),
-        keeps_out_of_memory: flags.oom_kill_disable,
         ..HostAccess::default()
     };
-    let (pid, ipc) = (text(&flags.pid), text(&flags.ipc));
-    if !host.take_pid(&pid) {
-        problems.add("--pid", format!("\"{pid}\"\n       allowed: host, container:NAME"));
-    }
-    if !host.take_ipc(&ipc) {
-        problems.add("--ipc", format!("\"{ipc}\"\n       allowed: private, shareable, none, host, container:NAME"));
-    }
-    for option in &flags.security_opt {
-        if !host.take_security_option(option, privileges) {
-            let allowed =
-                "apparmor=PROFILE, apparmor=unconfined, no-new-privileges, seccomp=unconfined, systempaths=unconfined";
-            problems.add("--security-opt", format!("\"{option}\": it is not supported\n       allowed: {allowed}"));
-        }
-    }
-    for option in &flags.storage_opt {
-        let (name, value) = option.split_once('=').unwrap_or((option, ""));
-        if let Err(problem) = host.take_storage_option(name, value) {
-            problems.add("--storage-opt", format!("\"{option}\": {problem}"));
-        }
-    }
+    apply(&flags.access, (&mut host, privileges), around, problems);
     problems.broken(validate::host_access(&host));
     host
 }
 
-fn disk_limits(flags: &DiskFlags, problems: &mut Problems) -> Vec<DiskLimit> {
-    let weight: Vec<String> = flags.blkio_weight.iter().filter(|weight| *weight != "0").cloned().collect();
-    let all = [
-        (DiskMeasure::Weight, &weight),
-        (DiskMeasure::DiskWeight, &flags.blkio_weight_device),
-        (DiskMeasure::ReadBytes, &flags.device_read_bps),
-        (DiskMeasure::WriteBytes, &flags.device_write_bps),
-        (DiskMeasure::ReadOperations, &flags.device_read_iops),
-        (DiskMeasure::WriteOperations, &flags.device_write_iops),
-    ];
-    let read = |(measure, given): (DiskMeasure, &Vec<String>)| {
-        problems.each(&format!("--{measure}"), given, |text| DiskLimit::parse(measure, text))
-    };
-    all.into_iter().flat_map(read).collect()
+/// Applies the flags that services and standalone containers share.
+pub fn apply(
+    flags: &AccessFlags,
+    (host, privileges): (&mut HostAccess, &mut Privileges),
+    around: &Surroundings<'_>,
+    problems: &mut Problems,
+) {
+    macro_rules! given {
+        ($from:expr, $($field:ident),*) => { [$((stringify!($field), $from.$field.iter().map(ToString::to_string).collect::<Vec<_>>())),*] };
+    }
+    let own = given!(
+        flags,
+        annotation,
+        cgroup_parent,
+        cgroupns,
+        cpu_shares,
+        cpuset_cpus,
+        cpuset_mems,
+        device_cgroup_rule,
+        domainname,
+        ipc,
+        oom_kill_disable,
+        pid,
+        privileged,
+        security_opt,
+        shm_size,
+        storage_opt,
+        uts
+    );
+    let disks = given!(
+        flags.disks,
+        blkio_weight,
+        blkio_weight_device,
+        device_read_bps,
+        device_write_bps,
+        device_read_iops,
+        device_write_iops
+    );
+    for (field, values) in own.into_iter().chain(disks) {
+        let flag = format!("--{}", field.replace('_', "-"));
+        for value in values {
+            let read = |path: &str| (around.read)(path.as_ref());
+            match if field == "security_opt" { seccomp::with_content(&value, read) } else { Ok(value.clone()) } {
+                Ok(whole) => problems.take(&flag, host.set(&flag[2..], &whole, privileges)).unwrap_or_default(),
+                Err(problem) => problems.add(&flag, format!("\"{value}\": {problem}")),
+            }
+        }
+    }
 }
 
 /// Adds the requested addresses to the first network, or to the default network if there is none.

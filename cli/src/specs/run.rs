@@ -93,7 +93,7 @@ pub fn run_spec(args: &Run, around: &Surroundings<'_>) -> Result<RunSpec> {
     host::place(&args.host, &mut spec.task.networks, &mut problems);
     spec.endpoint.ports = ports(args, &mut problems);
     flags::apply(&shared_flags(args), spec, &mut problems);
-    run.host = host::host_access(&args.host, &mut spec.task.container.privileges, &mut problems);
+    run.host = host::host_access(&args.host, &mut spec.task.container.privileges, around, &mut problems);
     run.restart = restart(args, &mut problems);
     run.pull = match args.pull.as_str() {
         "always" => Pull::Always,

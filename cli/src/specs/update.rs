@@ -115,6 +115,12 @@ fn container(args: &Update, spec: &mut ServiceSpec, around: &Surroundings<'_>, p
     container.env.retain(|variable| !removed.contains(&key(variable)));
     container.env.extend(problems.each("--env-add", &args.env_add, |text| parse_env(text, around.env)));
     container.env = last_of_each(std::mem::take(&mut container.env));
+    super::host::apply(
+        &args.flags.access,
+        (std::sync::Arc::make_mut(&mut container.host), &mut container.privileges),
+        around,
+        problems,
+    );
     words(&mut container.groups, &args.group_add, &args.group_rm);
     words(&mut container.devices, &args.device_add, &args.device_rm);
     words(&mut container.dns.search, &args.dns_search_add, &args.dns_search_rm);

@@ -50,8 +50,16 @@ fn check(bytes: &[u8]) -> bool {
     let file = |bytes: &[u8]| [ComposeFile { path: "stack.yml".into(), dir: "/app".into(), bytes: bytes.to_vec() }];
     let env = [("CURRENCY", "EUR"), ("HOME", "/home/a"), ("PLANTED", "text"), ("RELEASE", "1")];
     let (files, env) = (file(main), BTreeMap::from(env.map(|(name, value)| (name.to_owned(), value.to_owned()))));
-    let input =
-        Input { name: "app", files: &files, env_files: &[], profiles: &[], is_strict: false, env: &env, read: &read };
+    let input = Input {
+        name: "app",
+        files: &files,
+        env_files: &[],
+        profiles: &[],
+        is_strict: false,
+        compose: None,
+        env: &env,
+        read: &read,
+    };
     let stack = match load(&input) {
         Ok(stack) => stack,
         Err(errors) => {

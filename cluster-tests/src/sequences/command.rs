@@ -7,6 +7,7 @@ use super::{File, STACK};
 pub enum Command {
     Deploy(File),
     RemoveStack,
+    Down,
     RollBackStack,
     Scale(String, u64),
     Promote,
@@ -32,6 +33,13 @@ impl Command {
     pub fn line(&self, is_deployer: bool) -> String {
         let rswarm = if is_deployer { "RSWARM_TOKEN=$CI rswarm" } else { "rswarm" };
         match self {
+            Self::Deploy(file) if file.is_compose => {
+                format!(
+                    "echo '{}' | {rswarm} up --no-wait --remove-orphans --resolve-image never -f - -p {STACK}",
+                    file.text()
+                )
+            }
+            Self::Down => format!("{rswarm} down -p {STACK}"),
             Self::Deploy(file) => {
                 format!("echo '{}' | {rswarm} stack deploy -d --prune --resolve-image never -c - {STACK}", file.text())
             }

@@ -14,7 +14,7 @@ pub const FOLDER: &str = "/var/lib/rswarm/folder";
 const PROGRAM: &str = r#"[ -z "$BROKEN" ] || exit 1; httpd -h /www; left=-1; trap left=3 TERM
 say() { echo "$@" | nc -w 5 10.99.0.100 9000; }
 while [ $((left--)) != 0 ]; do
-  row=$(say begin $WHO ${VERSION:-0} $(cat /run/secrets/key 2> /dev/null || echo 0)); found=
+  row=$(say begin $(hostname | tr . " ") ${VERSION:-0} $(cat /run/secrets/key 2> /dev/null || echo 0)); found=
   for v in $(ls /v 2> /dev/null); do echo $row >> /v/$v/rows; found="$found $v $(cat /v/$v/rows)"; done
   [ -z "$row" ] || say wrote $row $found; sleep 1
 done"#;
@@ -33,6 +33,8 @@ pub enum Protection {
 /// A stack with a database, a web server, and perhaps a service that shares the database's volume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct File {
+    /// The administrator uses `up` and `down`, and the sharer is a sidecar of the database.
+    pub is_compose: bool,
     pub is_renamed: bool,
     pub database_version: u64,
     /// `None` = the default of one.
@@ -71,16 +73,18 @@ impl File {
     pub fn text(&self) -> String {
         let mut services = json!({});
         for (name, (replicas, version)) in self.services() {
-            let who = format!("{{{{.Task.ID}}}} {name} {{{{.Task.Slot}}}} {{{{.Node.Hostname}}}}");
+            let who = format!("{{{{.Task.ID}}}}.{name}.{{{{.Task.Slot}}}}.{{{{.Node.Hostname}}}}");
             services[name] = json!({
                 "image": BUSYBOX,
                 "stop_signal": "SIGTERM",
                 "command": ["sh", "-c", "${PROGRAM}"],
-                "environment": {"WHO": who, "VERSION": version.to_string()},
+                "hostname": who,
+                "environment": {"VERSION": version.to_string()},
                 "deploy": {"replicas": replicas, "update_config": {"monitor": "2s"}, "restart_policy": {"delay": "1s"}},
             });
             match name {
                 "web" => self.web(&mut services[name]),
+                "sharer" if self.is_compose => services[name]["volumes_from"] = json!([self.database()]),
                 "sharer" => services[name]["volumes"] = json!(["data:/v/shop_data"]),
                 "files" => services[name]["volumes"] = json!([format!("{FOLDER}:/v/folder")]),
                 _ => self.add_database(&mut services[name]),

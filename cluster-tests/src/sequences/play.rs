@@ -131,6 +131,7 @@ impl Player<'_> {
         let (number, mut file) = (self.played.steps as u64, self.user.file.clone());
         match action {
             Action::Deploy => {}
+            Action::Up => file.is_compose = true,
             Action::UpdateDatabase => file.database_version = number,
             Action::UpdateWeb | Action::BreakWeb => {
                 (file.web_version, file.is_broken) = (number, action == Action::BreakWeb)
@@ -177,7 +178,8 @@ impl Player<'_> {
             let problems = self.stage.problems().await.join(" ");
             self.user.split.extend(VOLUMES.into_iter().filter(|volume| problems.contains(volume)).map(str::to_owned));
         }
-        if self.run(Command::RemoveStack, is_deployer).await.is_some() {
+        let command = if self.user.file.is_compose { Command::Down } else { Command::RemoveStack };
+        if self.run(command, is_deployer).await.is_some() {
             (self.user.asked, self.user.has_stack) = (None, false);
         }
     }

@@ -10,6 +10,8 @@ const STEPS: usize = 10;
 pub enum Action {
     // The actions up to `Redeploy` deploy the file. An action that turns a setting on turns it off the next time.
     Deploy,
+    /// Changes to `up` and `down` for good.
+    Up,
     UpdateDatabase,
     UpdateWeb,
     BreakWeb,
@@ -81,6 +83,7 @@ impl Script {
             vec![Drain, Activate, Move, Join, Reboot, RemoveNode],
             vec![copies, copies, Pin, Reboot, CutPower, FailOver],
         ];
+        themes.push(vec![Up, Up, Share, AddFolder, Redeploy, Rename, UpdateDatabase]);
         if is_real {
             themes.push(vec![Protect(Protection::Backup), BackUp, BackUp, Restore, Restore, AddVolume]);
             themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);

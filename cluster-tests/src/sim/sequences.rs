@@ -17,7 +17,7 @@ use rswarm_client::view::ServiceView;
 use rswarm_client::{status, token};
 use rswarm_manager::trust::ca;
 use rswarm_manager::{ControlService, NodeCalls};
-use rswarm_stack::{ComposeFile, Input, StackNetwork};
+use rswarm_stack::{Compose, ComposeFile, Found, Home, Input, StackNetwork};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Availability, Role, ServiceMode, ServiceSpec};
@@ -107,10 +107,21 @@ fn read<T: Wire>(message: Option<T::Pb>) -> T {
     T::from_pb(message.expect("a complete answer")).expect("a valid answer")
 }
 
-fn stack_change(file: &File) -> pb::StackChange {
+fn stack_change(file: &File, home: Option<Home>) -> pb::StackChange {
     let files = &[ComposeFile { path: "compose.yml".into(), dir: "/".into(), bytes: file.text().into_bytes() }];
     let (env, read) = (&File::variables(), &|_: &std::path::Path| Err(std::io::ErrorKind::NotFound.into()));
-    let input = Input { name: STACK, files, env_files: &[], profiles: &[], is_strict: false, env, read };
+    // The file mounts no path of its project.
+    let compose = home.map(|home| Compose { home, look: &|_, _| Ok(Found::Nothing), pack: &|_, _| Ok(Vec::new()) });
+    let input = Input {
+        compose: compose.as_ref(),
+        name: STACK,
+        files,
+        env_files: &[],
+        profiles: &[],
+        is_strict: false,
+        env,
+        read,
+    };
     let stack = rswarm_stack::load(&input).expect("a valid compose file");
     let network = |network: &StackNetwork| match network {
         StackNetwork::Own(spec) => Some(pb::NetworkSpecWithId { id: NetworkId(0).to_pb(), spec: Some(spec.to_pb()) }),
@@ -210,9 +221,16 @@ impl Simulated {
         };
         match command {
             Command::Deploy(file) => {
-                Ok(api.deploy_stack(request(stack_change(file), is_deployer)).await?.into_inner().warnings)
+                let known = api.get_stack_home(named(STACK, is_deployer)).await?.into_inner();
+                if known.is_removed {
+                    return Err(Status::failed_precondition("the stack's home was removed"));
+                }
+                let home = file.is_compose.then(|| Home { node: read(Some(known.node)), ..Home::default() });
+                Ok(api.deploy_stack(request(stack_change(file, home), is_deployer)).await?.into_inner().warnings)
             }
-            Command::RemoveStack => Ok(api.remove_stack(named(STACK, is_deployer)).await?.into_inner().warnings),
+            Command::RemoveStack | Command::Down => {
+                Ok(api.remove_stack(named(STACK, is_deployer)).await?.into_inner().warnings)
+            }
             Command::RollBackStack => {
                 let rollback = pb::StackRollback { name: STACK.into(), ..Default::default() };
                 Ok(api.roll_back_stack(request(rollback, is_deployer)).await?.into_inner().warnings)

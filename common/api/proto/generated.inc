@@ -2192,6 +2192,8 @@ pub struct BindOptions {
     pub create_source: bool,
     #[prost(bool, tag = "600")]
     pub writable_below: bool,
+    #[prost(string, tag = "2600")]
+    pub project_path: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeOptions {
@@ -2300,6 +2302,8 @@ pub struct ContainerSpec {
     pub files: ::prost::alloc::vec::Vec<FileRef>,
     #[prost(string, repeated, tag = "600")]
     pub devices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "2600")]
+    pub host: ::core::option::Option<HostAccess>,
 }
 /// on_update: what happens to containers when the payload changes: restart, exchange (the file), a signal, or keep.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2322,6 +2326,10 @@ pub struct FileRef {
     pub mode: u32,
     #[prost(string, tag = "9")]
     pub on_update: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2600")]
+    pub is_archive: bool,
+    #[prost(string, tag = "2601")]
+    pub fills: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resources {
@@ -3234,6 +3242,8 @@ pub struct Task {
     pub running_since: u64,
     #[prost(message, optional, tag = "19")]
     pub ingress: ::core::option::Option<Addresses>,
+    #[prost(bytes = "bytes", optional, tag = "2600")]
+    pub leader: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// Commands in the Raft log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4735,6 +4745,12 @@ pub struct HostAccess {
     pub cpu_period_us: u64,
     #[prost(uint64, tag = "1401")]
     pub cpu_quota_us: u64,
+    #[prost(string, tag = "2600")]
+    pub seccomp_profile: ::prost::alloc::string::String,
+    #[prost(string, tag = "2601")]
+    pub leader: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2602")]
+    pub joins_network: bool,
 }
 /// Absent is another thing than empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9949,6 +9965,9 @@ pub struct TaskEffects {
     pub outdated: u64,
     #[prost(bool, tag = "9")]
     pub is_estimate: bool,
+    /// Since 0.5.0. Where the tasks of a compose project's service run, and why.
+    #[prost(string, tag = "2600")]
+    pub place: ::prost::alloc::string::String,
 }
 /// version: a service with a higher version was changed again after this deploy; 0 = unknown.
 /// unprotected: volumes that no service has mounted before, and that have no backup.
@@ -9974,6 +9993,29 @@ pub struct StackHistory {
     pub deploys: ::prost::alloc::vec::Vec<Deploy>,
     #[prost(uint64, tag = "2")]
     pub previous: u64,
+}
+/// What earlier deploys with `--compose` have decided.
+/// node: the node of the first deploy. For a new stack, the node that the caller should use.
+/// is_removed: the stack needs that node, which is no longer in the cluster.
+/// folders: paths on that node, by their paths in the project. Those from deploys without `--compose` are their own keys.
+/// volumes, secrets: the stack's volumes that may have data, and its secrets.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackHome {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_removed: bool,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub folders: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(string, repeated, tag = "5")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {
@@ -11523,6 +11565,19 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.5.0. Also answers for a stack that was removed, or has never existed.
+        pub fn get_stack_home(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Ref>,
+        ) -> Reply<'static, super::StackHome> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::StackHome> {
+                caller.unary("/rswarm.v1.ControlApi/GetStackHome", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Since 0.4.0. Restores the services of an earlier deploy.
         pub fn roll_back_stack(
             &mut self,
@@ -12053,6 +12108,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::Ref>,
         ) -> Result<tonic::Response<super::StackHistory>, tonic::Status>;
+        /// Since 0.5.0. Also answers for a stack that was removed, or has never existed.
+        async fn get_stack_home(
+            &self,
+            request: tonic::Request<super::Ref>,
+        ) -> Result<tonic::Response<super::StackHome>, tonic::Status>;
         /// Since 0.4.0. Restores the services of an earlier deploy.
         async fn roll_back_stack(
             &self,
@@ -12369,6 +12429,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/GetStackHistory" => {
                     call.unary(|service, request| service.get_stack_history(request))
+                }
+                "/rswarm.v1.ControlApi/GetStackHome" => {
+                    call.unary(|service, request| service.get_stack_home(request))
                 }
                 "/rswarm.v1.ControlApi/RollBackStack" => {
                     call.unary(|service, request| service.roll_back_stack(request))
@@ -13900,6 +13963,7 @@ crate::grpc::coded!(SignInRequest);
 crate::grpc::coded!(StackAnswer);
 crate::grpc::coded!(StackChange);
 crate::grpc::coded!(StackHistory);
+crate::grpc::coded!(StackHome);
 crate::grpc::coded!(StackPlan);
 crate::grpc::coded!(StackRollback);
 crate::grpc::coded!(StartContainerRequest);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::{Wire, pb, status};
-use rswarm_stack::{Build, IMAGE_LABEL, Stack, StackNetwork};
+use rswarm_stack::{Build, IMAGE_LABEL, Pull, Stack, StackNetwork};
 use rswarm_types::level::{self, PAYLOADS_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::parse::with_tag;
@@ -25,6 +25,8 @@ pub enum Lookup {
     /// Only images whose name differs from the last deploy.
     Changed,
     Never,
+    /// Each service's `pull_policy` decides. By default, no registry is asked about an image that the cluster has.
+    Policy,
 }
 
 /// Returns the encoded login for the registry of an image, or an empty text.
@@ -113,6 +115,20 @@ impl Daemon {
                 Lookup::Always => true,
                 Lookup::Changed => same_image(spec, spec_named(present, &spec.name)).is_none(),
                 Lookup::Never => false,
+                Lookup::Policy if answers.contains_key(image) || logins.contains_key(image) => false,
+                Lookup::Policy if stack.pulls.get(image) == Some(&Pull::Always) => true,
+                Lookup::Policy => {
+                    let found = self.held_image(image, &mut notes).await?;
+                    let is_missing = found.is_none() && same_image(spec, spec_named(present, &spec.name)).is_none();
+                    if is_missing && stack.pulls.get(image) == Some(&Pull::Never) {
+                        return Err(Status::not_found(format!(
+                            "no node has the image {image}, and the pull policy of {} is never; load, build or pull it",
+                            spec.name
+                        )));
+                    }
+                    answers.extend(found.map(|found| (image.clone(), found)));
+                    is_missing
+                }
             };
             if is_asked && !answers.contains_key(image) && !logins.contains_key(image) {
                 logins.insert(image.clone(), (options.login)(image)?);
@@ -122,6 +138,17 @@ impl Daemon {
         answers.extend(resolved);
         let change = change(stack, present, &answers, &options, &mut notes)?;
         Ok((change, notes))
+    }
+
+    /// Returns the nodes' newest image with this name.
+    async fn held_image(&self, image: &str, notes: &mut Vec<String>) -> Result<Option<Resolution>, Status> {
+        let found = match self.read(reference(image), |mut c, r| async move { c.find_image(r).await }).await {
+            Err(error) if error.code() == Code::NotFound => return Ok(None),
+            answer => answer?,
+        };
+        notes.extend(found.warnings.iter().map(|warning| format!("warning: {warning}")));
+        let platforms = Wire::from_pb(found.platforms).map_err(unreadable)?;
+        Ok(Some(Resolution::Held { reference: found.reference, platforms, is_local: found.is_local }))
     }
 
     /// Finds the images of services without `image:` on the nodes. Their name STACK_SERVICE must never be looked up on
@@ -136,20 +163,13 @@ impl Daemon {
         let mut images = BTreeMap::new();
         for build in builds {
             let Build { service, image, has_own_image: false, .. } = build else { continue };
-            let found = match self.read(reference(image), |mut c, r| async move { c.find_image(r).await }).await {
-                Err(error) if error.code() == Code::NotFound => None,
-                answer => Some(answer?),
-            };
-            notes.extend(found.iter().flat_map(|found| &found.warnings).map(|warning| format!("warning: {warning}")));
-            let is_deployed = deployed(build, present).is_some();
-            let resolution = match found.filter(|_| !is_deployed || lookup == Lookup::Always) {
-                Some(found) => Resolution::Held {
-                    reference: found.reference,
-                    platforms: Wire::from_pb(found.platforms).map_err(unreadable)?,
-                    is_local: true,
-                },
-                None if is_deployed => Resolution::Unknown(String::new()),
-                None => {
+            let (found, is_deployed) = (self.held_image(image, notes).await?, deployed(build, present).is_some());
+            let resolution = match found.filter(|_| !is_deployed || matches!(lookup, Lookup::Always | Lookup::Policy)) {
+                Some(Resolution::Held { reference, platforms, .. }) => {
+                    Resolution::Held { reference, platforms, is_local: true }
+                }
+                _ if is_deployed => Resolution::Unknown(String::new()),
+                _ => {
                     return Err(Status::not_found(format!(
                         "no node has the image {image} of service {service}: build it with rswarm stack deploy, and \
                          leave out --no-build"

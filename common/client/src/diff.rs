@@ -153,7 +153,7 @@ impl Settings {
         let ContainerSpec {
             image, labels, command, args, env, hostname, dir, user, groups, privileges, tty, open_stdin, read_only,
             stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,
-            oom_score_adj, files, devices,
+            oom_score_adj, files, devices, host,
         } = container;
         self.one("Image", &service_image(image));
         self.one("Image digest", &image.split_once('@').map_or("", |(_, digest)| digest));
@@ -198,6 +198,7 @@ impl Settings {
         self.list("Added capabilities", cap_add.clone());
         self.list("Dropped capabilities", cap_drop.clone());
         self.list("Devices", devices.clone());
+        self.list("Host options", host.words());
         self.list("Sysctls", pairs(sysctls));
         self.list(
             "Ulimits",
@@ -293,7 +294,8 @@ fn network(attachment: &NetworkAttachment, service: &str, names: &NetworkNames) 
 }
 
 fn file(file: &FileRef) -> String {
-    let FileRef { kind: _, source, id: _, version, target: _, uid, gid, mode, on_update } = file;
+    let FileRef { kind: _, source, id: _, version, target: _, uid, gid, mode, on_update, is_archive: _, fills: _ } =
+        file;
     let options = [
         (*version > 1, format!("version {version}")),
         ((*uid, *gid) != (0, 0), format!("owner {uid}:{gid}")),
@@ -305,7 +307,7 @@ fn file(file: &FileRef) -> String {
 
 fn mount(mount: &Mount) -> String {
     let Mount { kind, source, target, read_only, bind, volume, tmpfs } = mount;
-    let BindOptions { propagation, non_recursive, create_source, writable_below } = bind;
+    let BindOptions { propagation, non_recursive, create_source, writable_below, project_path: _ } = bind;
     let VolumeOptions { no_copy, labels, subpath, driver, options: driver_options } = volume;
     let TmpfsOptions { size, mode, options: tmpfs_options } = tmpfs;
     let options = [

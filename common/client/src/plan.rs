@@ -130,6 +130,7 @@ fn effect(effects: &pb::TaskEffects, service: &Service) -> String {
     }
     parts.extend((effects.kept > 0).then(|| format!("keeps {}", effects.kept)));
     parts.extend(service.canary().map(|_| "old tasks stay until the canaries are promoted".to_owned()));
+    parts.extend((!effects.place.is_empty()).then(|| effects.place.clone()));
     capital(&parts.join("; "))
 }
 

@@ -49,6 +49,7 @@ pub fn load(name: &str, upload: &Upload) -> Result<Stack, Vec<StackError>> {
         env_files: &[],
         profiles: &[],
         is_strict: false,
+        compose: None,
         env: &upload.variables,
         read: &read,
     };

@@ -17,6 +17,7 @@ use rswarm_types::validate;
 use rswarm_types::volume::VolumePolicy;
 
 mod budget;
+mod compose;
 mod config;
 mod convert;
 mod dotenv;
@@ -31,6 +32,7 @@ mod text;
 mod tree;
 mod yaml;
 
+pub use compose::{Compose, Found, Home, Pull, project_name, variable};
 pub use convert::build::{Build, SERVICE_CONTEXT};
 pub use text::{NotText, decode};
 pub use yaml::FILE_BYTES_MAX;
@@ -69,6 +71,8 @@ pub struct Input<'a> {
     pub profiles: &'a [String],
     /// Whether keys without effect are errors.
     pub is_strict: bool,
+    /// With this, the files have the meaning of the Compose Specification. Without it, they have Swarm's.
+    pub compose: Option<&'a Compose<'a>>,
     /// The caller's environment, for `${…}`, for variables without a value, and for `~`.
     pub env: &'a BTreeMap<String, String>,
     pub read: &'a Reader<'a>,
@@ -88,6 +92,8 @@ pub struct Stack {
     pub volumes: Vec<VolumePolicy>,
     /// The `build:` sections of the services, in the same order.
     pub builds: Vec<Build>,
+    /// The images whose `pull_policy` is not the default.
+    pub pulls: BTreeMap<String, Pull>,
     /// Warnings for the user, for example about ignored keys. Where Docker has the same warning, its text is used.
     pub warnings: Vec<String>,
 }
@@ -152,7 +158,7 @@ pub fn load(input: &Input<'_>) -> Result<Stack, Vec<StackError>> {
         return Err(report.into_errors());
     }
     let Some(project) = prepare(input, true, &mut report) else { return Err(report.into_errors()) };
-    let stack = convert::stack(&project.context(input.name), &project.tree, &mut report);
+    let stack = convert::stack(&project.context(input), &project.tree, &mut report);
     report.finish(stack)
 }
 
@@ -174,7 +180,7 @@ pub struct Config {
 pub fn config(input: &Input<'_>, is_interpolated: bool) -> Result<Config, Vec<StackError>> {
     let mut report = Report::new(input.read, input.is_strict);
     let Some(project) = prepare(input, is_interpolated, &mut report) else { return Err(report.into_errors()) };
-    let text = config::text(&project, input.name, is_interpolated, &mut report);
+    let text = config::text(&project, input, is_interpolated, &mut report);
     report.into_warnings().map(|warnings| Config { text, warnings })
 }
 

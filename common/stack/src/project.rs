@@ -34,8 +34,8 @@ pub struct Project {
 
 impl Project {
     /// Returns the data that the conversion needs in addition to the tree.
-    pub fn context<'a>(&'a self, name: &'a str) -> Context<'a> {
-        Context { name, folder: &self.folder, env: &self.env }
+    pub fn context<'a>(&'a self, input: &Input<'a>) -> Context<'a> {
+        Context { name: input.name, compose: input.compose, folder: &self.folder, env: &self.env }
     }
 }
 
@@ -43,9 +43,9 @@ impl Project {
 pub fn load(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> Option<Project> {
     let first = input.files.first()?;
     let folder = Folder::of(&first.path, &first.dir);
-    let mut env = input.env.clone();
-    for (name, value) in environment(input, &folder, report) {
-        env.entry(name).or_insert(value);
+    let mut env = variables(input, &folder, report);
+    if input.compose.is_some() {
+        env.remove("COMPOSE_PROJECT_NAME");
     }
     env.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| input.name.into());
     let mut loader = Loader { report, parsed: BTreeMap::new(), is_whole: true, is_interpolated, included: 0 };
@@ -65,8 +65,8 @@ pub fn load(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -
     Some(Project { tree, env, folder })
 }
 
-/// Returns the variables of `--env-file`, or of `.env` if it exists.
-fn environment(input: &Input<'_>, folder: &Folder, report: &mut Report<'_>) -> Env {
+/// Returns the caller's variables, and those of `--env-file`, or of `.env` if it exists.
+pub fn variables(input: &Input<'_>, folder: &Folder, report: &mut Report<'_>) -> Env {
     let mut variables = Env::new();
     for file in input.env_files {
         match report.read_file(file, file) {
@@ -77,11 +77,12 @@ fn environment(input: &Input<'_>, folder: &Folder, report: &mut Report<'_>) -> E
     if input.env_files.is_empty() {
         variables = implied(folder, input.env, report);
     }
+    variables.extend(input.env.clone());
     variables
 }
 
 /// Adds the variables of a file that the user named. Errors in it are reported as errors.
-fn add_variables(opened: Option<Opened>, env: &Env, variables: &mut Env, report: &mut Report<'_>) {
+pub fn add_variables(opened: Option<Opened>, env: &Env, variables: &mut Env, report: &mut Report<'_>) {
     let Some(Opened { index: file, text }) = opened else { return };
     for fault in dotenv::parse(&text, env, variables) {
         report.error(Position { file, line: fault.line, column: fault.column }, fault.problem);

@@ -49,6 +49,8 @@ pub struct Report<'a> {
     unset: BTreeMap<Position, Vec<String>>,
     /// Ignored keys, by position.
     ignored: BTreeMap<Position, String>,
+    /// Names of the ignored keys that `--compose` honours.
+    pub for_compose: BTreeSet<String>,
     /// Deprecated keys, with the reason why they have no effect.
     pub deprecated: BTreeSet<(&'static str, &'static str)>,
     /// What is left of [`COPIED_BYTES_MAX`].
@@ -78,6 +80,7 @@ impl<'a> Report<'a> {
             warned: BTreeSet::new(),
             unset: BTreeMap::new(),
             ignored: BTreeMap::new(),
+            for_compose: BTreeSet::new(),
             deprecated: BTreeSet::new(),
             budget: Budget::new(COPIED_BYTES_MAX),
             is_too_large: false,
@@ -242,6 +245,12 @@ impl<'a> Report<'a> {
         }
     }
 
+    /// Like [`Self::ignore`], for a key that `--compose` honours.
+    pub fn needs_compose(&mut self, path: &str, place: Position) {
+        self.ignore(path, place);
+        self.for_compose.extend(path.rsplit('.').next().map(str::to_owned));
+    }
+
     fn location(&self, place: Position) -> Location {
         Location { file: self.file(place.file).to_owned(), line: place.line, column: place.column }
     }
@@ -287,6 +296,10 @@ impl<'a> Report<'a> {
         if !self.deprecated.is_empty() {
             let lines: Vec<String> = self.deprecated.iter().map(|(name, why)| format!("{name}: {why}")).collect();
             self.warnings.push(format!("Ignoring deprecated options:\n\n{}", lines.join("\n\n")));
+        }
+        if !self.for_compose.is_empty() {
+            let names = Vec::from_iter(self.for_compose).join(", ");
+            self.warnings.push(format!("With --compose, or with rswarm up, these options take effect: {names}"));
         }
         Ok(self.warnings)
     }

@@ -48,7 +48,7 @@ pub struct AssignedTask {
     /// Published ports of the service with their allocated numbers.
     pub ports: Vec<PortConfig>,
     pub registry_auth: RegistryAuth,
-    /// Access to the host, for standalone containers only. Managers do not know it.
+    /// Access to the host. For a sidecar, it names the task of its leader.
     pub host: Arc<HostAccess>,
 }
 

@@ -1,14 +1,15 @@
-//! Access of standalone containers to the resources of their host.
+//! Access of containers to the resources of their host.
 
 use std::collections::BTreeMap;
 
 use crate::disk::DiskLimit;
 use crate::parse::network::CONTAINER_PREFIX;
 use crate::parse::parse_bytes;
+use crate::seccomp;
 use crate::spec::{Privileges, TaskSpec};
 use crate::units::Bytes;
 
-/// Options that only standalone containers have, mainly for access to their host. Tasks of services use the defaults.
+/// Options of a container that Docker's services lack, mainly for access to the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostAccess {
     /// The container has all capabilities and devices, no seccomp filter, and full access to `/proc` and `/sys`.
@@ -65,10 +66,18 @@ pub struct HostAccess {
     pub ipc: String,
     /// Value of `--pid`: `container:` with the id of a task, or empty.
     pub pid: String,
+    /// A seccomp profile in Docker's JSON format; empty = the default.
+    pub seccomp_profile: String,
+    /// For a sidecar, the service of the same stack beside whose tasks it runs. `ipc` and `pid` can then be [`OF_LEADER`].
+    pub leader: String,
+    /// The sidecar uses the network of its leader. Its spec names the network `none`.
+    pub joins_network: bool,
 }
 
 /// Value of [`HostAccess::ipc`] for a container whose IPC namespace others can join.
 pub const SHAREABLE: &str = "shareable";
+/// Value of [`HostAccess::ipc`] and [`HostAccess::pid`] for the namespace of [`HostAccess::leader`].
+pub const OF_LEADER: &str = "leader";
 /// Value of [`HostAccess::ipc`] for a container without `/dev/shm`.
 pub const NO_SHARED_MEMORY: &str = "none";
 
@@ -82,6 +91,18 @@ pub fn joined_container(mode: &str) -> Option<&str> {
 pub const SIZE_OPTION: &str = "size";
 
 impl HostAccess {
+    /// Returns whether all options have their defaults.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns whether a sidecar uses a namespace of its leader's task, and therefore ends with that task.
+    #[must_use]
+    pub fn joins_leader(&self) -> bool {
+        self.joins_network || self.ipc == OF_LEADER || self.pid == OF_LEADER
+    }
+
     /// Returns why a container cannot run in a user namespace, in Docker's words. Returns `None` if it can, or if it
     /// asks for the host's users.
     #[must_use]
@@ -132,6 +153,14 @@ impl HostAccess {
         if matches!(option, "systempaths=unconfined" | "systempaths:unconfined") {
             (self.masked_paths, self.read_only_paths) = (Some(Vec::new()), Some(Vec::new()));
             return true;
+        }
+        if let Some(value) = seccomp::value_of(option) {
+            self.seccomp_profile.clear();
+            // Like Docker's client, callers send the content of a profile's file.
+            if value.trim_start().starts_with('{') {
+                (self.seccomp_profile, privileges.seccomp_unconfined) = (value.to_owned(), false);
+                return true;
+            }
         }
         privileges.take(option)
     }

@@ -152,6 +152,8 @@ pub const SLEEP_LEVEL: u32 = 5;
 /// Level from which nodes know the stack of each service, and tasks prefer the names of their own stack.
 pub const STACK_NAMES_LEVEL: u32 = 5;
 
+/// Level from which stacks can have Compose's meaning, and services have all options of a container.
+pub const COMPOSE_LEVEL: u32 = 5;
 /// Level from which the cluster records where each volume is, and restores name their snapshot.
 pub const DATA_LEVEL: u32 = 5;
 
@@ -243,6 +245,7 @@ impl Body {
                 DATA_LEVEL
             }
             Self::Volume(change) => change.needs_level(),
+            Self::Access(change) if change.names_host_option() => COMPOSE_LEVEL,
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
             Self::Reconcile(changes)
                 if changes.iter().any(|c| matches!(c, Change::Volume(v) if v.needs_level() == DATA_LEVEL)) =>
@@ -318,7 +321,7 @@ impl ServiceSpec {
         let ContainerSpec {
             image: _, labels: _, command: _, args: _, env: _, hostname: _, dir: _, user: _, groups: _, privileges,
             tty: _, open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck: _, mounts, hosts, dns: _,
-            init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files, devices,
+            init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files, devices, host,
         } = container;
         #[rustfmt::skip]
         let Resources {
@@ -341,7 +344,8 @@ impl ServiceSpec {
             |preference: &SpreadPreference| Spread::parse(&preference.descriptor).is_ok_and(|s| s.is_label());
         let is_new_mount = |mount: &Mount| {
             let Mount { kind: _, source: _, target: _, read_only: _, bind, volume, tmpfs } = mount;
-            let BindOptions { propagation: _, non_recursive: _, create_source: _, writable_below } = bind;
+            let BindOptions { propagation: _, non_recursive: _, create_source: _, writable_below, project_path: _ } =
+                bind;
             let VolumeOptions { no_copy: _, labels: _, subpath: _, driver, options } = volume;
             let TmpfsOptions { size: _, mode: _, options: tmpfs_options } = tmpfs;
             !driver.is_empty() || !options.is_empty() || *writable_below || !tmpfs_options.is_empty()
@@ -383,6 +387,8 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if self.is_compose() || !host.is_empty() || files.iter().any(|file| file.is_archive) => COMPOSE_LEVEL,
+            _ if mounts.iter().any(|mount| !mount.bind.project_path.is_empty()) => COMPOSE_LEVEL,
             _ if *starts_in_parallel => REPLICAS_LEVEL,
             _ if domain::of_labels(labels).iter().any(domain::Domain::is_extended) => EXTENDED_LEVEL,
             _ if autoscale.is_some() => AUTOSCALE_LEVEL,

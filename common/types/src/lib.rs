@@ -3,8 +3,10 @@
 //! This crate contains no async code, no wire format, no clock and no randomness. Callers choose ids and timestamps and
 //! pass them in the command.
 
+pub mod host_settings;
 pub mod id;
 pub mod limits;
+pub mod seccomp;
 pub mod sort;
 pub mod table;
 pub mod units;

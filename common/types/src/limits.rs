@@ -226,6 +226,14 @@ pub const SECRET_BYTES_MAX: usize = 500 * 1_024 - 1;
 /// Maximum size of a config, in bytes (Docker's limit: less than 1000 KiB).
 pub const CONFIG_BYTES_MAX: usize = 1_000 * 1_024 - 1;
 const _: () = assert!(CONFIG_BYTES_MAX < BATCH_BYTES_MAX);
+/// Maximum size of a project's file or folder that travels with its stack, before compression. Each task has a copy in
+/// memory. After compression, it must fit into a secret.
+pub const PROJECT_PATH_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of all such paths of a stack after compression, because a deploy is one log entry.
+pub const PROJECT_BYTES_MAX: usize = 1 << 20;
+const _: () = assert!(PROJECT_BYTES_MAX < BATCH_BYTES_MAX);
+/// Maximum size of a seccomp profile, which is part of a spec. Docker's default profile has about 10 KiB.
+pub const SECCOMP_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of versions of one secret or config. Old versions are kept while services use them, and all versions
 /// are in one snapshot record.
 pub const PAYLOAD_VERSIONS_MAX: usize = 10;

@@ -124,6 +124,8 @@ pub struct Task {
     pub replaces: Option<TaskId>,
     /// The reason with which the task in `replaces` is stopped once this one runs. Empty below feature level 5.
     pub cause: String,
+    /// For a sidecar with a node, the task beside which it runs.
+    pub leader: Option<TaskId>,
     /// Cluster time of the creation.
     pub created: TimestampMs,
     /// Cluster time at which the task last reached RUNNING; 0 = never.

@@ -133,7 +133,8 @@ pub fn expand(subject: &Subject<'_>) -> Result<Option<ContainerSpec>, Vec<Violat
             }
         }
     };
-    for variable in &mut container.env {
+    // Compose has no templates, and many programs expect their own in variables.
+    for variable in container.env.iter_mut().filter(|_| !subject.spec.is_compose()) {
         let key = variable.split('=').next().unwrap_or_default().to_owned();
         put(variable, "env", format!("the value of \"{key}\""));
     }

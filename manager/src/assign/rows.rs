@@ -8,11 +8,14 @@ use rswarm_store::State;
 use rswarm_types::access::allowance::Allowed;
 use rswarm_types::assignment::*;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
+use rswarm_types::host_access::OF_LEADER;
 use rswarm_types::limits::OVERLAY_MTU;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::NetworkAttachment;
 use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, PublishMode, Role};
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
@@ -58,11 +61,23 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         return None;
     }
     let service = state.service(task.service);
+    let (mut spec, mut host) = (state.running_spec(task), Arc::clone(&task.spec.task.container.host));
+    if let Some(leader) = task.leader {
+        let (target, host) = (format!("{CONTAINER_PREFIX}{leader}"), Arc::make_mut(&mut host));
+        [&mut host.ipc, &mut host.pid]
+            .into_iter()
+            .filter(|mode| *mode == OF_LEADER)
+            .for_each(|mode| mode.clone_from(&target));
+        host.leader = leader.to_string();
+        if host.joins_network {
+            Arc::make_mut(&mut spec).task.networks = vec![NetworkAttachment { target, ..Default::default() }];
+        }
+    }
     Some(AssignedTask {
         id: task.id,
         service: task.service,
         slot: task.slot,
-        spec: state.running_spec(task),
+        spec,
         desired: task.desired,
         state: task.status.state,
         stop_at: task.stop_at,
@@ -70,7 +85,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         ingress: task.ingress,
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
         registry_auth: service.map_or_else(Default::default, |s| s.login_for(&task.spec)),
-        host: Arc::default(),
+        host,
     })
 }
 

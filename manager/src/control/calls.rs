@@ -117,6 +117,7 @@ pub(super) const CALLS: &[Need] = &[
     // `of_order` has the role for each order.
     write("Enter", "container.enter", Who::LogReader),
     write("DeployStack", "stack.deploy", Who::Deployer),
+    read("GetStackHome", "stack.home", Who::Deployer),
     read("PlanStack", "stack.plan", Who::Deployer),
     write("RemoveStack", "stack.remove", Who::Deployer),
     // The history has the same facts as the audit log.

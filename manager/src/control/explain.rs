@@ -55,16 +55,10 @@ const REMEDIES: [(&str, &str); 8] = [
 ];
 
 /// Like `REMEDIES`, but more specific: if one of these matches, no other advice is shown.
-const ONLY_REMEDIES: [(&str, &str); 2] = [
-    (
-        "unhealthy container: exec: ",
-        "use a program that exists in the image for the health check: rswarm service update --health-cmd COMMAND SERVICE",
-    ),
-    (
-        "bind source path does not exist: /var/run/docker.sock",
-        "mount /run/rswarm/docker.sock instead, or start the daemons with --docker-socket /var/run/docker.sock",
-    ),
-];
+const ONLY_REMEDIES: [(&str, &str); 1] = [(
+    "unhealthy container: exec: ",
+    "use a program that exists in the image for the health check: rswarm service update --health-cmd COMMAND SERVICE",
+)];
 
 /// Returns advice for a task's error message.
 fn remedies(why: &str) -> Vec<String> {

@@ -102,6 +102,7 @@ forward! {
     deploy_stack(pb::StackChange) -> pb::StackAnswer = deploy, name;
     remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack, name;
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
+    get_stack_home(pb::Ref) -> pb::StackHome = stack_home, name;
     get_stack_history(pb::Ref) -> pb::StackHistory = stack_history, name;
     roll_back_stack(pb::StackRollback) -> pb::StackAnswer = restore_stack, name;
     plan_stack_rollback(pb::StackRollback) -> pb::StackPlan = plan_rollback, name;

@@ -10,6 +10,7 @@ mod calls;
 mod census;
 mod claim;
 mod cluster;
+mod compose;
 mod compute;
 mod deployer_images;
 mod deployers;

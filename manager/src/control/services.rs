@@ -108,6 +108,9 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
     } else {
         Arc::new(prepare(state, spec_from(message.spec)?, &|_| None, &[])?)
     };
+    if !message.rollback {
+        super::compose::check(state, Some(service), &spec).map_err(refuse)?;
+    }
     super::port_capacity::check(state, [&*spec], &|other| other.id == service.id).map_err(refuse)?;
     Ok(Body::UpdateService {
         id: service.id,

@@ -225,6 +225,7 @@ fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -
         let spec = prepare(state, spec, &|name| own.get(name).cloned(), &change.payloads)?;
         service.spec = Arc::new(spec);
     }
+    super::compose::prepare(state, change).map_err(refuse)?;
     stack_volumes::check_renames(state, change).map_err(refuse)?;
     stack_volumes::check(state, change).map_err(refuse)
 }

@@ -37,6 +37,10 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     let Some(whole) = state.service(service) else { return Bond::Free };
     let spec = &whole.spec;
     let Some(home) = state.home(service, slot, spec).and_then(|id| state.node(id)) else {
+        if let Some(VolumeLocation { volume, node, .. }) = state.unnamed_volume(slot, spec) {
+            let why = format!("waits for node {}, where its unnamed volume {volume} is", state.node_name(*node));
+            return Bond::Waits { home: *node, until: TimestampMs(u64::MAX), why };
+        }
         // The folder may be on a file server, so it is no reason to wait.
         return state.folder_home(slot, spec).filter(|_| whole.rebalance.is_none()).map_or(Bond::Free, Bond::Prefers);
     };
@@ -45,7 +49,10 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     // A task that could not even start has left only an empty folder.
     let has_failed =
         || state.restarts(service, slot).is_some_and(|all| all.failures.iter().any(|(on, _)| *on == home.id));
-    if located.is_some_and(|one| one.service.is_empty() && is_since(state, service, one.at)) && has_failed() {
+    if located.is_some_and(|one| one.service.is_empty() && is_since(state, service, one.at))
+        && has_failed()
+        && !spec.is_compose()
+    {
         return Bond::Free;
     }
     let is_only_data = |one: &VolumeLocation| match one.service.as_str() {

@@ -15,6 +15,7 @@
 mod agenda;
 mod budget;
 mod memory;
+mod sidecars;
 mod timers;
 mod turns;
 mod waitlist;

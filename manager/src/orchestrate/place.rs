@@ -164,15 +164,27 @@ impl<'a> Round<'a> {
             self.decisions.push(Decision { task: id, outcome: Outcome::Unplaced { explanation: why.into() } });
             return;
         }
+        let mut bond = home::bond(p.state, p.now, service, slot, created);
+        let node = match super::sidecars::node(p.state, service, slot, spec, &bond).transpose() {
+            Ok(beside) => beside.or(node),
+            Err(why) => {
+                return self
+                    .decisions
+                    .push(Decision { task: id, outcome: Outcome::Unplaced { explanation: why.into() } });
+            }
+        };
         // Tasks with managed volumes are placed first, because only one node can take them.
         if let Some(tie) = Tie::new(p.state, service, slot, spec) {
             self.decisions.push(tie.place(cluster, (id, service), spec, node));
             return;
         }
-        let mut bond = home::bond(p.state, p.now, service, slot, created);
+        if !matches!(bond, Bond::Waits { .. }) {
+            bond = super::sidecars::bond(p.state, p.now, slot, spec).unwrap_or(bond);
+        }
+        let has_volumes = |spec: &ServiceSpec| !spec.located_volumes(service, slot).is_empty();
         if matches!(bond, Bond::Free)
             && p.state.level() >= DATA_LEVEL
-            && !spec.located_volumes(service, slot).is_empty()
+            && (has_volumes(spec) || p.state.sidecars_of(spec).iter().any(|sidecar| has_volumes(&sidecar.spec)))
         {
             bond = self.bond_of_sharers(p, cluster, (id, service), slot).unwrap_or(bond);
         }
@@ -213,7 +225,10 @@ impl<'a> Round<'a> {
                 Bond::Free => None,
             });
             let chosen = known.or_else(|| {
-                others().next()?;
+                // The replicas of a compose project's service share their volumes too.
+                if !spec.is_compose() || spec.tasks_at_most() <= 1 {
+                    others().next()?;
+                }
                 let all = Arc::new(sharing::together(spec, others().map(|other| &*other.spec)));
                 let trial = Group { tasks: vec![task], failures: failures(state, id), ..empty_group(id, all) };
                 let outcome = cluster.schedule(&[trial], p.now).pop()?.outcome;
@@ -223,7 +238,9 @@ impl<'a> Round<'a> {
             self.together.extend(circle.keys().map(|member| (*member, chosen)));
         }
         let node = state.node(self.together[&id]?)?;
-        if spec.tasks_at_most() > 1 || home::is_sent_away(p.state, service, node) || node.is_lost() {
+        if !spec.is_compose() && (spec.tasks_at_most() > 1 || node.is_lost())
+            || home::is_sent_away(p.state, service, node)
+        {
             return Some(Bond::Prefers(node.id));
         }
         let why = format!("waits for node {}, where the services with its volume are", node.display_name());

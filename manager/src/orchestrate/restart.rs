@@ -51,8 +51,9 @@ pub(super) fn verdict(
     if !last.ended_by_itself() {
         let never_ran = task.status.state < TaskState::Assigned;
         let is_global = matches!(slot.slot, Slot::Node(_));
-        // A move of a volume must not end a service for good. A job that may not be restarted never runs twice.
-        let is_moved = volumes::is_reason(&task.desired_reason) && !service.spec.mode.is_job();
+        // A move of a volume or a leader must not end a service for good. A job that may not be restarted never runs twice.
+        let is_moved =
+            (volumes::is_reason(&task.desired_reason) || task.leader.is_some()) && !service.spec.mode.is_job();
         let is_asked_for = policy.condition != RestartCondition::None || is_global || never_ran || is_moved;
         return if is_asked_for { at_once } else { Verdict::Never };
     }

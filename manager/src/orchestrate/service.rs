@@ -141,6 +141,10 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
         for view in slot.views.iter_mut().filter(|view| view.is_live()) {
             let node = view.task.node.map(|id| (id, p.state.node(id)));
             let placeable = if view.task.spec_version == service.spec_version { &of_new } else { &of_old };
+            if let Some(reason) = super::sidecars::reason(state, p.now, service, view.task) {
+                p.stop(view, DesiredState::Shutdown, &reason);
+                continue;
+            }
             let tie = Tie::of(p.state, view.task);
             if let Some(tie) = &tie {
                 if let Some(reason) = tie.reason(view.task) {

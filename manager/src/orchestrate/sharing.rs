@@ -33,7 +33,12 @@ impl<'a> Sharing<'a> {
 }
 
 fn names(service: &Service) -> BTreeSet<String> {
-    service.spec.located_volumes(service.id, Slot::Number(1)).into_iter().map(|(name, _)| name).collect()
+    let spec = &service.spec;
+    // A sidecar and its leader meet under a name that no volume can have.
+    let linked =
+        [&spec.name, &spec.task.container.host.leader].into_iter().filter(|name| spec.is_compose() && !name.is_empty());
+    let volumes = spec.located_volumes(service.id, Slot::Number(1)).into_iter().map(|(name, _)| name);
+    volumes.chain(linked.map(|name| format!("service {name}"))).collect()
 }
 
 /// Returns a spec that fits only on a node with room for one task of each of the other services too.

@@ -133,6 +133,13 @@ impl Turns<'_> {
             let others = service.spec.depends_on.iter().filter_map(|on| state.find_service(&on.service).ok());
             memory.awaited.extend(others.map(|other| (other.id, id)));
         }
+        // Old tasks may have another leader than the current spec.
+        let of_tasks = state.tasks_of_service(id).take_while(|_| service.spec.is_compose()).map(|task| &task.spec);
+        let leaders = of_tasks.chain([&service.spec]).filter_map(|spec| state.leader_of(spec));
+        memory.awaited.extend(leaders.flat_map(|leader| [(leader.id, id), (id, leader.id)]));
+        memory
+            .awaited
+            .extend(state.sidecars_of(&service.spec).iter().flat_map(|sidecar| [(sidecar.id, id), (id, sidecar.id)]));
         let mut slots = slots::of_tasks(state, &mut state.tasks_of_service(id));
         let is_calm = service::reconcile(p, service, &mut slots, &mut self.overload, &mut memory.cluster);
         p.work += 1 + slots.iter().map(|slot| slot.views.len().max(1)).sum::<usize>();

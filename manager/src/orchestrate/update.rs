@@ -272,9 +272,11 @@ impl<'a> Rollout<'a> {
             && restart::verdict(p.state, self.service, slot, view, p.now) != Verdict::Never
     }
 
-    /// Returns whether a task of a periodic service has completed successfully. The next run may start much later.
+    /// Returns whether a task of a periodic service, or a compose project's one-off task, has completed successfully.
     fn is_finished_run(&self, view: &TaskView<'_>) -> bool {
-        self.service.spec.is_periodic() && view.task.status.state == TaskState::Complete
+        let spec = &self.service.spec;
+        (spec.is_periodic() || spec.is_compose() && spec.runs_to_an_end())
+            && view.task.status.state == TaskState::Complete
     }
 
     /// Returns when the last successful run of the new version ended in this slot of a periodic service. `None`: there

@@ -72,9 +72,32 @@ fn count(before: &State, trial: &Trial, id: ServiceId) -> pb::TaskEffects {
         }
     }
     effects.stopped = old.len() as u64;
+    effects.place = place(before, after, service).unwrap_or_default();
     effects.empty_volumes = empty.into_iter().collect();
     add_the_rest(&mut effects, service);
     effects
+}
+
+/// Says where the tasks of a compose project's service run, and why.
+fn place(before: &State, after: &State, service: &Service) -> Option<String> {
+    let (id, first, spec) = (service.id, Slot::Number(1), Some(&service.spec).filter(|spec| spec.is_compose())?);
+    let nodes: BTreeSet<String> =
+        holders(before, after, id).values().filter_map(|task| Some(after.node_name(task.node?))).collect();
+    nodes.first()?;
+    let host = after.find_network("host").map(|network| network.id.to_string()).unwrap_or_default();
+    let (leader, constraints) = (&spec.task.container.host.leader, &spec.task.placement.constraints);
+    let why = match (spec.host_need(&host), spec.located_volumes(id, first).first()) {
+        (Some(need), _) if spec.is_at_home() => format!("it uses {need} there"),
+        _ if !leader.is_empty() => format!("it runs beside {leader}"),
+        _ if spec.is_at_home() => "its sidecar needs that node".to_owned(),
+        _ if before.home(id, first, spec).is_some() || before.unnamed_volume(first, spec).is_some() => {
+            "its data is there".to_owned()
+        }
+        _ if !constraints.is_empty() => format!("of {}", constraints.join(", ")),
+        (_, Some((volume, _))) => format!("all users of volume {volume} start together, on any node"),
+        _ => "there is room; any node will do".to_owned(),
+    };
+    Some(format!("on {}, because {why}", crate::diagnose::shorten(&nodes.into_iter().collect::<Vec<_>>())))
 }
 
 /// Returns the newest task of each slot that is live, or that has completed during the trial.

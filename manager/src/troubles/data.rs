@@ -208,7 +208,11 @@ fn of_namesake(before: &State, after: &State, new: &Service) -> Vec<String> {
         let (name, node) = (&spec.name, before.node_name(one.node));
         format!("service {name}: {unused} is new; its earlier data stays in {} on node {node}", one.volume)
     };
-    former.filter(|one| one.has_run && !one.is_guest && !after.is_in_use(one)).map(told).collect()
+    former
+        .filter(|one| one.volume != "/")
+        .filter(|one| one.has_run && !one.is_guest && !after.is_in_use(one))
+        .map(told)
+        .collect()
 }
 
 /// Reports a task that has left the node on which it wrote to a folder.
@@ -241,7 +245,8 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
         }
         if mount.source.is_empty() {
             let runs = state.tasks_of_service(id).any(|task| task.is_live() && task.has_run());
-            return runs.then(|| {
+            let is_kept = old.spec.unnamed_prefix(first).is_some_and(|was| new.unnamed_prefix(first) == Some(was));
+            return (runs && !(is_kept && next.is_some_and(Mount::is_anonymous))).then(|| {
                 format!("service {service}: the volume at {target} has no name, so its data ends with the old task")
             });
         }
@@ -313,8 +318,11 @@ fn ignored_options(state: &State, service: &Service) -> Vec<(String, String)> {
 fn second_writers(state: &State, service: &Service) -> Vec<(String, String)> {
     let names = service.spec.written_by_replicas(service.id).into_iter();
     let told = |name: String| {
-        let elsewhere =
-            if state.group_of_volume(&name).is_some() { "" } else { ", and other nodes start with an empty one" };
+        let elsewhere = if state.group_of_volume(&name).is_some() || service.spec.is_compose() {
+            ""
+        } else {
+            ", and other nodes start with an empty one"
+        };
         let problem =
             format!("several replicas write volume {name}: those on one node write the same files{elsewhere}");
         (
@@ -327,7 +335,7 @@ fn second_writers(state: &State, service: &Service) -> Vec<(String, String)> {
     names.filter(|name| state.writers(name).is_none() && state.level() >= DATA_LEVEL).map(told).collect()
 }
 
-fn allows(spec: &ServiceSpec, node: &Node) -> bool {
+pub(crate) fn allows(spec: &ServiceSpec, node: &Node) -> bool {
     spec.task.placement.constraints.iter().all(|text| Constraint::parse(text).is_ok_and(|rule| rule.matches(node)))
 }
 

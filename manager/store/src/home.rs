@@ -35,7 +35,8 @@ impl State {
         let located = self.data_locations(service, slot, spec).first().copied();
         let is_enough = self.locates_all(service, slot, spec) || located.is_some_and(|location| location.has_run);
         let of_tasks = if is_enough { None } else { self.home_of_tasks(service, slot, spec, TimestampMs(u64::MAX)) };
-        of_tasks.or_else(|| self.host_of(located?.node))
+        let of_folder = || (spec.is_compose() && !spec.is_at_home()).then(|| self.folder_home(slot, spec)).flatten();
+        of_tasks.or_else(|| self.host_of(located?.node)).or_else(of_folder)
     }
 
     /// Returns whether the record of volumes covers all data of a slot.

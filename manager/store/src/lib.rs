@@ -3,6 +3,7 @@
 //! The crate is pure: it has no clock, no randomness and no I/O. Managers that applied the same log entries therefore
 //! hold the same state; [`State::digest`] compares them. Cloning a [`State`] gives a snapshot and takes constant time.
 
+mod sidecars;
 mod state;
 
 mod find;

@@ -118,7 +118,7 @@ impl State {
     pub(crate) fn candidates(&self, volume: &str, spec: &ServiceSpec, slot: Slot) -> Vec<&VolumeLocation> {
         let from = |service: String| self.locations.from(volume, service).take(OTHERS_MAX);
         // Further replicas keep a volume per node. They only follow another service, or their own predecessor.
-        let is_first = slot == Slot::Number(1) || spec.tasks_at_most() <= 1 || spec.is_stateful;
+        let is_first = slot == Slot::Number(1) || spec.tasks_at_most() <= 1 || spec.is_stateful || spec.is_compose();
         let counts = |other: &&VolumeLocation| {
             is_first || other.slot == slot || other.service != spec.name && self.is_in_use(other)
         };
@@ -133,6 +133,15 @@ impl State {
         let own =
             all.filter(|one| one.has_run && one.slot == slot && (one.service == spec.name || !self.is_in_use(one)));
         self.host_of(own.max_by_key(|one| rank(one, spec, slot))?.node)
+    }
+
+    /// Returns a volume that a node has named for a slot; see [`ServiceSpec::unnamed_prefix`].
+    #[must_use]
+    pub fn unnamed_volume(&self, slot: Slot, spec: &ServiceSpec) -> Option<&VolumeLocation> {
+        let waits = spec.task.placement.volume_wait.is_none_or(|wait| wait == rswarm_types::spec::FOREVER);
+        let prefix = spec.unnamed_prefix(slot).filter(|_| waits && !spec.mode.is_global() && !spec.mode.is_job())?;
+        let from = self.locations.rows.range((prefix.clone(), String::new(), Slot::Number(0))..);
+        from.map(|(_, row)| &*row.record).take_while(|one| one.volume.starts_with(&prefix)).max_by_key(|one| one.at)
     }
 
     /// Returns for each volume of a slot the location with its data, the most important one first.

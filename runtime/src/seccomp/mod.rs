@@ -4,6 +4,7 @@
 //! Conditions check the capabilities that the container was *given*, not the larger set that the shim has while it
 //! installs the filter.
 
+pub(crate) mod custom;
 mod program;
 
 use serde_json::{Value, json};

@@ -9,47 +9,51 @@ use rswarm_types::sort::SortExt;
 use super::{ENOSYS, EPERM, Look, SOCKET, Verdict};
 
 /// Offsets in `struct seccomp_data`. For the argument, this is the lower half.
-const NUMBER: u32 = 0;
+pub(super) const NUMBER: u32 = 0;
 const ABI: u32 = 4;
-const FIRST_ARGUMENT: u32 = 16;
+pub(super) const FIRST_ARGUMENT: u32 = 16;
 const THIRD_ARGUMENT: u32 = 32;
 /// Lowest number of the calls that only 32-bit ARM has.
-const PRIVATE_CALLS: u32 = 0xf_0000;
+pub(super) const PRIVATE_CALLS: u32 = 0xf_0000;
 
 /// A compiled filter that can be installed.
 #[derive(Clone, Debug)]
 pub(crate) struct Program(pub Vec<sock_filter>);
 
-fn step(code: u32, value: u32) -> sock_filter {
+pub(super) fn step(code: u32, value: u32) -> sock_filter {
     sock_filter { code: u16::try_from(code).unwrap_or_default(), jt: 0, jf: 0, k: value }
 }
 
 /// Compares the loaded value, and then skips `if_so` steps if the comparison is true, or `if_not` steps if it is false.
-fn compare(code: u32, value: u32, if_so: usize, if_not: usize) -> sock_filter {
+pub(super) fn compare(code: u32, value: u32, if_so: usize, if_not: usize) -> sock_filter {
     let far = |steps: usize| u8::try_from(steps).unwrap_or(u8::MAX);
     sock_filter { jt: far(if_so), jf: far(if_not), ..step(BPF_JMP | code | BPF_K, value) }
 }
 
-fn load(place: u32) -> sock_filter {
+pub(super) fn load(place: u32) -> sock_filter {
     step(BPF_LD | BPF_W | BPF_ABS, place)
 }
 
-fn answer(action: u32) -> sock_filter {
+pub(super) fn answer(action: u32) -> sock_filter {
     step(BPF_RET | BPF_K, action)
 }
 
-fn errno(number: u32) -> sock_filter {
+pub(super) fn errno(number: u32) -> sock_filter {
     answer(SECCOMP_RET_ERRNO | number)
 }
 
 impl Program {
     /// Compiles the calls of each architecture (`AUDIT_ARCH_…`). Programs of other architectures are killed.
     pub(super) fn new(abis: &[(u32, Vec<(u32, Verdict)>)]) -> Self {
+        Self::of_parts(abis.iter().map(|(audit, calls)| (*audit, of_abi(calls))))
+    }
+
+    /// Joins the filters of each architecture.
+    pub(super) fn of_parts(parts: impl Iterator<Item = (u32, Vec<sock_filter>)>) -> Self {
         let mut steps = vec![load(ABI)];
-        for (audit, calls) in abis {
-            let own = of_abi(calls);
+        for (audit, own) in parts {
             // A comparison can skip at most 255 steps, but a jump can skip any number.
-            steps.push(compare(BPF_JEQ, *audit, 1, 0));
+            steps.push(compare(BPF_JEQ, audit, 1, 0));
             steps.push(step(BPF_JMP, u32::try_from(own.len()).unwrap_or(u32::MAX)));
             steps.extend(own);
         }
@@ -112,7 +116,7 @@ fn of_look(look: Look) -> Vec<sock_filter> {
 }
 
 /// Combines consecutive numbers into ranges, each with its first and last number.
-fn ranges(mut numbers: Vec<u32>) -> Vec<(u32, u32)> {
+pub(super) fn ranges(mut numbers: Vec<u32>) -> Vec<(u32, u32)> {
     numbers.order();
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
@@ -126,7 +130,7 @@ fn ranges(mut numbers: Vec<u32>) -> Vec<(u32, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ABIS, Call, calls, compile};
+    use super::super::{ABIS, Call, calls, compile, custom};
     use super::*;
 
     /// Returns the kernel's answer to a call.
@@ -146,8 +150,7 @@ mod tests {
                     value = [(NUMBER, number), (ABI, audit), (FIRST_ARGUMENT, first), (THIRD_ARGUMENT, third)]
                         .iter()
                         .find(|p| p.0 == k)
-                        .unwrap()
-                        .1;
+                        .map_or(0, |p| p.1);
                 }
                 _ if code == BPF_ALU | BPF_AND | BPF_K => value &= k,
                 _ if code == BPF_JMP | BPF_JEQ | BPF_K => go(value == k),
@@ -200,6 +203,40 @@ mod tests {
             }
             assert_eq!(run(&program, 0x1234, 1, 0), SECCOMP_RET_KILL_PROCESS);
         }
+    }
+
+    #[test]
+    fn a_custom_profile_compares_arguments_and_honours_capabilities() {
+        let (abi, high) = (&ABIS[0], (1_u64 << 32) + 5);
+        let number = |name| calls(&[]).find(|call| call.name == name).unwrap().numbers[abi.column].unwrap();
+        let profile = |rule: &str| {
+            format!(
+                r#"{{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{{"names": ["socket"], "action": "SCMP_ACT_ERRNO", {rule}}}]}}"#
+            )
+        };
+        let cases: [(&str, u64, &[u32]); 9] = [
+            ("EQ", 5, &[5]),
+            ("NE", 5, &[4, 6]),
+            ("LT", 5, &[4]),
+            ("LE", 5, &[4, 5]),
+            ("GT", 5, &[6]),
+            ("GE", 5, &[5, 6]),
+            ("MASKED_EQ", 1, &[4, 6]),
+            ("EQ", high, &[]),
+            ("LT", high, &[4, 5, 6]),
+        ];
+        for (operator, value, expected) in cases {
+            let rule = format!(r#""args": [{{"index": 0, "op": "SCMP_CMP_{operator}", "value": {value}}}]"#);
+            let program = custom::compile(&profile(&rule), &[]);
+            let is_refused = |one: &u32| run(&program, abi.audit, number("socket"), *one) == SECCOMP_RET_ERRNO | EPERM;
+            assert_eq!((4..=6).filter(is_refused).collect::<Vec<_>>(), expected, "{rule}");
+            assert_eq!(run(&program, abi.audit, number("read"), 5), SECCOMP_RET_ALLOW);
+        }
+        let answer = |text: &str, held: &[String]| run(&custom::compile(text, held), abi.audit, number("socket"), 0);
+        let unless = profile(r#""errnoRet": 13, "excludes": {"caps": ["CAP_NET_ADMIN"]}"#);
+        assert_eq!(answer(&unless, &[]), SECCOMP_RET_ERRNO | 13);
+        assert_eq!(answer(&unless, &["NET_ADMIN".into()]), SECCOMP_RET_ALLOW);
+        assert_ne!(answer("damaged", &[]), SECCOMP_RET_ALLOW);
     }
 
     #[test]

@@ -2,19 +2,25 @@
 # NAME  NUMBERS-ON x86_64 i386 aarch64 arm  [any of these capabilities is needed | =a rule on arguments]
 # Others fail with EPERM, and with ENOSYS where they are newer than all of these; so does clone3 without SYS_ADMIN. clone
 # without SYS_ADMIN is allowed where it makes no namespace; see seccomp.rs for the rules on arguments.
+# Calls with =never are listed only for users' own profiles.
 _llseek - 140 - 140
 _newselect - 142 - 142
+_sysctl 156 149 - 149 =never
 accept 43 - 202 285
 accept4 288 364 242 366
 access 21 33 - 33
 acct 163 51 89 51 SYS_PACCT
+add_key 248 286 217 309 =never
 adjtimex 159 124 171 124
+afs_syscall 183 137 - - =never
 alarm 37 27 - -
 arch_prctl 158 384 - -
 arm_fadvise64_64 - - - 270
 arm_sync_file_range - - - 341
+bdflush - 134 - 134 =never
 bind 49 361 200 282
 bpf 321 357 280 386 BPF,SYS_ADMIN
+break - 17 - - =never
 breakpoint - - - 983041
 brk 12 45 214 45
 cacheflush - - - 983042
@@ -43,6 +49,7 @@ close_range 436 436 436 436
 connect 42 362 203 283
 copy_file_range 326 377 285 391
 creat 85 8 - 8
+create_module 174 127 - - =never
 delete_module 176 129 106 129 SYS_MODULE
 dup 32 41 23 41
 dup2 33 63 - 63
@@ -95,6 +102,7 @@ fstatat64 - 300 - 327
 fstatfs 138 100 44 100
 fstatfs64 - 269 - 267
 fsync 74 118 82 118
+ftime - 35 - - =never
 ftruncate 77 93 46 93
 ftruncate64 - 194 - 194
 futex 202 240 98 240
@@ -104,6 +112,7 @@ futex_wait 455 455 455 455
 futex_waitv 449 449 449 449
 futex_wake 454 454 454 454
 futimesat 261 299 - 326
+get_kernel_syms 177 130 - - =never
 get_mempolicy 239 275 236 320 SYS_NICE
 get_robust_list 274 312 100 339
 get_thread_area 211 244 - -
@@ -124,6 +133,7 @@ getpeername 52 368 205 287
 getpgid 121 132 155 132
 getpgrp 111 65 - 65
 getpid 39 20 172 20
+getpmsg 181 188 - - =never
 getppid 110 64 173 64
 getpriority 140 96 141 96
 getrandom 318 355 278 384
@@ -142,6 +152,8 @@ getuid 102 24 174 24
 getuid32 - 199 - 199
 getxattr 191 229 8 229
 getxattrat 464 464 464 464
+gtty - 32 - - =never
+idle - 112 - - =never
 init_module 175 128 105 128 SYS_MODULE
 inotify_add_watch 254 292 27 317
 inotify_init 253 291 - 316
@@ -154,6 +166,9 @@ io_pgetevents 333 385 292 399
 io_pgetevents_time64 - 416 - 416
 io_setup 206 245 0 243
 io_submit 209 248 2 246
+io_uring_enter 426 426 426 426 =never
+io_uring_register 427 427 427 427 =never
+io_uring_setup 425 425 425 425 =never
 ioctl 16 54 29 54
 ioperm 173 101 - - SYS_RAWIO
 iopl 172 110 - - SYS_RAWIO
@@ -161,6 +176,9 @@ ioprio_get 252 290 31 315
 ioprio_set 251 289 30 314
 ipc - 117 - -
 kcmp 312 349 272 378 SYS_PTRACE
+kexec_file_load 320 - 294 401 =never
+kexec_load 246 283 104 347 =never
+keyctl 250 288 219 311 =never
 kill 62 37 129 37
 landlock_add_rule 445 445 445 445
 landlock_create_ruleset 444 444 444 444
@@ -175,6 +193,7 @@ listmount 458 458 458 458
 listxattr 194 232 11 232
 listxattrat 465 465 465 465
 llistxattr 195 233 12 233
+lock - 53 - - =never
 lookup_dcookie 212 253 18 249 SYS_ADMIN
 lremovexattr 198 236 15 236
 lseek 8 19 62 19
@@ -190,6 +209,7 @@ mbind 237 274 235 319 SYS_NICE
 membarrier 324 375 283 389
 memfd_create 319 356 279 385
 memfd_secret 447 447 447 -
+migrate_pages 256 294 238 400 =never
 mincore 27 218 232 219
 mkdir 83 39 - 39
 mkdirat 258 296 34 323
@@ -204,7 +224,9 @@ modify_ldt 154 123 - -
 mount 165 21 40 21 SYS_ADMIN
 mount_setattr 442 442 442 442 SYS_ADMIN
 move_mount 429 429 429 429 SYS_ADMIN
+move_pages 279 317 239 344 =never
 mprotect 10 125 226 125
+mpx - 56 - - =never
 mq_getsetattr 245 282 185 279
 mq_notify 244 281 184 278
 mq_open 240 277 180 274
@@ -226,12 +248,22 @@ munmap 11 91 215 91
 name_to_handle_at 303 341 264 370
 nanosleep 35 162 101 162
 newfstatat 262 - 79 -
+nfsservctl 180 169 42 169 =never
+nice - 34 - 34 =never
+oldfstat - 28 - - =never
+oldlstat - 84 - - =never
+oldolduname - 59 - - =never
+oldstat - 18 - - =never
+olduname - 109 - - =never
 open 2 5 - 5
 open_by_handle_at 304 342 265 371 DAC_READ_SEARCH
 open_tree 428 428 428 428 SYS_ADMIN
 openat 257 295 56 322
 openat2 437 437 437 437
 pause 34 29 - 29
+pciconfig_iobase - - - 271 =never
+pciconfig_read - - - 272 =never
+pciconfig_write - - - 273 =never
 perf_event_open 298 336 241 364 PERFMON,SYS_ADMIN
 personality 135 136 92 136 =personality
 pidfd_getfd 438 438 438 438 SYS_PTRACE
@@ -239,6 +271,7 @@ pidfd_open 434 434 434 434
 pidfd_send_signal 424 424 424 424
 pipe 22 42 - 42
 pipe2 293 331 59 359
+pivot_root 155 217 41 218 =never
 pkey_alloc 330 381 289 395
 pkey_free 331 382 290 396
 pkey_mprotect 329 380 288 394
@@ -254,16 +287,21 @@ process_madvise 440 440 440 440 SYS_PTRACE
 process_mrelease 448 448 448 448
 process_vm_readv 310 347 270 376
 process_vm_writev 311 348 271 377
+prof - 44 - - =never
+profil - 98 - - =never
 pselect6 270 308 72 335
 pselect6_time64 - 413 - 413
 ptrace 101 26 117 26
+putpmsg 182 189 - - =never
 pwrite64 18 181 68 181
 pwritev 296 334 70 362
 pwritev2 328 379 287 393
+query_module 178 167 - - =never
 quotactl 179 131 60 131 SYS_ADMIN
 quotactl_fd 443 443 443 443 SYS_ADMIN
 read 0 3 63 3
 readahead 187 225 213 225
+readdir - 89 - - =never
 readlink 89 85 - 85
 readlinkat 267 305 78 332
 readv 19 145 65 145
@@ -279,6 +317,7 @@ removexattrat 466 466 466 466
 rename 82 38 - 38
 renameat 264 302 38 329
 renameat2 316 353 276 382
+request_key 249 287 218 310 =never
 restart_syscall 219 0 128 0
 rmdir 84 40 - 40
 rseq 334 386 293 398
@@ -305,6 +344,7 @@ sched_setparam 142 154 118 154
 sched_setscheduler 144 156 119 156
 sched_yield 24 158 124 158
 seccomp 317 354 277 383
+security 185 - - - =never
 select 23 82 - -
 semctl 66 394 191 300
 semget 64 393 190 299
@@ -353,20 +393,26 @@ setuid 105 23 146 23
 setuid32 - 213 - 213
 setxattr 188 226 5 226
 setxattrat 463 463 463 463
+sgetmask - 68 - - =never
 shmat 30 397 196 305
 shmctl 31 396 195 308
 shmdt 67 398 197 306
 shmget 29 395 194 307
 shutdown 48 373 210 293
+sigaction - 67 - 67 =never
 sigaltstack 131 186 132 186
+signal - 48 - - =never
 signalfd 282 321 - 349
 signalfd4 289 327 74 355
+sigpending - 73 - 73 =never
 sigprocmask - 126 - 126
 sigreturn - 119 - 119
+sigsuspend - 72 - 72 =never
 socket 41 359 198 281 =socket
 socketcall - 102 - -
 socketpair 53 360 199 288
 splice 275 313 76 340
+ssetmask - 69 - - =never
 stat 4 106 - 106
 stat64 - 195 - 195
 statfs 137 99 43 99
@@ -374,11 +420,16 @@ statfs64 - 268 - 266
 statmount 457 457 457 457
 statx 332 383 291 397
 stime - 25 - - SYS_TIME
+stty - 31 - - =never
+swapoff 168 115 225 115 =never
+swapon 167 87 224 87 =never
 symlink 88 83 - 83
 symlinkat 266 304 36 331
 sync 162 36 81 36
 sync_file_range 277 314 84 -
+sync_file_range2 - - - 341 =never
 syncfs 306 344 267 373
+sysfs 139 135 - 135 =never
 sysinfo 99 116 179 116
 syslog 103 103 116 103 SYSLOG,SYS_ADMIN
 tee 276 315 77 342
@@ -400,7 +451,9 @@ times 100 43 153 43
 tkill 200 238 130 238
 truncate 76 92 45 92
 truncate64 - 193 - 193
+tuxcall 184 - - - =never
 ugetrlimit - 191 - 191
+ulimit - 58 - - =never
 umask 95 60 166 60
 umount - 22 - - SYS_ADMIN
 umount2 166 52 39 52 SYS_ADMIN
@@ -409,13 +462,19 @@ unlink 87 10 - 10
 unlinkat 263 301 35 328
 unshare 272 310 97 337 SYS_ADMIN
 uretprobe 335 - - -
+uselib 134 86 - 86 =never
+userfaultfd 323 374 282 388 =never
+ustat 136 62 - 62 =never
 utime 132 30 - -
 utimensat 280 320 88 348
 utimensat_time64 - 412 - 412
 utimes 235 271 - 269
 vfork 58 190 - 190
 vhangup 153 111 58 111 SYS_TTY_CONFIG
+vm86 - 166 - - =never
+vm86old - 113 - - =never
 vmsplice 278 316 75 343
+vserver 236 273 - 313 =never
 wait4 61 114 260 114
 waitid 247 284 95 280
 waitpid - 7 - -

@@ -35,7 +35,11 @@ pub(super) struct Confined<'a> {
 impl<'a> Confined<'a> {
     /// Compiles the filter. The shim calls this, so that the work does not count against the container's limits.
     pub fn new(plan: &ContainerPlan, process: &'a Process, remap: Option<&'a Remap>) -> Self {
-        Self { process, remap, filter: plan.seccomp.then(|| seccomp::compile(&plan.capabilities)) }
+        let filter = plan.seccomp.then(|| match plan.host.seccomp_profile.as_str() {
+            "" => seccomp::compile(&plan.capabilities),
+            text => seccomp::custom::compile(text, &plan.capabilities),
+        });
+        Self { process, remap, filter }
     }
 
     /// Starts a session with these standard streams, and sets the OOM score.

@@ -97,7 +97,10 @@ pub fn container_plan(
     defaults: Defaults,
 ) -> Result<ContainerPlan, PlanError> {
     let spec = &service.task.container;
-    let broken = validate::task_spec(&service.task, sandbox.netns == NetNs::Host);
+    let mut broken = validate::task_spec(&service.task, sandbox.netns == NetNs::Host);
+    if !sandbox.host.seccomp_profile.is_empty() {
+        broken.extend(validate::host_access(&sandbox.host));
+    }
     if !broken.is_empty() {
         return Err(PlanError { violations: broken.iter().map(ToString::to_string).collect() });
     }
@@ -139,7 +142,8 @@ pub fn container_plan(
             false => capability::resolve(defaults.capabilities, &spec.cap_add, &spec.cap_drop),
         },
         no_new_privileges: spec.privileges.no_new_privileges || defaults.no_new_privileges,
-        seccomp: !spec.privileges.seccomp_unconfined && !sandbox.host.privileged,
+        seccomp: !spec.privileges.seccomp_unconfined
+            && (!sandbox.host.privileged || !sandbox.host.seccomp_profile.is_empty()),
         apparmor: spec.privileges.apparmor.clone(),
         sysctls: sysctls(spec, &sandbox.netns),
         ulimits: ulimits(&spec.ulimits, defaults.open_files),
@@ -176,6 +180,7 @@ fn planned_host(host: &HostAccess) -> PlannedHost {
         annotations: host.annotations.clone(),
         window: WindowSize { rows: number(host.window.0), columns: number(host.window.1) },
         cgroup_parent: host.cgroup_parent.clone(),
+        seccomp_profile: host.seccomp_profile.clone(),
         keeps_out_of_memory: host.keeps_out_of_memory,
         disk_bytes: host.disk_size.0,
         ipc_of: joined(&host.ipc),
@@ -261,7 +266,7 @@ fn mounts(id: &str, spec: &ContainerSpec, image: &ImageConfig, node: NodePaths<'
         source: source(mount, node.volumes),
     };
     let mut planned: Vec<PlannedMount> = all_mounts(id, image, spec).iter().map(planned).collect();
-    for (place, file) in spec.files.iter().enumerate() {
+    for (place, file) in spec.files.iter().enumerate().filter(|(_, file)| file.fills.is_empty()) {
         let source = MountSource::of_host(node.payloads.join(place.to_string()));
         let target = container_path(&file.path()).unwrap_or_default();
         planned.push(PlannedMount { target, read_only: true, source });

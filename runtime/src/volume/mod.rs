@@ -175,6 +175,16 @@ impl VolumeStore {
     /// # Errors
     /// Returns an error if the name is not valid, or if the folder cannot be created.
     pub fn create(&self, name: &str, wish: &VolumeWish) -> Result<Volume, VolumeError> {
+        self.create_with(name, wish, |_| Ok(()))
+    }
+
+    /// Like [`Self::create`]. `fill` writes the content of a new volume before any container can mount it.
+    fn create_with(
+        &self,
+        name: &str,
+        wish: &VolumeWish,
+        fill: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<Volume, VolumeError> {
         check_name(name)?;
         match self.inspect(name) {
             Err(VolumeError::NotFound(_)) => {}
@@ -206,6 +216,7 @@ impl VolumeStore {
             .map_err(io::Error::other)
             .and_then(|text| write_whole(&making.join(META), &text))
             .and_then(|()| fs::set_permissions(making.join(META), Permissions::from_mode(0o600)))
+            .and_then(|()| fill(&folder))
             .and_then(|()| sync(&making.join(META)))
             .and_then(|()| sync(&making))
             .and_then(|()| fs::rename(&making, self.dir.join(name)))

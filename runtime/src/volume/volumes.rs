@@ -211,6 +211,23 @@ impl Volumes {
         Ok((self.inner.store.create(name, wish)?, true))
     }
 
+    /// Creates a plain volume with the content that `fill` writes to its folder, unless the volume exists.
+    ///
+    /// # Errors
+    /// Returns an error if `fill` fails, or the folder cannot be created. No volume remains then.
+    pub async fn create_filled(
+        &self,
+        name: &str,
+        labels: BTreeMap<String, String>,
+        fill: impl FnOnce(&Path) -> std::io::Result<()> + Send + 'static,
+    ) -> std::io::Result<()> {
+        let _turn = self.turn(name).await;
+        let (volumes, name, wish) = (self.clone(), name.to_owned(), VolumeWish { labels, ..VolumeWish::default() });
+        let durably = |folder: &Path| fill(folder).and_then(|()| Ok(rustix::fs::syncfs(std::fs::File::open(folder)?)?));
+        let created = crate::blocking(move || volumes.inner.store.create_with(&name, &wish, durably)).await?;
+        created.map(drop).map_err(std::io::Error::other)
+    }
+
     /// Returns a volume. If it belongs to a plugin, its path and status are the plugin's current ones.
     ///
     /// # Errors

@@ -113,7 +113,15 @@ impl Agent {
             _ => status.at,
         };
         Some(Standing {
-            record: Standalone { id, spec: Arc::new(spec), image, created, last, ..Standalone::default() },
+            record: Standalone {
+                id,
+                host: Arc::clone(&spec.task.container.host),
+                spec: Arc::new(spec),
+                image,
+                created,
+                last,
+                ..Standalone::default()
+            },
             phase: match &local.container {
                 Some(Container::Running { .. }) => Phase::Running,
                 Some(_) => Phase::Exited,

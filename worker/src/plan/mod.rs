@@ -2,6 +2,7 @@
 
 mod locals;
 mod planner;
+mod sidecars;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -208,6 +209,9 @@ fn outlook(id: TaskId, local: &Local, assignments: &Assignments, tasks: &Locals,
             let waiting = (outlook.heeds_others && is_data_in_use(task, assignments, tasks))
                 .then(|| AssignedTask { desired: task.desired.min(DesiredState::Ready), ..task.clone() });
             let task = waiting.as_ref().unwrap_or(task);
+            let Some(task) = &sidecars::ordered(task, local, (assignments, tasks), moment, &mut outlook) else {
+                return outlook;
+            };
             let moment = Moment { orders, ..moment };
             outlook.needs_sandbox = has_sandbox && needs_sandbox(task, local, moment);
             assigned_task(task, local, has_sandbox, moment, &mut outlook);
@@ -222,7 +226,8 @@ fn writes_data(task: &AssignedTask) -> bool {
     let spec = &task.spec;
     let writes = spec.writes_data()
         || spec.named_volumes().any(|mount| !mount.read_only)
-        || spec.written_folders().next().is_some();
+        || spec.written_folders().next().is_some()
+        || spec.is_compose();
     task.desired == DesiredState::Running && !task.is_standalone() && writes
 }
 
@@ -235,8 +240,10 @@ fn is_data_in_use(task: &AssignedTask, assignments: &Assignments, tasks: &Locals
     let shares = |other: &AssignedTask| {
         task.spec.data().any(|mount| other.spec.task.container.mounts.iter().any(|held| held.source == mount.source))
     };
+    let prefix = task.spec.unnamed_prefix(task.slot);
     let is_in_the_way = |other: &AssignedTask| {
         is_mate(other) && task.spec.writes_data() && shares(other)
+            || other.id != task.id && prefix.is_some() && prefix == other.spec.unnamed_prefix(other.slot)
             || other.desired >= DesiredState::Shutdown
                 && task.spec.writes_with((task.service, task.slot), &other.spec, (other.service, other.slot))
     };

@@ -18,7 +18,7 @@ pub struct Planner {
     /// Tasks to plan again at a certain time, in milliseconds since the start of the agent, or earlier if other nodes
     /// have updated their load balancing.
     waiting: BTreeMap<TaskId, u64>,
-    /// Tasks that must not start while another container of their slot uses the same data.
+    /// Tasks whose next step depends on another container: one with the same data, their leader, or a sidecar.
     heeding_others: BTreeSet<TaskId>,
 }
 

@@ -65,6 +65,7 @@ mod cgroups;
 mod images;
 mod logs;
 mod managed;
+mod mounts;
 mod networks;
 mod sandbox;
 mod volumes;
@@ -116,6 +117,8 @@ pub struct RealHost {
     /// Containers of services that will run again after their next exit.
     pub restarting: Arc<Mutex<BTreeSet<TaskId>>>,
     pub payloads: PayloadFiles,
+    /// This daemon's socket for Docker's clients.
+    pub docker_socket: PathBuf,
     pub facts: NodeFacts,
     pub builds: mpsc::Sender<BuildOrder>,
     /// Last known address and subnet of the containers' gateway.
@@ -150,7 +153,15 @@ impl RealHost {
         let payloads = self.payloads.of(task.id);
         let node = NodePaths { volumes: self.volumes.path(), payloads: &payloads };
         let (id, defaults) = (task.id.to_string(), self.runtime.defaults());
-        let mut plan = container_plan(&id, &task.spec, &image.config, &image.layers, sandbox, node, defaults)?;
+        let mut plan = container_plan(
+            &id,
+            &self.local_spec(task, &image.config),
+            &image.config,
+            &image.layers,
+            sandbox,
+            node,
+            defaults,
+        )?;
         plan.host.users = self.runtime.user_map().filter(|_| !task.shares_users()).cloned();
         if plan.host.users.is_some()
             && let Some(conflict) = task.host.remap_conflict(&task.spec.task, sandbox.netns == NetNs::Host)
@@ -262,6 +273,8 @@ impl Host for RealHost {
         let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
         let sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
         self.check_joined(task, assignments).map_err(failed)?;
+        self.fill_volumes(task, &image, assignments).await.map_err(failed)?;
+        let task = &*self.with_volumes_from(task, assignments).map_err(failed)?;
         let mut plan = self.plan(task, &image, &sandbox).map_err(|error| failed(error.to_string()))?;
         let image_of =
             |other: &AssignedTask| self.images.get(&other.spec.task.container.image).map(|image| image.config);

@@ -33,7 +33,7 @@ impl RealHost {
         let container = task.id.to_string();
         self.volumes.adopt(&container).map_err(|error| PrepareError::Failed(chain(&error)))?;
         let mut names = Vec::new();
-        for mount in all_mounts(&container, &image.config, &task.spec.task.container) {
+        for mount in all_mounts(&container, &image.config, &self.local_spec(task, &image.config).task.container) {
             match mount.kind {
                 MountKind::Volume => {}
                 MountKind::Bind if !mount.bind.create_source && !Path::new(&mount.source).exists() => {
@@ -48,6 +48,12 @@ impl RealHost {
             let VolumeOptions { driver, options, labels, .. } = mount.volume;
             let told = if driver.is_empty() { LOCAL_DRIVER.to_owned() } else { driver.clone() };
             self.managed.check_exists(&mount.source).map_err(PrepareError::Failed)?;
+            // `fill_volumes` creates such a volume, because only a start has its content.
+            if task.spec.task.container.files.iter().any(|file| file.fills == mount.source)
+                && self.volumes.stored(&mount.source).is_err()
+            {
+                continue;
+            }
             let made = self.volumes.create(&mount.source, &VolumeWish { driver, options, labels }).await;
             let (_, is_new) = made.map_err(|error| {
                 let text = format!("volume {}: {}", mount.source, chain(&error));

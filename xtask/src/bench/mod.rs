@@ -20,6 +20,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("create", &["docker"]),
     ("update", &["docker"]),
     ("stack", &["docker"]),
+    ("up", &["docker"]),
     ("exec", &["docker"]),
     ("lists", &["docker"]),
     ("build", &["docker"]),
@@ -74,7 +75,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         install::ensure(&[install::PEERS])?;
         docker::unpack()?;
     }
-    if names.is_empty() || names.contains(&"build") {
+    if names.is_empty() || names.contains(&"build") || names.contains(&"up") {
         docker::unpack_clients()?;
         if has_peers {
             docker::unpack_daemon()?;

@@ -39,6 +39,7 @@ pub const ROWS: &[Row] = &[
     row("update-start-5", "the same, 5 at a time", "<= 1/5 of docker", &[]),
     row("update-start-all", "the same, all at once", "<= 1/5 of docker", &[]),
     row("stack", "a stack of 20 services -> all running", "", &[]),
+    row("up", "up of 20 unchanged services", "", &[]),
     row("exec-here", "exec -> first output, container of this node", "", &[]),
     row("exec-there", "exec -> first output, container of another node", "", &[]),
     row("list-services", "service ls, of 1,000 services with 10,000 tasks", "<= 100 ms", &[]),

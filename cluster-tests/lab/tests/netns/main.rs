@@ -4,6 +4,7 @@ mod alike;
 mod alone;
 mod builds;
 mod cluster;
+mod compose;
 mod dashboard;
 mod deploys;
 mod disks;

@@ -48,7 +48,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, dashboard, volumes, scale or disk
+    /// Group: create, update, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, dashboard, volumes, scale or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -58,7 +58,7 @@ struct Arguments {
     /// Number of tasks for the group update
     #[arg(long, default_value_t = 20)]
     replicas: usize,
-    /// Number of services for the group stack
+    /// Number of services for the groups stack and up
     #[arg(long, default_value_t = 20)]
     stack: usize,
     /// Number of services, with ten tasks each, for the group lists
@@ -90,6 +90,8 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("update", "rswarm") => update::run(&Rswarm::new(1, 0)?, arguments.replicas),
         ("update", "docker") => update::run(&Docker::new(1, 0)?, arguments.replicas),
         ("stack", "rswarm") => stack::run(&Rswarm::new(1, 0)?, arguments.stack),
+        ("up", "rswarm") => stack::unchanged(&Rswarm::new(1, 0)?, arguments.stack),
+        ("up", "docker") => stack::unchanged(&Docker::new(1, 0)?, arguments.stack),
         ("stack", "docker") => stack::run(&Docker::new(1, 0)?, arguments.stack),
         ("exec", "rswarm") => exec::run(&Rswarm::new(1, 1)?),
         ("exec", "docker") => exec::run(&Docker::new(1, 0)?),

@@ -1,24 +1,24 @@
-//! Measures the time from `stack deploy` until all services of a large stack run.
+//! Measures the time from `stack deploy` until all services of a large stack run, and that of a second `up`.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
+use rswarm_lab::docker::newer_clients;
 
 use crate::swarm::{NETWORK, Swarm};
 use crate::{OURS, times};
 
 const STACK: &str = "many";
+const UP_ROUNDS: usize = 9;
 
 /// Deploys and removes the stack repeatedly.
 pub fn run(swarm: &dyn Swarm, services: usize) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("compose.yml");
-    let mut text = "version: \"3.8\"\nservices:\n".to_owned();
-    for number in 0..services {
-        let image = swarm.image();
-        writeln!(text, "  s{number}: {{image: \"{image}\", command: [sleep, \"100000\"], stop_grace_period: 100ms}}")?;
-    }
+    let mut text = file(swarm, services)?;
     writeln!(text, "networks: {{default: {{external: true, name: {NETWORK}}}}}")?;
     std::fs::write(&path, text)?;
     let path = path.to_str().context("a path that is no text")?;
@@ -41,4 +41,44 @@ pub fn run(swarm: &dyn Swarm, services: usize) -> Result<()> {
     }
     times("stack", swarm.name(), &measured);
     Ok(())
+}
+
+/// Measures `up` for a project whose services run and have not changed. The peer is `docker compose up -d`.
+pub fn unchanged(swarm: &dyn Swarm, services: usize) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("compose.yml");
+    std::fs::write(&path, file(swarm, services)?)?;
+    let project = ["-f", path.to_str().context("a path that is no text")?, "-p", STACK];
+    let (mut measured, mut first) = (Vec::new(), None);
+    for _ in 0..=UP_ROUNDS {
+        let mut command = swarm.command()?;
+        if swarm.name() == OURS {
+            command.arg("up").args(project);
+        } else {
+            command = Command::new(newer_clients()?.join("usr/libexec/docker/cli-plugins/docker-compose"));
+            command
+                .env("DOCKER_HOST", format!("unix://{}", swarm.docker_socket()?.display()))
+                .args(project)
+                .args(["up", "-d"]);
+        }
+        let began = Instant::now();
+        let output = command.output()?;
+        measured.push(began.elapsed());
+        ensure!(output.status.success(), "up: {}", String::from_utf8_lossy(&output.stderr));
+        let running: BTreeSet<String> = swarm.cli(&["ps", "--quiet"])?.lines().map(str::to_owned).collect();
+        ensure!(
+            running.len() == services && *first.get_or_insert(running.clone()) == running,
+            "containers have changed"
+        );
+    }
+    times("up", swarm.name(), &measured[1..]);
+    Ok(())
+}
+
+fn file(swarm: &dyn Swarm, services: usize) -> Result<String> {
+    let (mut text, image) = ("version: \"3.8\"\nservices:\n".to_owned(), swarm.image());
+    for number in 0..services {
+        writeln!(text, "  s{number}: {{image: \"{image}\", command: [sleep, \"100000\"], stop_grace_period: 100ms}}")?;
+    }
+    Ok(text)
 }

@@ -37,13 +37,13 @@ wire_struct!(Privileges => pb::Privileges { no_new_privileges, seccomp_unconfine
 wire_struct!(HostEntry => pb::HostEntry { name, address });
 wire_struct!(Healthcheck => pb::Healthcheck { test, interval, timeout, start_period, start_interval, retries });
 wire_struct!(Ulimit => pb::Ulimit { name, soft, hard });
-wire_struct!(BindOptions => pb::BindOptions { propagation, non_recursive, create_source, writable_below });
+wire_struct!(BindOptions => pb::BindOptions { propagation, non_recursive, create_source, writable_below, project_path });
 wire_struct!(VolumeOptions => pb::VolumeOptions { no_copy, labels, subpath, driver, options });
 wire_struct!(TmpfsOptions => pb::TmpfsOptions { size, mode, options });
 wire_struct!(Mount => pb::Mount { kind, source, target, read_only; bind, volume, tmpfs });
 wire_struct!(ContainerSpec => pb::ContainerSpec {
     image, labels, command, args, env, hostname, dir, user, groups, tty, open_stdin, read_only, stop_signal,
-    stop_grace, healthcheck, mounts, hosts, init, sysctls, cap_add, cap_drop, ulimits, oom_score_adj, files, devices;
+    stop_grace, healthcheck, mounts, hosts, init, sysctls, cap_add, cap_drop, ulimits, oom_score_adj, files, devices, host;
     privileges, dns
 });
 wire_struct!(Resources => pb::Resources {

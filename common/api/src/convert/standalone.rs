@@ -48,7 +48,7 @@ impl Wire for HostAccess {
     type Pb = Option<pb::HostAccess>;
 
     fn to_pb(&self) -> Self::Pb {
-        (*self != Self::default()).then(|| pb::HostAccess {
+        (!self.is_empty()).then(|| pb::HostAccess {
             privileged: self.privileged,
             device_rules: self.device_rules.clone(),
             shares_pid: self.shares_pid,
@@ -77,6 +77,9 @@ impl Wire for HostAccess {
             disk_size: self.disk_size.to_pb(),
             ipc: self.ipc.clone(),
             pid: self.pid.clone(),
+            seccomp_profile: self.seccomp_profile.clone(),
+            leader: self.leader.clone(),
+            joins_network: self.joins_network,
         })
     }
 
@@ -110,6 +113,9 @@ impl Wire for HostAccess {
             disk_size: Wire::from_pb(pb.disk_size)?,
             ipc: pb.ipc,
             pid: pb.pid,
+            seccomp_profile: pb.seccomp_profile,
+            leader: pb.leader,
+            joins_network: pb.joins_network,
         })
     }
 }

@@ -42,6 +42,7 @@ fn full_spec() -> ServiceSpec {
         labels: [(text("a"), text("1"))].into(),
         task: TaskSpec {
             container: ContainerSpec {
+                host: HostAccess { privileged: true, ..Default::default() }.into(),
                 image: text("nginx:1.27@sha256:00"),
                 labels: [(text("b"), text("2"))].into(),
                 command: vec![text("sh")],
@@ -77,6 +78,7 @@ fn full_spec() -> ServiceSpec {
                     target: text("/t"),
                     read_only: true,
                     bind: BindOptions {
+                        project_path: "./data".into(),
                         propagation: text("rslave"),
                         non_recursive: true,
                         create_source: true,
@@ -498,6 +500,9 @@ fn records_of_containers_survive() {
             restarts: 3,
             streak: 4,
             host: HostAccess {
+                joins_network: true,
+                leader: "vpn".into(),
+                seccomp_profile: "{}".into(),
                 privileged: true,
                 device_rules: vec!["c 7:128 rwm".into()],
                 shares_pid: true,

@@ -16,8 +16,8 @@ mod write;
 ///
 /// If `is_interpolated` is set, the variables have been replaced. The function then also reports all errors that a
 /// deployment would report. It doubles dollar signs, so that the text can be used as a compose file again.
-pub fn text(project: &Project, name: &str, is_interpolated: bool, report: &mut Report<'_>) -> String {
-    let context = project.context(name);
+pub fn text(project: &Project, input: &crate::Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> String {
+    let context = project.context(input);
     let mut tree = project.tree.clone();
     if is_interpolated {
         let builds = convert::stack(&context, &tree, report).builds;
@@ -75,6 +75,8 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
             (_, Value::Null) => continue,
             ("command" | "entrypoint", _) => list(container::words(&path, &entry.value, report), Value::Text),
             ("ports", _) => list(ports::ports(&path, &entry.value, &mut Default::default(), report), port),
+            // The short syntax creates a missing folder, and its `rw` makes a file data.
+            ("volumes", _) if context.compose.is_some() => continue,
             ("volumes", Value::List(items)) => {
                 let mounts: Vec<Mount> = items.iter().filter_map(|item| volumes::mount(&path, item, report)).collect();
                 list(mounts, |each| mount(context, each))

@@ -109,7 +109,7 @@ pub fn build(
     let path = format!("services.{}.build", service.key);
     let own = |key: &str| service.value.get(key).and_then(Node::scalar).map(str::to_owned);
     let mut build = Build {
-        service: context.scoped(&service.key),
+        service: context.service_name(&service.key),
         image: own("image").unwrap_or_else(|| default_image(context, &service.key)),
         has_own_image: own("image").is_some(),
         context: source(context, "."),
@@ -224,7 +224,7 @@ fn contexts(
             None if text.is_empty() => report.error(pair.place, format!("{path} has no value")),
             None => drop(contexts.insert(pair.key, source(context, &text))),
             Some(name) if services.get(name).is_some_and(|service| service.get("build").is_some()) => {
-                contexts.insert(pair.key, format!("{SERVICE_CONTEXT}{}", context.scoped(name)));
+                contexts.insert(pair.key, format!("{SERVICE_CONTEXT}{}", context.service_name(name)));
             }
             Some(name) => {
                 report.error(pair.place, format!("{path}: no enabled service \"{name}\" has a build section"))

@@ -1,7 +1,7 @@
 //! Reads the long syntax of `depends_on`, which makes a service wait for others. The short syntax, a list of names, has
-//! no effect on a cluster, as with Docker.
+//! no effect on a cluster without `--compose`, as with Docker.
 
-use rswarm_types::spec::{Dependency, DependencyCondition, RestartCondition, ServiceSpec};
+use rswarm_types::spec::{Dependency, DependencyCondition, RestartCondition, ServiceMode, ServiceSpec};
 
 use super::Context;
 use crate::report::Report;
@@ -12,19 +12,29 @@ pub fn connect(context: &Context<'_>, services: &Node, specs: &mut [ServiceSpec]
     for entry in services.entries() {
         let dependencies = dependencies(context, entry, services, report);
         for dependency in dependencies.iter().filter(|d| d.condition == DependencyCondition::Completed) {
-            let awaited = services.entries().iter().find(|other| context.scoped(&other.key) == dependency.service);
+            let awaited =
+                services.entries().iter().find(|other| context.service_name(&other.key) == dependency.service);
             let condition = awaited.and_then(one_shot);
             let spec = specs.iter_mut().find(|spec| spec.name == dependency.service);
             if let (Some(spec), Some(condition)) = (spec, condition) {
                 spec.task.restart.condition = condition;
+                // As a job, it does not run again in a rollback.
+                if let (ServiceMode::Replicated { replicas }, true) = (spec.mode, spec.is_compose()) {
+                    spec.mode = ServiceMode::ReplicatedJob { completions: replicas, max_concurrent: 0 };
+                    (spec.update, spec.rollback) = (None, None);
+                }
+                if spec.is_compose() {
+                    spec.task.restart.condition = RestartCondition::None;
+                }
             }
         }
-        if let Some(spec) = specs.iter_mut().find(|spec| spec.name == context.scoped(&entry.key)) {
-            spec.depends_on = dependencies;
+        if let Some(spec) = specs.iter_mut().find(|spec| spec.name == context.service_name(&entry.key)) {
+            spec.depends_on.retain(|implied| dependencies.iter().all(|own| own.service != implied.service));
+            spec.depends_on.extend(dependencies);
         }
     }
     for entry in services.entries() {
-        let name = context.scoped(&entry.key);
+        let name = context.service_name(&entry.key);
         if let Some(mut circle) = circle(specs, &mut vec![&name]) {
             circle.push(&name);
             let place = entry.value.key_place("depends_on").unwrap_or(entry.place);
@@ -36,6 +46,16 @@ pub fn connect(context: &Context<'_>, services: &Node, specs: &mut [ServiceSpec]
 
 fn dependencies(context: &Context<'_>, service: &Entry, all: &Node, report: &mut Report<'_>) -> Vec<Dependency> {
     let mut dependencies = Vec::new();
+    for item in service.value.get("depends_on").filter(|_| context.compose.is_some()).map_or(&[][..], Node::items) {
+        match item.scalar().filter(|key| all.get(key).is_some()) {
+            Some(key) => dependencies
+                .push(Dependency { service: context.service_name(key), condition: DependencyCondition::Started }),
+            None => report.error(
+                item.place,
+                format!("services.{}.depends_on: no such service; define it, or enable its profile", service.key),
+            ),
+        }
+    }
     let Some(node) = service.value.get("depends_on").filter(|node| matches!(node.value, Value::Map(_))) else {
         return dependencies;
     };
@@ -50,7 +70,10 @@ fn dependencies(context: &Context<'_>, service: &Entry, all: &Node, report: &mut
         let is_required = entry.value.get("required").is_none_or(|node| node.value != Value::Bool(false));
         match condition {
             Some(condition) if all.get(&entry.key).is_some() => {
-                dependencies.push(Dependency { service: context.scoped(&entry.key), condition });
+                dependencies.push(Dependency { service: context.service_name(&entry.key), condition });
+            }
+            _ if is_required && all.get(&entry.key).is_none() && context.compose.is_some() => {
+                report.error(entry.place, format!("{path}: no such service; define it, or enable its profile"));
             }
             // Only warn, so that files that could be deployed before still can.
             _ if is_required && all.get(&entry.key).is_none() => report.warn_at(

@@ -45,7 +45,7 @@ pub struct Deploy {
 }
 
 /// Reads `deploy`. For settings that it does not contain, reads the equivalent keys for single containers.
-pub fn deploy(service: &Entry, origins: &mut Origins, report: &mut Report<'_>) -> Deploy {
+pub fn deploy(service: &Entry, is_compose: bool, origins: &mut Origins, report: &mut Report<'_>) -> Deploy {
     let mut deploy = Deploy::default();
     let path = format!("services.{}.deploy", service.key);
     let node = service.value.get("deploy").filter(|node| node.value != Value::Null);
@@ -77,7 +77,10 @@ pub fn deploy(service: &Entry, origins: &mut Origins, report: &mut Report<'_>) -
         }
     }
     if let Some(node) = service.value.get("restart").filter(|_| !has_policy) {
-        deploy.restart = restart(&format!("services.{}.restart", service.key), node, report);
+        deploy.restart = restart(&format!("services.{}.restart", service.key), node, is_compose, report);
+    } else if is_compose && !has_policy {
+        // A program that succeeds stays ended, as in Compose. Others must survive a reboot or the loss of a node.
+        deploy.restart.condition = RestartCondition::OnFailure;
     }
     single_limits(service, &mut deploy.resources, origins, report);
     if let Some(node) = service.value.get("platform") {
@@ -261,8 +264,8 @@ fn restart_policy(path: &str, node: &Node, report: &mut Report<'_>) -> RestartPo
     policy
 }
 
-/// Reads `restart`, which is meant for single containers. As with Docker, `no` selects the default policy for services.
-fn restart(path: &str, node: &Node, report: &mut Report<'_>) -> RestartPolicy {
+/// Reads `restart`, which is meant for single containers. With Swarm's meaning, `no` selects the default policy.
+fn restart(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) -> RestartPolicy {
     const ALLOWED: &str = "no, always, unless-stopped, on-failure[:ATTEMPTS]";
     let default = RestartPolicy::default();
     let text = match &node.value {
@@ -275,8 +278,9 @@ fn restart(path: &str, node: &Node, report: &mut Report<'_>) -> RestartPolicy {
     };
     let (name, attempts) = text.split_once(':').unwrap_or((&text, ""));
     match (name, attempts) {
+        ("no", "") if is_compose => RestartPolicy { condition: RestartCondition::None, ..default },
         ("no", "") => {
-            report.ignore(path, node.place);
+            report.needs_compose(path, node.place);
             default
         }
         ("" | "always" | "unless-stopped", "") => default,

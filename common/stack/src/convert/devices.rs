@@ -9,13 +9,13 @@ use crate::tree::{Entry, Node, Value};
 const REQUEST_KEYS: [&str; 5] = ["capabilities", "count", "device_ids", "driver", "options"];
 
 /// Adds a service's devices to the spec of its tasks.
-pub fn devices(path: &str, service: &Entry, task: &mut TaskSpec, report: &mut Report<'_>) {
+pub fn devices(path: &str, service: &Entry, is_compose: bool, task: &mut TaskSpec, report: &mut Report<'_>) {
     let given = |keys: &[&str]| {
         let node = keys.iter().try_fold(&service.value, |node, key| node.get(key))?;
         (node.value != Value::Null).then_some(node)
     };
     if let Some(node) = given(&["devices"]) {
-        by_name(&format!("{path}.devices"), node, task, report);
+        by_name(&format!("{path}.devices"), node, is_compose, task, report);
     }
     if let Some(node) = given(&["gpus"]) {
         let path = format!("{path}.gpus");
@@ -29,13 +29,16 @@ pub fn devices(path: &str, service: &Entry, task: &mut TaskSpec, report: &mut Re
     }
 }
 
-/// Reads names of CDI devices. Ignores paths, as Docker does, because a path can mean a different device on each node.
-fn by_name(path: &str, node: &Node, task: &mut TaskSpec, report: &mut Report<'_>) {
+/// Reads names of CDI devices. With Swarm's meaning, ignores paths, which can mean another device on each node.
+fn by_name(path: &str, node: &Node, is_compose: bool, task: &mut TaskSpec, report: &mut Report<'_>) {
     for item in report.list(path, node) {
         let source = item.get("source").unwrap_or(item);
         let Some(text) = report.text(path, source) else { continue };
-        if text.starts_with('/') {
-            report.ignore(path, item.place);
+        if text.starts_with('/') && is_compose {
+            let rest = ["target", "permissions"].into_iter().filter_map(|key| item.get(key)?.scalar());
+            task.container.devices.push(rest.fold(text, |all, part| format!("{all}:{part}")));
+        } else if text.starts_with('/') {
+            report.needs_compose(path, item.place);
         } else {
             let request = DeviceRequest { driver: "cdi".into(), wanted: Wanted::Named(vec![text]) };
             add(path, item, &request, task, report);

@@ -57,6 +57,7 @@ struct Named {
     place: Position,
     path: String,
     is_required: bool,
+    is_raw: bool,
 }
 
 fn named(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Named> {
@@ -74,11 +75,12 @@ fn named(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Named> {
             _ => (item, None),
         };
         let is_required = required.is_none_or(|node| report.boolean(&format!("{path}.required"), node) != Some(false));
+        let is_raw = item.get("format").and_then(Node::scalar) == Some("raw");
         match report.text(path, name) {
             Some(text) if text.is_empty() => {
                 report.error(name.place, format!("{path} is empty; expected the path of a file"))
             }
-            Some(text) => named.push(Named { place: name.place, path: text, is_required }),
+            Some(text) => named.push(Named { place: name.place, path: text, is_required, is_raw }),
             None => {}
         }
     }
@@ -90,8 +92,8 @@ fn files(context: &Context<'_>, service: &Entry, key: &str, report: &mut Report<
     let Some(node) = service.value.get(key) else { return Vec::new() };
     let path = format!("services.{}.{key}", service.key);
     let lookup = |key: &str| context.env.get(key).cloned();
-    let mut variables = Vec::new();
-    for Named { place, path: name, is_required } in named(&path, node, report) {
+    let mut variables: Vec<String> = Vec::new();
+    for Named { place, path: name, is_required, is_raw } in named(&path, node, report) {
         let file = context.file(&name);
         let opened = match report.read_file(&file.shown, &file.full) {
             Ok(Some(opened)) => opened,
@@ -102,6 +104,13 @@ fn files(context: &Context<'_>, service: &Entry, key: &str, report: &mut Report<
                 continue;
             }
         };
+        if context.compose.is_some() && !is_raw {
+            let earlier = variables.iter().filter_map(|line| line.split_once('='));
+            let mut all = earlier.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            crate::project::add_variables(Some(opened), context.env, &mut all, report);
+            variables = all.iter().map(|(key, value)| format!("{key}={value}")).collect();
+            continue;
+        }
         match parse_env_file(&opened.text, &lookup) {
             Ok(more) => variables.extend(more),
             Err(error) => {
@@ -111,7 +120,9 @@ fn files(context: &Context<'_>, service: &Entry, key: &str, report: &mut Report<
                 report.error(place, format!("{}; expected KEY=VALUE or KEY", error.problem));
             }
         }
-        note_differences(&opened, report);
+        if context.compose.is_none() {
+            note_differences(&opened, report);
+        }
     }
     variables
 }

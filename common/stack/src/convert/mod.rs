@@ -14,6 +14,7 @@ use crate::tree::{Node, Value};
 mod autoscale;
 pub mod build;
 pub mod canary;
+mod compose;
 pub mod container;
 mod depend;
 mod deploy;
@@ -36,6 +37,7 @@ pub struct Context<'a> {
     pub name: &'a str,
     /// The folder for relative paths.
     pub folder: &'a Folder,
+    pub compose: Option<&'a crate::Compose<'a>>,
     /// The caller's environment variables.
     pub env: &'a BTreeMap<String, String>,
 }
@@ -44,6 +46,16 @@ impl Context<'_> {
     /// Returns the full name of one of the stack's objects.
     fn scoped(&self, name: &str) -> String {
         format!("{}_{name}", self.name)
+    }
+
+    /// Returns the full name of a service.
+    fn service_name(&self, key: &str) -> String {
+        self.without_dots(self.scoped(key))
+    }
+
+    /// Compose allows dots in the names of services and networks. In a cluster, they separate the parts of a task's name.
+    fn without_dots(&self, name: String) -> String {
+        if self.compose.is_some() { name.replace('.', "-") } else { name }
     }
 
     /// Adds the label that marks the stack's objects.
@@ -72,15 +84,15 @@ impl Context<'_> {
 pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Stack {
     for entry in report.map("", tree, &keys::TOP) {
         match entry.key.as_str() {
-            "version" => version(&entry.value, report),
+            "version" if context.compose.is_none() => version(&entry.value, report),
             "models" => report.error(entry.place, "models are not supported"),
             _ => {}
         }
     }
     let mut networks = networks::declared(context, tree.get("networks"), report);
     let volumes = volumes::declared(context, tree.get("volumes"), report);
-    let (payloads, names) = payloads::declared(context, tree, report);
-    let (mut services, mut builds) = (Vec::new(), Vec::new());
+    let (mut payloads, names) = payloads::declared(context, tree, report);
+    let (mut services, mut builds, mut pulls) = (Vec::new(), Vec::new(), BTreeMap::new());
     if let Some(node) = tree.get("services") {
         let surroundings = build::Surroundings { services: node, payloads: &payloads, names: &names };
         for entry in report.any_map("services", node) {
@@ -90,12 +102,16 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
             }
         }
         depend::connect(context, node, &mut services, report);
+        if let Some(compose) = context.compose {
+            pulls = compose::pulls(context, node, &mut builds, report);
+            payloads.extend(compose::finish(context, compose, node, &mut services, report));
+        }
     } else {
         report.error(tree.place, "no services; expected a mapping of services at the top level");
     }
     let volumes = volume_settings::policies(context, tree, &volumes, &services, report);
     let (name, networks) = (context.name.into(), networks.used());
-    Stack { name, networks, payloads, services, volumes, builds, warnings: Vec::new() }
+    Stack { name, networks, payloads, services, volumes, builds, pulls, warnings: Vec::new() }
 }
 
 /// Checks the version. The Compose Specification ignores it, but a version that never existed is probably a mistake.

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
+use rswarm_types::network::Addresses;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Ipam, NetworkAttachment, NetworkDriver, NetworkSpec, SubnetSpec};
+use rswarm_types::standalone::ADDRESS_OPTION;
 use rswarm_types::validate;
 
 use super::{Context, labels};
 use crate::StackNetwork;
-use crate::report::{Report, is_extension};
+use crate::report::{Pair, Report, is_extension};
 use crate::tree::{Entry, Node, Position, Value};
 
 const NETWORK_KEYS: [&str; 10] = [
@@ -47,6 +49,7 @@ const DEFAULT: &str = "default";
 /// The stack's networks, by their names in the file.
 pub struct Networks {
     declared: BTreeMap<String, Declared>,
+    is_compose: bool,
 }
 
 struct Declared {
@@ -69,13 +72,20 @@ pub fn declared(context: &Context<'_>, node: Option<&Node>, report: &mut Report<
             declared.insert(entry.key.clone(), Declared { network, is_used: false });
         }
     }
-    Networks { declared }
+    let is_compose = context.compose.is_some();
+    for Declared { network, .. } in declared.values_mut() {
+        match network {
+            StackNetwork::Own(spec) => spec.attachable |= is_compose,
+            StackNetwork::External { name } => *name = context.without_dots(name.clone()),
+        }
+    }
+    Networks { declared, is_compose }
 }
 
 fn network(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> StackNetwork {
     let path = format!("networks.{}", entry.key);
     let node = &entry.value;
-    let mut spec = NetworkSpec { name: context.scoped(&entry.key), ..NetworkSpec::default() };
+    let mut spec = NetworkSpec { name: context.without_dots(context.scoped(&entry.key)), ..NetworkSpec::default() };
     if node.value == Value::Null {
         spec.labels = context.labelled(BTreeMap::new());
         return StackNetwork::Own(spec);
@@ -88,10 +98,12 @@ fn network(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> Sta
     for Entry { key, value, .. } in entries {
         let path = format!("{path}.{key}");
         match key.as_str() {
-            "name" => spec.name = own_name(&path, value, report).unwrap_or(spec.name),
+            "name" => spec.name = context.without_dots(own_name(&path, value, report).unwrap_or(spec.name)),
+            "driver" if context.compose.is_some() && value.scalar() == Some("bridge") => {}
             "driver" => driver(&path, value, report),
             "driver_opts" => {
-                let pairs = report.pairs(&path, value);
+                let mut pairs = report.pairs(&path, value);
+                pairs.retain(|pair| context.compose.is_none() || !is_of_bridge(&path, pair, report));
                 spec.driver_opts = pairs.into_iter().map(|pair| (pair.key, pair.value.unwrap_or_default())).collect();
             }
             "enable_ipv4" if report.boolean(&path, value) == Some(false) => {
@@ -165,13 +177,26 @@ pub fn external_name(path: &str, entry: &Entry, report: &mut Report<'_>) -> Opti
     Some(name.unwrap_or_else(|| entry.key.clone()))
 }
 
+/// Returns whether an option is for a bridge. Reports it unless an overlay network behaves as it says.
+fn is_of_bridge(path: &str, pair: &Pair, report: &mut Report<'_>) -> bool {
+    let Some(option) = pair.key.strip_prefix("com.docker.network.bridge.") else { return false };
+    match (option, pair.value.as_deref().unwrap_or_default()) {
+        ("enable_icc" | "enable_ip_masquerade", "true") | ("host_binding_ipv4", "0.0.0.0") => {}
+        ("name", _) => report.warn_at(pair.place, "this network spans nodes, so the host gets no bridge with this name"),
+        _ => report.error(
+            pair.place,
+            format!("{path}: a network that spans nodes has no {option}; use internal: true, separate networks, or addresses in ports"),
+        ),
+    }
+    true
+}
+
 fn driver(path: &str, node: &Node, report: &mut Report<'_>) {
     let Some(name) = report.text(path, node) else { return };
     if !name.is_empty() && name != NetworkDriver::Overlay.to_string() {
         let why = match name.as_str() {
-            "bridge" | "host" | "none" | "macvlan" | "ipvlan" => {
-                "which does not connect different nodes; remove the key, or use"
-            }
+            "bridge" => "which does not connect different nodes; deploy with --compose, or remove the key, or use",
+            "host" | "none" | "macvlan" | "ipvlan" => "which does not connect different nodes; remove the key, or use",
             _ => "which is not supported for stacks; use",
         };
         report.error(node.place, format!("{path} is \"{name}\", {why} overlay"));
@@ -250,7 +275,7 @@ impl Networks {
     pub fn of_service(&mut self, service: &Entry, report: &mut Report<'_>) -> Vec<NetworkAttachment> {
         let path = format!("services.{}.networks", service.key);
         let node = service.value.get("networks");
-        let mut wanted = node.map_or_else(Vec::new, |node| wanted(&path, node, report));
+        let mut wanted = node.map_or_else(Vec::new, |node| wanted(&path, node, self.is_compose, report));
         if wanted.is_empty() {
             wanted.push(Wanted {
                 place: service.place,
@@ -288,7 +313,7 @@ impl Networks {
     }
 }
 
-fn wanted(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Wanted> {
+fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) -> Vec<Wanted> {
     if let Value::List(_) = node.value {
         let names = report.texts(path, node).into_iter();
         return names
@@ -299,6 +324,7 @@ fn wanted(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Wanted> {
     for entry in report.any_map(path, node) {
         let mut wanted =
             Wanted { place: entry.place, name: entry.key.clone(), aliases: Vec::new(), driver_opts: BTreeMap::new() };
+        let mut fixed = Vec::new();
         if entry.value.value != Value::Null {
             let path = format!("{path}.{}", entry.key);
             for Entry { key, value, place } in report.map(&path, &entry.value, &ATTACHMENT_KEYS) {
@@ -311,11 +337,27 @@ fn wanted(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Wanted> {
                         let pairs = report.pairs(&path, value).into_iter();
                         wanted.driver_opts = pairs.map(|pair| (pair.key, pair.value.unwrap_or_default())).collect();
                     }
+                    "ipv4_address" | "ipv6_address" if is_compose => {
+                        let text = report.text(&path, value).filter(|text| !text.is_empty());
+                        fixed.extend(text.and_then(|text| report.address(&path, value.place, &text)));
+                    }
+                    "ipv4_address" | "ipv6_address" => report.needs_compose(&path, *place),
+                    "gw_priority" | "interface_name" | "link_local_ips" | "mac_address" if is_compose => {
+                        report.error(
+                            *place,
+                            format!(
+                                "{path} is not supported on a network that spans nodes; remove it, or use rswarm run"
+                            ),
+                        );
+                    }
                     // Ignore these settings, as Docker does, because the cluster chooses the addresses.
                     _ if ATTACHMENT_KEYS.contains(&key.as_str()) => report.ignore(&path, *place),
                     _ => {}
                 }
             }
+        }
+        if !fixed.is_empty() {
+            wanted.driver_opts.insert(ADDRESS_OPTION.into(), fixed.into_iter().collect::<Addresses>().to_string());
         }
         found.push(wanted);
     }

@@ -15,7 +15,8 @@ use super::networks::Networks;
 use super::payloads::{self, Names};
 use super::volumes::{Volumes, mounts};
 use super::{
-    Context, EXTENSION, autoscale, build, canary, container, deploy, devices, domains, environment, labels, ports,
+    Context, EXTENSION, autoscale, build, canary, compose, container, deploy, devices, domains, environment, labels,
+    ports,
 };
 use crate::IMAGE_LABEL;
 use crate::keys;
@@ -59,13 +60,15 @@ pub fn service(
         report.any_map(&path, &entry.value);
         return None;
     }
-    let mut origins = Origins::default();
-    let mut spec = ServiceSpec { name: context.scoped(&entry.key), ..ServiceSpec::default() };
+    let (mut origins, is_compose) = (Origins::default(), context.compose.is_some());
+    let mut spec = ServiceSpec { name: context.service_name(&entry.key), ..ServiceSpec::default() };
     let mut own = Extension::default();
     let TaskSpec { container: target, log_driver, .. } = &mut spec.task;
     for entry in report.any_map(&path, &entry.value) {
         let path = format!("{path}.{}", entry.key);
-        check_key(&path, entry, report);
+        if !(is_compose && compose::keys::check(&path, entry, report)) {
+            check_key(&path, entry, report);
+        }
         if entry.value.value == Value::Null {
             continue;
         }
@@ -88,9 +91,11 @@ pub fn service(
     target.env = environment::environment(context, entry, &mut origins, report);
     target.mounts = mounts(context, entry, volumes, &mut origins, report);
     target.files = payloads::files(entry, payloads, report);
-    spec.task.networks = networks.of_service(entry, report);
+    if !is_compose || compose::keys::network_mode(entry).is_none() {
+        spec.task.networks = networks.of_service(entry, report);
+    }
 
-    let deploy = deploy::deploy(entry, &mut origins, report);
+    let deploy = deploy::deploy(entry, is_compose, &mut origins, report);
     spec.labels = context.labelled(deploy.labels);
     spec.labels.insert(IMAGE_LABEL.into(), spec.task.container.image.clone());
     own.domains.iter().for_each(|text| domain::add(&mut spec.labels, text));
@@ -100,7 +105,7 @@ pub fn service(
     spec.task.placement = Placement { volume_wait: own.volume_wait, ..deploy.placement };
     spec.task.resources = deploy.resources;
     spec.task.generic_resources = deploy.generic_resources;
-    devices::devices(&path, entry, &mut spec.task, report);
+    devices::devices(&path, entry, is_compose, &mut spec.task, report);
     spec.task.restart = deploy.restart;
     spec.update = deploy.update;
     spec.schedule = own.schedule;
@@ -114,6 +119,9 @@ pub fn service(
         // Other services use the name within the stack.
         spec.make_stateful(&entry.key);
     }
+    if let Some(compose) = context.compose {
+        compose::keys::apply(context, compose, entry, &mut spec, report);
+    }
     judge(&path, entry, &spec, &origins, report);
     Some(spec)
 }
@@ -121,15 +129,20 @@ pub fn service(
 /// Reports keys that have no effect, that Docker forbids, that are not supported yet, or that are unknown.
 fn check_key(path: &str, entry: &Entry, report: &mut Report<'_>) {
     let key = entry.key.as_str();
-    if keys::UNSUPPORTED.contains(&key) {
+    let hint = if compose::keys::is_honoured(key) { ", or deploy with --compose" } else { "" };
+    if keys::UNSUPPORTED.contains(&key) && !hint.is_empty() {
+        report.needs_compose(path, entry.place);
+    } else if keys::UNSUPPORTED.contains(&key) {
         report.ignore(path, entry.place);
     } else if let Some(reason) = keys::DEPRECATED.iter().find(|(name, _)| *name == key) {
         report.deprecated.insert(*reason);
+        report.for_compose.extend((!hint.is_empty()).then(|| key.to_owned()));
     } else if let Some((_, advice)) = keys::FORBIDDEN.iter().find(|(name, _)| *name == key) {
-        report.error(entry.place, format!("unsupported option {path}: {advice}"));
+        report.error(entry.place, format!("unsupported option {path}: {advice}{hint}"));
     } else if keys::LATER.contains(&key) {
         if !is_usual(entry) {
-            report.error(entry.place, format!("{path} is not supported"));
+            let unless = if hint.is_empty() { "" } else { " without --compose" };
+            report.error(entry.place, format!("{path} is not supported{unless}"));
         }
     } else if !keys::SERVICE.contains(&key) && !is_extension(key) {
         let parent = path.strip_suffix(&format!(".{key}")).unwrap_or(path);
@@ -138,7 +151,7 @@ fn check_key(path: &str, entry: &Entry, report: &mut Report<'_>) {
 }
 
 /// Returns whether an unsupported key only requests the default behaviour.
-fn is_usual(entry: &Entry) -> bool {
+pub fn is_usual(entry: &Entry) -> bool {
     let Value::Text(text) = &entry.value.value else { return entry.value.value == Value::Null };
     entry.key == "runtime" && is_usual_runtime(text)
 }
@@ -287,6 +300,12 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "update-order" => &["deploy", "update_config", "order"],
         "rollback-order" => &["deploy", "rollback_config", "order"],
         "device" => &["devices"],
+        "cpu-shares" => &["cpu_shares"],
+        "cpuset-cpus" => &["cpuset"],
+        "device-cgroup-rule" => &["device_cgroup_rules"],
+        "memory-swap" => &["memswap_limit"],
+        "ipc" => &["ipc"],
+        "pid" => &["pid"],
         "replicas-max-per-node" => &["deploy", "placement", "max_replicas_per_node"],
         "constraint" => &["deploy", "placement", "constraints"],
         "placement-pref" => &["deploy", "placement", "preferences"],

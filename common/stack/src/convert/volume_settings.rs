@@ -162,7 +162,7 @@ fn hook(context: &Context<'_>, path: &str, node: &Node, services: &[ServiceSpec]
             "timeout" => hook.timeout = report.duration(&path, value).unwrap_or(hook.timeout),
             "service" => {
                 let Some(name) = report.text(&path, value) else { continue };
-                hook.service = context.scoped(&name);
+                hook.service = context.service_name(&name);
                 if !services.iter().any(|spec| spec.name == hook.service) {
                     report.error(value.place, format!("{path}: the stack has no service \"{name}\""));
                 }

@@ -109,6 +109,8 @@ pub fn mounts(
         for item in report.list(&path, node) {
             let Some(mut mount) = mount(&path, item, report) else { continue };
             origins.add("mount", &mount.target, item.place);
+            mount.bind.create_source |=
+                context.compose.is_some() && mount.kind == MountKind::Bind && item.scalar().is_some();
             // If there was an error, leave out the mount, so that it causes no further errors.
             if resolve(context, &path, item.place, volumes, &mut mount, report) {
                 mounts.push(mount);

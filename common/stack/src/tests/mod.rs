@@ -9,6 +9,7 @@ use rswarm_types::units::{Bytes, NanoCpus, Ratio};
 use super::*;
 
 mod build;
+mod compose;
 mod config;
 mod domains;
 mod faults;
@@ -34,7 +35,7 @@ fn no_files(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the input for tests that only need files.
 fn input<'a>(files: &'a [ComposeFile], env: &'a BTreeMap<String, String>, read: &'a Reader<'a>) -> Input<'a> {
-    Input { name: "app", files, env_files: &[], profiles: &[], is_strict: false, env, read }
+    Input { name: "app", files, env_files: &[], profiles: &[], is_strict: false, compose: None, env, read }
 }
 
 /// Returns a reader that knows only these files, given as path and content. Relative paths start at `/srv/app`.

@@ -65,6 +65,32 @@ const MILD_CAPABILITIES: [&str; 7] =
 /// Devices that give no access to the host's disks or memory.
 const MILD_DEVICES: [&str; 4] = ["/dev/dri", "/dev/fuse", "/dev/net/tun", "/dev/snd"];
 
+/// Security options since [`crate::level::COMPOSE_LEVEL`]. Those that end with `=` take a value.
+const HOST_OPTIONS: [&str; 11] = [
+    "annotation=",
+    "cgroup-parent=",
+    "cgroupns=host",
+    "device-cgroup-rule=",
+    "ipc=host",
+    "network=host",
+    "oom-kill-disable",
+    "pid=host",
+    "privileged",
+    "systempaths=unconfined",
+    "uts=host",
+];
+
+fn is_host_option(text: &str) -> bool {
+    HOST_OPTIONS.iter().any(|known| *known == text || known.ends_with('=') && text.starts_with(known))
+}
+
+impl super::AccessChange {
+    pub(crate) fn names_host_option(&self) -> bool {
+        let Self::Allow { add, remove, .. } = self else { return false };
+        add.iter().chain(remove).any(|one| matches!(one, Allowed::SecurityOption(text) if is_host_option(text)))
+    }
+}
+
 /// Everything that an admin has allowed for one stack.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allowance {
@@ -94,7 +120,7 @@ pub enum Allowed {
     /// A path, a CDI device, a CDI class, or a kind of generic resource.
     Device(String),
     Sysctl(String),
-    /// `seccomp=unconfined`, `apparmor=PROFILE`, `userns=host`, or `oom-score-adj=LOWEST`.
+    /// `seccomp=unconfined`, `apparmor=PROFILE`, `userns=host`, `oom-score-adj=LOWEST`, or one of `HOST_OPTIONS`.
     SecurityOption(String),
     Ulimit(String),
     /// Name of an overlay network.
@@ -131,9 +157,10 @@ impl Allowed {
             "cap" => (capability(value), "ALL or a Linux capability, e.g. NET_ADMIN"),
             "device" => (device(value), "a path such as /dev/fuse, VENDOR/CLASS[=NAME], or a generic resource"),
             "sysctl" => (named(VALUE_BYTES_MAX).map(Self::Sysctl), "a name without a value, e.g. net.core.somaxconn"),
-            "security-opt" => {
-                (security_option(value), "seccomp=unconfined, apparmor=PROFILE, userns=host or oom-score-adj=-NUMBER")
-            }
+            "security-opt" => (
+                security_option(value),
+                "privileged, pid=host, network=host, seccomp=unconfined, apparmor=PROFILE, userns=host or oom-score-adj=-NUMBER",
+            ),
             "ulimit" => {
                 (ULIMIT_NAMES.contains(&value).then(|| Self::Ulimit(value.into())), "a name such as memlock or core")
             }
@@ -373,7 +400,8 @@ fn device(text: &str) -> Option<Allowed> {
 }
 
 fn security_option(text: &str) -> Option<Allowed> {
-    let option = match text.split_once('=')? {
+    let option = match text.split_once('=').unwrap_or((text, "")) {
+        _ if is_host_option(text) => text.to_owned(),
         ("seccomp", "unconfined") | ("userns", "host") => text.to_owned(),
         ("apparmor", profile) if !profile.is_empty() => text.to_owned(),
         ("oom-score-adj", lowest) => {

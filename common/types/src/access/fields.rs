@@ -247,6 +247,7 @@ impl Fields {
             self.show(&format!("Ulimit {}", limit.name), &format_args!("{}:{}", limit.soft, limit.hard));
         }
         self.show("OOM score", &container.oom_score_adj);
+        self.show("Host options", &joined(container.host.words()));
         self.show("Devices", &joined(&container.devices));
         for file in &container.files {
             let source = format!("{} {}, version {}", file.kind, file.source, file.version);

@@ -88,7 +88,7 @@ fn hidden_task(task: &Task, hides_labels: bool) -> Task {
     #[rustfmt::skip]
     let Task {
         id: _, meta: _, service: _, slot: _, node: _, spec, spec_version: _, status, desired: _, desired_reason: _,
-        stop_at: _, attachments: _, ingress: _, allocated: _, start_after: _, replaces: _, cause: _,
+        stop_at: _, attachments: _, ingress: _, allocated: _, start_after: _, replaces: _, cause: _, leader: _,
         created: _, running_since: _,
     } = &mut shown;
     hide_quotes(&mut status.error, spec);
@@ -135,7 +135,7 @@ fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
     let ContainerSpec {
         image: _, labels: container_labels, command, args, env, hostname: _, dir: _, user: _, groups: _, privileges: _,
         tty: _, open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck, mounts, hosts: _, dns: _,
-        init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files: _, devices: _,
+        init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files: _, devices: _, host: _,
     } = container;
     as_given.clear();
     if let Some(canary) = canary {

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{AddrParseError, IpAddr};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::file::FileRef;
+use crate::host_access::HostAccess;
 use crate::units::Bytes;
 
 /// Container to run. Empty values and `None` mean that the image's setting applies.
@@ -49,6 +51,8 @@ pub struct ContainerSpec {
     pub files: Vec<FileRef>,
     /// Devices of the node, in the format of `--device`; see [`crate::device`].
     pub devices: Vec<String>,
+    /// Only for services. A standalone container has these options in its record.
+    pub host: Arc<HostAccess>,
 }
 
 /// Returns the value of [`ContainerSpec::command`] for an empty `--entrypoint`.
@@ -83,7 +87,7 @@ pub struct DnsConfig {
 /// Value of [`Privileges::apparmor`] for a container without an `AppArmor` profile.
 pub const UNCONFINED: &str = "unconfined";
 
-/// Security options from `--security-opt`. For services, only Docker's API offers them.
+/// Security options from `--security-opt`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Privileges {
     pub no_new_privileges: bool,
@@ -229,6 +233,8 @@ pub struct BindOptions {
     pub create_source: bool,
     /// The mount itself is read-only, but other mounts below its source stay writable.
     pub writable_below: bool,
+    /// The source within its compose project, such as `./data`; empty = it belongs to none.
+    pub project_path: String,
 }
 
 /// Options of a volume: `volume-…` in `--mount`.

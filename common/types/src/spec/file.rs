@@ -28,6 +28,10 @@ pub struct FileRef {
     pub gid: u32,
     pub mode: u32,
     pub on_update: OnUpdate,
+    /// The content is a file or folder of a compose project, as a tar archive with gzip. It has its own modes and owners.
+    pub is_archive: bool,
+    /// The volume that starts with the archive's content. The archive is then not mounted.
+    pub fills: String,
 }
 
 /// Reaction of a service to a new version of a secret or config that it uses.
@@ -56,6 +60,8 @@ impl FileRef {
             gid: 0,
             mode: 0o444,
             on_update: OnUpdate::Restart,
+            is_archive: false,
+            fills: String::new(),
         }
     }
 

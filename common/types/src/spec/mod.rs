@@ -3,6 +3,7 @@
 pub mod autoscale;
 pub mod canary;
 pub mod cluster;
+mod compose;
 pub mod container;
 pub mod data;
 pub mod file;
@@ -13,6 +14,7 @@ pub mod service;
 pub use autoscale::{Autoscale, ScheduledMin};
 pub use canary::{Canary, CanaryTasks};
 pub use cluster::ClusterSpec;
+pub use compose::{ARCHIVE_ROOT, COMPOSE_LABEL, DOCKER_SOCKETS, folder_volume, path_name, short_hash};
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,
     TmpfsOptions, Ulimit, VolumeOptions, no_entrypoint,

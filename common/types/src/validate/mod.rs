@@ -10,6 +10,7 @@ mod canary;
 mod cluster;
 mod container;
 mod edge;
+mod host_options;
 mod mount;
 mod name;
 mod network;

@@ -4,6 +4,7 @@ use super::{Found, Violation, container_path, duplicates};
 use crate::limits::PAYLOAD_NAME_LENGTH_MAX;
 use crate::payload::{Content, PayloadKind, PayloadSpec};
 use crate::spec::FileRef;
+use crate::spec::OnUpdate;
 use crate::template;
 
 /// Returns all violations in a secret or config.
@@ -64,6 +65,8 @@ pub(super) fn files(found: &mut Found, files: &[FileRef], mounted: &[String]) {
         found.check(!is_of_kernel, &field, || {
             format!("target \"{}\" belongs to the kernel; choose another path", file.target)
         });
+        let is_usable = if file.is_archive { file.on_update == OnUpdate::Restart } else { file.fills.is_empty() };
+        found.check(is_usable, &field, || "the files of a project can only change with a restart".into());
         found.check(file.mode <= 0o7777, &field, || format!("mode is {:o}; the maximum is 7777", file.mode));
     }
     let targets = files.iter().filter_map(|file| container_path(&file.path()));

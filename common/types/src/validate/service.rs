@@ -40,6 +40,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Vec<Violation> {
         Err(wrong) => found.0.extend(wrong),
     }
     stateful(&mut found, spec);
+    super::host_options::host_options(&mut found, spec);
     super::canary::canary(&mut found, spec);
     placement(&mut found, &spec.task.placement);
     attachments(&mut found, networks);

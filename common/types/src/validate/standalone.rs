@@ -37,6 +37,9 @@ pub fn host_access(host: &HostAccess) -> Vec<Violation> {
         });
     }
     found.0.extend(cpu_shares(host.cpu_shares));
+    if !host.seccomp_profile.is_empty() {
+        found.add_some("security-opt", crate::seccomp::Profile::parse(&host.seccomp_profile).err());
+    }
     let is_path = !host.cgroup_parent.split('/').any(|part| part == "..") && !host.cgroup_parent.contains('\0');
     found.check_value(is_path, "cgroup-parent", &host.cgroup_parent, || {
         "must be a path without \"..\", or the name of a slice".into()

@@ -32,9 +32,9 @@ pub struct VolumeLocation {
     pub containers: Vec<String>,
     /// See [`HeldVolume::covered`]; only in a node's report.
     pub covered: Vec<String>,
-    /// See [`HeldVolume::stack`]; only in a node's report.
+    /// In a node's report, see [`HeldVolume::stack`]. For a folder, the stack whose home has it.
     pub stack: String,
-    /// See [`HeldVolume::storage`]; only in a node's report.
+    /// In a node's report, see [`HeldVolume::storage`]. For a folder, see [`crate::spec::BindOptions::project_path`].
     pub storage: String,
 }
 

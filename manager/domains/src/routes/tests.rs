@@ -464,6 +464,7 @@ fn routes_of(folder: &Path) -> String {
         env_files: &[],
         profiles: &[],
         is_strict: false,
+        compose: None,
         env: &env,
         read: &read,
     };

@@ -50,7 +50,7 @@ impl Draft {
 
     fn next_address(&mut self, id: NetworkId, family: Family) -> Result<IpAddr, Refusal> {
         let network = self.state.network(id).cloned().ok_or_else(|| Refusal::not_found("network", id))?;
-        let address = match self.state.free_address(&network, family) {
+        let address = match self.unreserved_address(&network, family) {
             Some(address) => address,
             None => {
                 let mut grown = network.as_ref().clone();
@@ -62,6 +62,22 @@ impl Draft {
         };
         self.state.put_address_cursor(id, address);
         Ok(address)
+    }
+
+    /// Returns a free address that is not the fixed one of a service, which has no holder between two tasks.
+    fn unreserved_address(&mut self, network: &Network, family: Family) -> Option<IpAddr> {
+        let mut fixed = self.fixed.clone();
+        if !network.spec.ipam.subnets.is_empty() {
+            fixed.extend(self.state.fixed_addresses(network.id).map(|(_, address)| address));
+        }
+        for _ in 0..=fixed.len() {
+            let address = self.state.free_address(network, family)?;
+            if !fixed.contains(&address) {
+                return Some(address);
+            }
+            self.state.put_address_cursor(network.id, address);
+        }
+        None
     }
 
     fn grow(&self, network: &mut Network, family: Family) -> Result<(), Refusal> {
@@ -112,7 +128,10 @@ impl Draft {
             if network.spec.driver != NetworkDriver::Overlay || is_twice {
                 continue;
             }
-            let addresses = self.state.kept_addresses(task, id).map_or_else(|| self.next_addresses(id), Ok)?;
+            let addresses = match self.state.kept_addresses(task, id) {
+                Some(kept) => kept,
+                None => self.wanted_addresses(id, task.spec.fixed_addresses(wanted), Addresses::default())?,
+            };
             attachments.push(Attachment { network: id, addresses, aliases: wanted.aliases.clone() });
         }
         attachments.extend(self.edge_attachment(task)?);

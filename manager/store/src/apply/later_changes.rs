@@ -102,7 +102,7 @@ fn copy_task(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
         ($($field:ident)*) => { fields!($(task.container.$field),*) };
     }
     of_container!(image labels command args hostname dir user groups privileges tty open_stdin read_only stop_signal stop_grace
-        healthcheck mounts hosts dns init sysctls cap_add cap_drop ulimits oom_score_adj files devices);
+        healthcheck mounts hosts dns init sysctls cap_add cap_drop ulimits oom_score_adj files devices host);
     fields!(endpoint, task.resources, task.generic_resources, task.restart, task.networks, task.log_driver);
     let (own, old, new) = (&mut target.task.container.env, &old.task.container.env, &new.task.container.env);
     let is_for = |line: &str, other: &str| line.split('=').next() == other.split('=').next();

@@ -30,7 +30,8 @@ fn is_on_its_node(task: &Task) -> bool {
 impl Draft {
     /// Follows a task that is about to be stored.
     pub(super) fn locate_task(&mut self, task: &Task) {
-        if task.spec.task.container.mounts.is_empty() || task.is_attachment() || self.state.level() < DATA_LEVEL {
+        let has_place = !task.spec.task.container.mounts.is_empty() || task.spec.is_at_home();
+        if !has_place || task.is_attachment() || self.state.level() < DATA_LEVEL {
             return;
         }
         let before = self.state.task(task.id);
@@ -57,10 +58,23 @@ impl Draft {
         // If a task mounts a volume twice, the writable mount counts.
         volumes.sort_by_key(|(name, mount)| (name.clone(), mount.read_only));
         volumes.dedup_by_key(|(name, _)| name.clone());
-        let volumes = volumes.into_iter().map(|(name, mount)| (name, mount.read_only));
+        let volumes = volumes.into_iter().map(|(volume, mount)| VolumeLocation {
+            volume,
+            is_guest: mount.read_only,
+            ..new.clone()
+        });
+        let stack = task.spec.stack().filter(|_| task.spec.is_at_home()).unwrap_or_default();
+        // The root folder stands for devices, ports and read-only paths, so that the stack's home outlives `down`.
+        let root = (!stack.is_empty() && task.spec.written_folders().next().is_none()).then_some("/");
         let folders =
-            task.spec.written_folders().filter(|_| !task.spec.mode.is_global()).map(|path| (path.to_owned(), false));
-        volumes.chain(folders).map(|(volume, is_guest)| VolumeLocation { volume, is_guest, ..new.clone() }).collect()
+            task.spec.written_folders().chain(root).filter(|_| !task.spec.mode.is_global() || !stack.is_empty()).map(
+                |path| {
+                    let mount = task.spec.task.container.mounts.iter().find(|mount| mount.source == path);
+                    let storage = mount.map(|mount| mount.bind.project_path.clone()).unwrap_or_default();
+                    VolumeLocation { volume: path.to_owned(), stack: stack.to_owned(), storage, ..new.clone() }
+                },
+            );
+        volumes.chain(folders).collect()
     }
 
     /// Claims the node of a task for its new volumes, or gives it up if the task has ended without a start.

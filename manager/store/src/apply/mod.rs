@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod canary;
 mod cluster;
+mod compose;
 mod container_networks;
 mod edge;
 mod edge_network;
@@ -69,6 +70,8 @@ pub(crate) struct Draft {
     pub wall: TimestampMs,
     /// Name of the command's author; empty = it has none.
     pub author: String,
+    /// Fixed addresses of the services in this entry, which must not become the virtual address of an earlier one.
+    pub fixed: Vec<std::net::IpAddr>,
 }
 
 impl State {
@@ -137,8 +140,15 @@ impl State {
             && matches!(command.body, Body::Reconcile(_) | Body::Report { .. } | Body::Batch(_) | Body::Tick);
         let state = if never_refused { std::mem::take(self) } else { self.clone() };
         let name = author.map(|author| printable(&author.name)).unwrap_or_default();
-        let mut draft =
-            Draft { state, changed: Changed::default(), index, at: command.at, wall: command.wall, author: name };
+        let mut draft = Draft {
+            state,
+            changed: Changed::default(),
+            index,
+            at: command.at,
+            wall: command.wall,
+            author: name,
+            fixed: Vec::new(),
+        };
         if author.is_some() {
             draft.remove_expired_tokens();
         }
@@ -186,7 +196,7 @@ impl Draft {
     pub(crate) fn scratch(state: &State) -> Self {
         let index = state.index() + 1;
         let (at, wall, author) = (state.now(), TimestampMs(0), String::new());
-        Self { state: state.clone(), changed: Changed::default(), index, at, wall, author }
+        Self { state: state.clone(), changed: Changed::default(), index, at, wall, author, fixed: Vec::new() }
     }
 
     /// Checks that a token allows what the body has done. The token or its grants may have changed since the manager

@@ -210,6 +210,9 @@ impl Draft {
         if !rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK)) {
             self.accept_rollback(id)?;
         }
+        if rollback.is_some() {
+            self.check_restored_folders(spec)?;
+        }
         self.set_login(id, auth, spec)?;
         let mut service = self.service(id)?;
         let spec = with_uname(self.resolved(spec)?, service.spec.shows_uname);

@@ -97,11 +97,20 @@ impl Draft {
         let mut existing: BTreeMap<String, ServiceId> = BTreeMap::new();
         for wanted in &stack.services {
             let name = &wanted.spec.name;
+            for network in &wanted.spec.task.networks {
+                self.fixed.extend(wanted.spec.fixed_addresses(network).iter());
+            }
             if let Some(id) = self.state.indexes.service_names.get(name).copied() {
                 let service = self.service(id)?;
                 if !is_of_stack(&service.spec.labels, &stack.name) {
                     let user = format!("service {}, which is not of stack \"{}\"", id.short(), stack.name);
                     return Err(Refusal::Conflict(NameInUse { kind: "service", name, user: &user }.to_string()));
+                }
+                // In a compose project, a service becomes a job when another one waits for its end.
+                if wanted.spec.is_compose() && wanted.spec.mode.is_job() != service.spec.mode.is_job() {
+                    self.remove_service(id)?;
+                    outcomes.push(StackOutcome::ServiceRemoved { name: name.clone(), id });
+                    continue;
                 }
                 existing.insert(name.clone(), id);
                 self.give_up_ports(service, &wanted.spec.endpoint.ports);
@@ -126,6 +135,7 @@ impl Draft {
             });
         }
         self.follow_all(&updated)?;
+        self.check_fixed_addresses(&stack.name)?;
         Ok(outcomes)
     }
 

@@ -101,6 +101,7 @@ impl Draft {
         let (present, mut outcomes) = (self.services_of_stack(&target.stack), Vec::new());
         for DeployedService { spec, auth } in &target.services {
             self.check_files(target, spec)?;
+            self.check_restored_folders(spec)?;
             let mut spec = Arc::clone(spec);
             if spec.task.networks.iter().any(|one| networks.contains_key(&one.target)) {
                 for one in &mut Arc::make_mut(&mut spec).task.networks {

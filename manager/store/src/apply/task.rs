@@ -144,6 +144,11 @@ impl Draft {
         if self.state.address_holder(&task).is_some() {
             return;
         }
+        if !task.spec.task.container.host.leader.is_empty() {
+            let leader = self.state.leading_task(task.service, task.slot, &task.spec);
+            let Some(leader) = leader.filter(|leader| leader.node == Some(node_id)) else { return };
+            task.leader = Some(leader.id);
+        }
         self.hand_over_addresses(&mut task);
         task.node = Some(node_id);
         task.status.state = TaskState::Assigned;

@@ -151,6 +151,7 @@ impl Canonical for WithSpec<'_, Task> {
             start_after,
             replaces,
             cause,
+            leader,
             created,
             running_since,
         } = self.0;
@@ -172,6 +173,10 @@ impl Canonical for WithSpec<'_, Task> {
         replaces.write(out);
         created.write(out);
         running_since.write(out);
+        if let Some(leader) = leader {
+            "leader".write(out);
+            leader.write(out);
+        }
         if !cause.is_empty() {
             "cause".write(out);
             cause.write(out);

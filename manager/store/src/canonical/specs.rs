@@ -1,5 +1,7 @@
 //! The bytes of the specs of services.
 
+use rswarm_types::disk::{DiskLimit, DiskMeasure};
+use rswarm_types::host_access::HostAccess;
 use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
@@ -13,6 +15,7 @@ use rswarm_types::spec::{
 use super::Canonical;
 
 unit_enums! {
+    DiskMeasure { Weight = 0, DiskWeight = 1, ReadBytes = 2, WriteBytes = 3, ReadOperations = 4, WriteOperations = 5 }
     MountKind { Volume = 0, Bind = 1, Tmpfs = 2 }
     RestartCondition { None = 0, OnFailure = 1, Any = 2 }
     UpdateOrder { StopFirst = 0, StartFirst = 1 }
@@ -30,16 +33,23 @@ records! {
     HostEntry { name, address }
     Healthcheck { test, interval, timeout, start_period, start_interval, retries }
     Ulimit { name, soft, hard }
-    BindOptions { propagation, non_recursive, create_source, writable_below }
+    BindOptions { propagation, non_recursive, create_source, writable_below;;; project_path }
     VolumeOptions { no_copy, labels, subpath, driver, options }
     TmpfsOptions { size, mode, options }
     Mount { kind, source, target, read_only, bind, volume, tmpfs }
     ContainerSpec {
         image, labels, command, args, env, hostname, dir, user, groups, privileges, tty, open_stdin, read_only,
         stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,
-        oom_score_adj, files, devices,
+        oom_score_adj, files, devices;;; host
     }
-    FileRef { kind, source, id, version, target, uid, gid, mode, on_update }
+    FileRef { kind, source, id, version, target, uid, gid, mode, on_update;; is_archive; fills }
+    DiskLimit { measure, disk, value }
+    HostAccess {
+        privileged, device_rules, shares_pid, shares_ipc, shares_uts, shares_cgroups, shared_memory, domain, cpu_shares,
+        cpu_period_us, cpu_quota_us, cpus, memory_nodes, volumes_from, volume_driver, exposed, links, disk_limits,
+        masked_paths, read_only_paths, annotations, window, cgroup_parent, keeps_out_of_memory, disk_size, ipc, pid,
+        seccomp_profile, leader, joins_network,
+    }
     Resources { limit_cpu, limit_memory, limit_swap, swappiness, limit_pids, reserve_cpu, reserve_memory }
     RestartPolicy { condition, delay, max_attempts, window }
     SpreadPreference { descriptor }

@@ -31,7 +31,8 @@ pub fn allows_copies(state: &State, stack: &str, image: &str) -> bool {
 }
 
 /// Returns whether the tasks of a stack's deployers must stay on workers.
-pub(super) fn needs_workers(state: &State, stack: &str) -> bool {
+#[must_use]
+pub fn needs_workers(state: &State, stack: &str) -> bool {
     state.nodes().any(|node| node.membership.role == Role::Worker)
         && !allowed(state, stack).contains(&Allowed::Managers)
 }

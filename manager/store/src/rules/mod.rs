@@ -21,8 +21,7 @@ use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenId, validate};
 
 use crate::state::State;
-use changes::needs_workers;
-pub use changes::{allows_copies, has_image};
+pub use changes::{allows_copies, has_image, needs_workers};
 pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
 use review::{Findings, allowed, payload_allowance};
 pub use review::{locked, overlaps};

@@ -39,6 +39,7 @@ pub fn container(spec: &ContainerSpec, defaults: Defaults) -> Object {
         oom_score_adj,
         files,
         devices,
+        host,
     } = spec;
     Object::new()
         .with("Image", image)
@@ -76,6 +77,7 @@ pub fn container(spec: &ContainerSpec, defaults: Defaults) -> Object {
         )
         .with_some("OomScoreAdj", *oom_score_adj)
         .with_some("Devices", devices)
+        .with_some("HostOptions", &host.words())
 }
 
 /// Adds the prefix `CAP_`, as Docker does.

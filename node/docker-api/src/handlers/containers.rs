@@ -77,7 +77,14 @@ pub async fn details(engine: &Engine, name: &str) -> Result<pb::ContainerDetails
 fn task_details(task: &Task) -> pb::ContainerDetails {
     let spec = Arc::new(ServiceSpec { name: task.name(), ..ServiceSpec::clone(&task.spec) });
     let image = spec.task.container.image.clone();
-    let record = Standalone { id: task.id, spec, image, created: task.meta.created_at, ..Standalone::default() };
+    let record = Standalone {
+        id: task.id,
+        host: Arc::clone(&spec.task.container.host),
+        spec,
+        image,
+        created: task.meta.created_at,
+        ..Standalone::default()
+    };
     let (state, pid) = match task.status.state {
         TaskState::Running => ("running", task.status.pid),
         state if state < TaskState::Running => ("created", 0),

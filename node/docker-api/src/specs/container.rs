@@ -88,6 +88,7 @@ fn mount(given: GivenMount) -> Read<Mount> {
             non_recursive: bind.non_recursive.unwrap_or_default(),
             create_source: bind.create_mountpoint.unwrap_or_default(),
             writable_below: bind.read_only_non_recursive.unwrap_or_default(),
+            project_path: String::new(),
         },
         volume: VolumeOptions {
             no_copy: volume.no_copy.unwrap_or_default(),

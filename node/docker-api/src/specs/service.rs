@@ -83,7 +83,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     let ContainerSpec {
         image: _, labels: _, command: _, args: _, env: _, hostname: _, dir: _, user: _, groups: _, privileges, tty: _,
         open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck: _, mounts, hosts: _, dns: _, init: _,
-        sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files, devices,
+        sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files, devices, host,
     } = container;
     #[rustfmt::skip]
     let Resources {
@@ -108,6 +108,11 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     spec.starts_in_parallel = *starts_in_parallel;
     let container = &mut spec.task.container;
     container.devices.clone_from(devices);
+    container.host.clone_from(host);
+    for mount in &mut container.mounts {
+        let old = mounts.iter().find(|old| old.source == mount.source && !old.bind.project_path.is_empty());
+        old.into_iter().for_each(|old| mount.bind.clone_from(&old.bind));
+    }
     container.privileges.shares_users = *shares_users;
     if *is_stateful {
         container.mounts.iter_mut().filter(|mount| !mounts.contains(mount)).for_each(Mount::divide);
@@ -136,7 +141,20 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     for file in &mut spec.task.container.files {
         let is_same = |old: &&FileRef| (old.kind, old.id, &old.target) == (file.kind, file.id, &file.target);
         if let Some(old) = files.iter().find(is_same) {
-            let FileRef { kind: _, source: _, id: _, version, target: _, uid: _, gid: _, mode: _, on_update } = old;
+            let FileRef {
+                kind: _,
+                source: _,
+                id: _,
+                version,
+                target: _,
+                uid: _,
+                gid: _,
+                mode: _,
+                on_update,
+                is_archive,
+                fills,
+            } = old;
+            (file.is_archive, file.fills) = (*is_archive, fills.clone());
             (file.version, file.on_update) = (*version, on_update.clone());
         }
     }
@@ -247,6 +265,7 @@ fn container(given: TaskSpecContainerSpec) -> Read<ContainerSpec> {
     let oom_score_adj = given.oom_score_adj.unwrap_or_default();
     isolation(given.isolation.as_ref())?;
     Ok(ContainerSpec {
+        host: Default::default(),
         image: given.image.unwrap_or_default(),
         labels: map(given.labels),
         command: given.command.unwrap_or_default(),
@@ -461,6 +480,7 @@ mod tests {
                     non_recursive: true,
                     create_source: true,
                     writable_below: true,
+                    project_path: String::new(),
                 },
                 ..Mount::default()
             },
@@ -487,6 +507,7 @@ mod tests {
             FileRef { id: PayloadId(7), uid: 5, gid: 6, mode: 0o400, ..FileRef::new(PayloadKind::Secret, "pw") };
         let config = FileRef { id: PayloadId(8), target: "/etc/a".into(), ..FileRef::new(PayloadKind::Config, "a") };
         let container = ContainerSpec {
+            host: Default::default(),
             image: "nginx:1.27@sha256:00".into(),
             labels: labels(),
             command: texts(&["/bin/app"]),

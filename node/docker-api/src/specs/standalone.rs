@@ -97,6 +97,7 @@ fn container_spec(given: ContainerCreateBody, host: &mut HostConfig, privileges:
     };
     let mounts = all_mounts(host, given.volumes.unwrap_or_default())?;
     Ok(ContainerSpec {
+        host: Default::default(),
         image: given.image.unwrap_or_default(),
         labels: map(given.labels),
         command: given.entrypoint.unwrap_or_default(),

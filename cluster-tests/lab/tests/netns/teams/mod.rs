@@ -50,7 +50,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     (
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
-         PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback",
+         PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback GetStackHome",
     ),
     ("NodeApi", "ResolveImage"),
 ];

@@ -210,12 +210,20 @@ impl<'a> Review<'a> {
         let ContainerSpec {
             image: _, labels, command: _, args: _, env: _, hostname: _, dir: _, user: _, groups: _, privileges, tty: _,
             open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck: _, mounts, hosts: _, dns: _,
-            init: _, sysctls, cap_add, cap_drop: _, ulimits, oom_score_adj, files, devices,
+            init: _, sysctls, cap_add, cap_drop: _, ulimits, oom_score_adj, files, devices, host,
         } = container;
         self.inner_labels("container", labels);
         // Traefik itself can also read the labels of containers.
         self.traefik_labels(labels);
         self.privileges(privileges, *oom_score_adj);
+        for (option, _) in host.settings().into_iter().filter(|(_, widens)| *widens) {
+            // A profile can allow every call.
+            let wanted = if option.starts_with("seccomp=") { "seccomp=unconfined".to_owned() } else { option.clone() };
+            self.need(format!("security option {option:?}"), &Allowed::SecurityOption(wanted));
+        }
+        for other in host.volumes_from.iter().chain([&host.leader]).filter(|name| !name.is_empty()) {
+            self.need_prefix("a sidecar of", other);
+        }
         mounts.iter().for_each(|mount| self.mount(mount));
         for name in sysctls.keys().filter(|name| !SAFE_SYSCTLS.contains(&name.as_str())) {
             self.need(format!("sysctl {name:?}"), &Allowed::Sysctl(name.clone()));
@@ -228,7 +236,20 @@ impl<'a> Review<'a> {
         for ulimit in ulimits.iter().filter(|ulimit| !matches!(ulimit.name.as_str(), "nofile" | "nproc")) {
             self.need(format!("ulimit {:?}", ulimit.name), &Allowed::Ulimit(ulimit.name.clone()));
         }
-        for FileRef { kind, source, id, version: _, target: _, uid: _, gid: _, mode: _, on_update: _ } in files {
+        for FileRef {
+            kind,
+            source,
+            id,
+            version: _,
+            target: _,
+            uid: _,
+            gid: _,
+            mode: _,
+            on_update: _,
+            is_archive: _,
+            fills: _,
+        } in files
+        {
             self.references.push(Reference::Payload { kind: *kind, id: *id, name: source.clone() });
         }
         for text in devices {

@@ -1,0 +1,118 @@
+//! Arguments of `rswarm up` and `rswarm down`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::build::ProgressFlag;
+use super::later::{Later, later};
+use super::service_flags::seconds_or_duration;
+
+later!(LaterUp { "abort-on-container-exit", "no-deps", "no-recreate", "no-start", "renew-anon-volumes", "scale" = VALUE, "watch" });
+later!(LaterDown { "rmi" = VALUE });
+
+/// Flags that select a compose project.
+#[derive(Args, Debug)]
+pub struct Project {
+    /// Compose file; can be repeated [default: COMPOSE_FILE, or compose.yaml and its override file, here or above]
+    #[arg(long, short, value_name = "FILE")]
+    pub file: Vec<PathBuf>,
+    /// Name of the stack [default: COMPOSE_PROJECT_NAME, the file's name key, or the folder's name]
+    #[arg(long, short, value_name = "NAME")]
+    pub project_name: Option<String>,
+    /// Folder at which relative paths start [default: that of the first file]
+    #[arg(long, value_name = "FOLDER")]
+    pub project_directory: Option<PathBuf>,
+    /// File with variables for ${...}; can be repeated [default: .env in the project's folder]
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<PathBuf>,
+    /// Enable the services of a profile; can be repeated
+    #[arg(long, value_name = "NAME")]
+    pub profile: Vec<String>,
+    /// Remove services that are not in the files; down always does
+    #[arg(long, alias = "prune")]
+    pub remove_orphans: bool,
+}
+
+/// Flags for a deploy with Compose's meaning.
+#[derive(Args, Debug, Default, PartialEq)]
+pub struct ProjectFlags {
+    /// Replace the tasks of a compose project, even if nothing has changed
+    #[arg(long)]
+    pub force_recreate: bool,
+    /// Use this node and the folders of this compose project, instead of those of its earlier deploys
+    #[arg(long)]
+    pub here: bool,
+    /// Pull policy for all services of a compose project: always or never; missing keeps their own
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
+    pub pull: Option<String>,
+    /// Turn a folder of a compose project into a managed volume; its services stop during the copy
+    #[arg(long, value_name = "FOLDER")]
+    pub to_volume: Vec<PathBuf>,
+}
+
+/// Deploy the compose project in this folder as a stack
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  rswarm up\n  rswarm up -f compose.yml -f production.yml -p shop\n  rswarm up --to-volume ./data"
+)]
+pub struct Up {
+    #[command(flatten)]
+    pub project: Project,
+    #[command(flatten)]
+    pub flags: ProjectFlags,
+    /// Build images; this is the default
+    #[arg(long, conflicts_with = "no_build")]
+    pub build: bool,
+    /// Do not build the images of services with a build section
+    #[arg(long)]
+    pub no_build: bool,
+    /// Run the services in the background; this is the default
+    #[arg(long, short)]
+    pub detach: bool,
+    /// Wait until the services run and are healthy; this is the default
+    #[arg(long, conflicts_with = "no_wait")]
+    pub wait: bool,
+    /// Exit as soon as the cluster has accepted the stack
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Maximum time to wait for the tasks, e.g. 90s or 5m [default: until they run or cannot run]
+    #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = seconds_or_duration)]
+    pub wait_timeout: Option<Duration>,
+    /// Suppress progress output
+    #[arg(long, short, alias = "quiet-pull")]
+    pub quiet: bool,
+    #[command(flatten)]
+    pub progress: ProgressFlag,
+    /// Show what would change and where each service would run, without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Query the registry to resolve image digests: always, changed or never [default: as each pull_policy says]
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "changed", "never"], conflicts_with = "pull")]
+    pub resolve_image: Option<String>,
+    /// Roll the whole stack back if a service or job of this deploy fails
+    #[arg(long)]
+    pub rollback_on_failure: bool,
+    /// Send registry authentication details to the nodes
+    #[arg(long)]
+    pub with_registry_auth: bool,
+    #[command(flatten)]
+    pub later: Later<LaterUp>,
+    /// Single services are not supported
+    #[arg(hide = true, value_name = "SERVICE")]
+    pub services: Vec<String>,
+}
+
+/// Remove the stack of the compose project in this folder; its data stays
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm down\n  rswarm down -p shop")]
+pub struct Down {
+    #[command(flatten)]
+    pub project: Project,
+    /// Not supported; remove volumes by name with rswarm volume rm
+    #[arg(long, short)]
+    pub volumes: bool,
+    #[command(flatten)]
+    pub later: Later<LaterDown>,
+}

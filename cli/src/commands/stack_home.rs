@@ -1,0 +1,246 @@
+//! The node and the data of a stack with Compose's meaning: asks where they are, and turns folders into volumes.
+
+use std::path::{Path, PathBuf};
+
+use rswarm_api::pb::stack_outcome::{Named, Outcome};
+use rswarm_api::{Wire, pb};
+use rswarm_stack::{ComposeFile, Home, Stack};
+use rswarm_types::level::COMPOSE_LEVEL;
+use rswarm_types::spec::{STACK_LABEL, ServiceSpec, folder_volume};
+
+use super::{check_nodes, cluster_volume, services_of_stack, stack};
+use crate::args::cluster_volume::{SettingFlags, Update};
+use crate::args::stack::Wanted;
+use crate::client::{Client, reference};
+use crate::errors::{Error, Result};
+use crate::host::Host;
+use crate::output::note;
+use crate::patience::waits_for;
+use crate::view::ServiceView;
+
+/// Label of the containers of `docker compose`.
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// Label of a volume that is a copy of this folder.
+const COPY_LABEL: &str = "rswarm.stack.copy-of";
+
+/// One `--to-volume`.
+pub struct ToVolume {
+    volume: String,
+    /// `None` if the folder is a volume already.
+    folder: Option<String>,
+}
+
+/// Returns the stack's home if its files have Compose's meaning, as it will be after `--to-volume`.
+pub async fn find(
+    client: &Client,
+    args: &Wanted,
+    files: &[ComposeFile],
+    present: &[ServiceView],
+) -> Result<(Option<Home>, Vec<ToVolume>)> {
+    let (stack, flags) = (&args.stack, &args.project);
+    let own = || present.iter().map(|view| &view.service.spec).filter(|spec| spec.stack() == Some(stack));
+    if !args.files.compose && !own().any(|spec| spec.is_compose()) {
+        let wrong = || Error::Usage("--force-recreate, --here, --pull and --to-volume need --compose".into());
+        return (*flags == Default::default()).then(Default::default).ok_or_else(wrong);
+    }
+    check_nodes(client, COMPOSE_LEVEL).await?;
+    let known = client.read(reference(stack), async |mut c, r| c.get_stack_home(r).await).await?;
+    let mut local = None;
+    if let Host::Socket(socket) = client.host()
+        && !client.daemon().is_limited()
+    {
+        let is_direct = is_served_by_rswarm(socket).await;
+        // A client in a container, or behind a forwarded socket, does not see the node's folders.
+        let is_same = |info: &pb::NodeInfo| {
+            info.hostname == rustix::system::uname().nodename().to_string_lossy()
+                || is_direct && Path::new(&info.data_dir).exists()
+        };
+        local = Some(client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?).filter(is_same);
+        if let Some(other) = running(client)
+            .await?
+            .iter()
+            .find(|one| one.service.is_empty() && one.labels.get(PROJECT_LABEL) == Some(stack))
+        {
+            return Err(Error::Conflict(format!(
+                "container {} of docker compose uses the same data; first: docker compose down",
+                other.name
+            )));
+        }
+    }
+    let mut home = Home {
+        is_here: local.as_ref().is_some_and(|info| info.node == known.node),
+        node: Wire::from_pb(known.node)?,
+        node_name: known.node_name,
+        folders: known.folders,
+        volumes: known.volumes.into_iter().collect(),
+        secrets: known.secrets.into_iter().collect(),
+    };
+    match local {
+        _ if !flags.here && known.is_removed => {
+            return Err(Error::Conflict(format!(
+                "stack {stack} needs the folders or devices of a node that was removed\n       \
+                 restore its folders on another node, and there: rswarm down, rswarm up --here"
+            )));
+        }
+        _ if !flags.here => {}
+        None => return Err(Error::Usage("--here works only on a node, for an admin".into())),
+        Some(_) if own().next().is_some() => {
+            return Err(Error::Conflict(format!(
+                "stack {stack} still uses its folders; before you copy them: rswarm down"
+            )));
+        }
+        Some(info) => {
+            home = Home {
+                node: Wire::from_pb(info.node)?,
+                node_name: info.hostname,
+                is_here: true,
+                folders: Default::default(),
+                ..home
+            }
+        }
+    }
+    let project = files.first().map_or(Path::new("/"), |file| &file.dir);
+    let moves = flags
+        .to_volume
+        .iter()
+        .map(|path| planned(stack, path.strip_prefix(project).unwrap_or(path), &mut home))
+        .collect::<Result<_>>()?;
+    Ok((Some(home), moves))
+}
+
+async fn is_served_by_rswarm(socket: &Path) -> bool {
+    let pid = tokio::net::UnixStream::connect(socket).await.ok().and_then(|stream| stream.peer_cred().ok()?.pid());
+    pid.is_some_and(|pid| std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with(b"rswarm")))
+}
+
+fn planned(stack: &str, path: &Path, home: &mut Home) -> Result<ToVolume> {
+    let path: PathBuf = Path::new(".").join(path).components().collect();
+    let (volume, shown) = (folder_volume(stack, &path), path.display().to_string());
+    let wrong = |problem: String| Err(Error::Usage(format!("invalid --to-volume \"{shown}\": {problem}")));
+    let outer = home.folders.keys().find(|outer| path.starts_with(outer) && **outer != shown);
+    match (home.folders.get(&shown), outer) {
+        _ if !home.volumes.insert(volume.clone()) => Ok(ToVolume { volume, folder: None }),
+        (_, Some(outer)) => wrong(format!("it is inside {outer}; name that folder")),
+        (None, _) => wrong("no deploy of this stack has used such a folder; name it as the file does".into()),
+        (Some(_), _) if !home.is_here => {
+            wrong(format!("run this command as root on {}, which has the folder", home.node_name))
+        }
+        (Some(folder), _) if !Path::new(folder).is_dir() => wrong(format!("{folder} is not a folder")),
+        (Some(_), _) if !rustix::process::geteuid().is_root() => wrong("only root can copy the folder".into()),
+        (folder, _) => Ok(ToVolume { volume, folder: folder.cloned() }),
+    }
+}
+
+async fn running(client: &Client) -> Result<Vec<pb::Container>> {
+    Ok(client.node(pb::ContainersRequest::default(), async |mut c, r| c.containers(r).await).await?.containers)
+}
+
+pub fn warn_of_orphans(stack: &Stack, present: &[ServiceView]) {
+    for spec in present.iter().map(|view| &view.service.spec).filter(|spec| spec.stack() == Some(&stack.name)) {
+        if stack.services.iter().all(|listed| listed.name != spec.name) {
+            note(&format!(
+                "warning: service {} is not in this deploy, and keeps running; to remove it, add --prune\n",
+                spec.name
+            ));
+        }
+    }
+}
+
+/// Carries out `--to-volume`. A volume replaces its folder at the moment when it becomes managed, so after an
+/// interruption, the next deploy finds all data in one of them.
+pub async fn move_folders(
+    client: &Client,
+    moves: &[ToVolume],
+    change: &pb::StackChange,
+    specs: &[ServiceSpec],
+) -> Result<()> {
+    for ToVolume { volume, folder } in moves {
+        if let Some(folder) = folder {
+            // Nothing stops for a deploy that would be refused.
+            client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
+            stop_users(client, &change.name, folder, specs).await?;
+            let again = |error| {
+                Error::Failed(format!("{error}\n       {folder} is unchanged; to start its services again: rswarm up"))
+            };
+            copy(client, &change.name, folder, volume).await.map_err(again)?;
+        }
+        if cluster_volume::managed(client, volume).await.is_none() {
+            let settings = SettingFlags { drain_policy: Some("move".into()), ..SettingFlags::default() };
+            cluster_volume::update(client, Update { settings, unmanage: false, confirm: None, volume: volume.clone() })
+                .await?;
+        }
+        if let Some(folder) = folder {
+            if !cluster_volume::managed(client, volume).await.is_some_and(|found| found.view.is_here) {
+                return Err(Error::Failed(format!(
+                    "the managers have not confirmed volume {volume}; repeat this command"
+                )));
+            }
+            note(&format!("volume {volume} has the data now; you can delete {folder}\n"));
+        }
+    }
+    Ok(())
+}
+
+/// Removes the stack's services that mount a folder, and waits for their tasks.
+async fn stop_users(client: &Client, stack: &str, folder: &str, specs: &[ServiceSpec]) -> Result<()> {
+    let mut users = services_of_stack(client, stack).await?;
+    users.retain(|view| {
+        view.service.spec.task.container.mounts.iter().any(|mount| Path::new(&mount.source).starts_with(folder))
+    });
+    if let Some(other) =
+        users.iter().map(|view| &view.service.spec.name).find(|name| specs.iter().all(|spec| spec.name != **name))
+    {
+        return Err(Error::Conflict(format!(
+            "service {other} uses {folder}, but is not in this deploy; enable its profile, or remove it"
+        )));
+    }
+    let mut removed = Vec::new();
+    for ServiceView { service, .. } in users {
+        note(&format!("Stopping service {}\n", service.spec.name));
+        client.change(reference(&service.spec.name), async |mut c, r| c.remove_service(r).await).await?;
+        let named = Named { name: service.spec.name.clone(), id: service.id.to_pb(), ..Default::default() };
+        removed.push(pb::StackOutcome { outcome: Some(Outcome::ServiceRemoved(named)) });
+    }
+    stack::gone(client, &removed).await
+}
+
+async fn copy(client: &Client, stack: &str, folder: &str, name: &str) -> Result<()> {
+    let overlaps =
+        |path: &Path| path.starts_with(folder) || path.parent().is_some() && Path::new(folder).starts_with(path);
+    let writes =
+        |one: &&pb::Container| one.mounts.iter().any(|mount| !mount.read_only && overlaps(Path::new(&mount.source)));
+    if let Some(other) = running(client).await?.iter().find(writes) {
+        return Err(Error::Conflict(format!("container {} still writes {folder}; stop it first", other.name)));
+    }
+    match client.node(reference(name), async |mut c, r| c.get_volume(r).await).await {
+        Err(Error::NotFound(_)) => {}
+        // An interrupted attempt has left this volume.
+        Ok(old) if old.labels.get(COPY_LABEL).is_some_and(|of| of == folder) => {
+            let request = pb::RemoveVolumeRequest { name: name.to_owned(), force: false };
+            client.node(request, async |mut c, r| c.remove_volume(r).await).await?;
+        }
+        found => return found.and(Err(Error::Conflict(format!("volume {name} exists already; remove it first")))),
+    }
+    let labels =
+        [(STACK_LABEL, stack), (COPY_LABEL, folder)].map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let volume = client
+        .node(pb::Volume { name: name.to_owned(), labels, ..Default::default() }, async |mut c, r| {
+            c.create_volume(r).await
+        })
+        .await?;
+    note(&format!("Copying {folder} to volume {name}\n"));
+    waits_for(format!("{folder} is being copied"));
+    let copied = async {
+        let target = std::fs::File::open(&volume.mountpoint)?;
+        let status = tokio::process::Command::new("cp")
+            .args(["-a", &format!("{folder}/."), &volume.mountpoint])
+            .status()
+            .await?;
+        if status.success() {
+            Ok(rustix::fs::syncfs(target)?)
+        } else {
+            Err(std::io::Error::other(format!("cp ended with {status}")))
+        }
+    };
+    copied.await.map_err(|error| Error::Failed(format!("cannot copy {folder}: {error}")))
+}

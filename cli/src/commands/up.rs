@@ -1,0 +1,157 @@
+//! The commands `up` and `down`: finds a project as Compose does, and deploys or removes its stack.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use rswarm_client::lists::nodes_of;
+use rswarm_stack::ComposeFile;
+use rswarm_types::edge::domain::{self, Tls};
+use rswarm_types::spec::{PortConfig, PublishMode};
+
+use super::{services_of_stack, some_nodes, stack};
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack::{Deploy, Files, Rm, Wanted};
+use crate::args::up::{Down, Project, Up};
+use crate::client::Client;
+use crate::errors::{Error, Result};
+use crate::output::{line, note};
+
+/// Names of a project's file and of its override file, in Compose's order.
+const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const OVERRIDES: [&str; 4] =
+    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+/// Maximum number of nodes and of addresses that are printed for a service.
+const SHOWN_MAX: usize = 12;
+
+pub async fn up(client: &Client, args: Up) -> Result<()> {
+    args.later.refuse()?;
+    if !args.services.is_empty() {
+        return Err(Error::Usage(
+            "up takes no services; it deploys the whole project, and leaves unchanged services running".into(),
+        ));
+    }
+    let (stack, files, read) = open(&args.project)?;
+    let Up {
+        no_build, progress, resolve_image, with_registry_auth, dry_run, rollback_on_failure, flags: project, ..
+    } = args;
+    let wanted = Wanted {
+        files,
+        no_build,
+        progress,
+        prune: args.project.remove_orphans,
+        resolve_image,
+        project,
+        with_registry_auth,
+        stack,
+    };
+    let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout: args.wait_timeout };
+    let deploy = Deploy { wanted, wait, dry_run, rollback_on_failure };
+    stack::deploy(client, &deploy, &read).await?;
+    if dry_run || args.no_wait { Ok(()) } else { addresses(client, &deploy.wanted.stack).await }
+}
+
+pub async fn down(client: &Client, args: Down) -> Result<()> {
+    args.later.refuse()?;
+    if args.volumes {
+        return Err(Error::Usage(
+            "--volumes is not supported; after rswarm down, find the volumes with: rswarm volume ls --cluster\n       \
+             and delete each on its node: rswarm volume rm NAME"
+                .into(),
+        ));
+    }
+    let name = match &args.project.project_name {
+        Some(name) => name.clone(),
+        None => open(&args.project)?.0,
+    };
+    stack::rm(client, Rm { detach: false, stacks: vec![name] }).await
+}
+
+/// Returns the project's name, the flags for reading its files, and those files.
+fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
+    let absolute = |path: &Path| {
+        path.canonicalize().map_err(|error| Error::Failed(format!("cannot open {}: {error}", path.display())))
+    };
+    let (env_file, profile) = (args.env_file.clone(), args.profile.clone());
+    let mut flags = Files { compose_file: args.file.clone(), env_file, profile, strict: false, compose: true };
+    let (here, given) = (absolute(Path::new("."))?, args.project_directory.as_deref().map(absolute).transpose()?);
+    if flags.compose_file.is_empty() {
+        let start = given.as_ref().unwrap_or(&here);
+        let variables = |dir: &Path| {
+            let names = ["COMPOSE_FILE", "COMPOSE_PATH_SEPARATOR"];
+            stack::with_files("", &flags, &[], None, |input| {
+                Ok(names.map(|name| rswarm_stack::variable(input, dir, name)))
+            })
+        };
+        let project = start.ancestors().find(|dir| FILES.iter().any(|name| dir.join(name).exists()));
+        let dir = if variables(start)?[0].is_some() { start } else { project.unwrap_or(start) };
+        let paths: Vec<PathBuf> = match (variables(dir)?, project) {
+            ([Some(list), separator], _) => {
+                list.split(separator.as_deref().unwrap_or(":")).map(|name| dir.join(name)).collect()
+            }
+            (_, Some(_)) => [FILES, OVERRIDES].iter().filter_map(|names| first(dir, names)).collect(),
+            _ => {
+                return Err(Error::NotFound(format!(
+                    "no {} in {} or above it; name a file with -f",
+                    FILES.join(", "),
+                    start.display()
+                )));
+            }
+        };
+        flags.compose_file = paths.iter().map(|path| path.strip_prefix(&here).unwrap_or(path).to_owned()).collect();
+    }
+    let mut files = stack::compose_files(&flags.compose_file)?;
+    if let Some(first) = files.first_mut() {
+        first.dir = given.map_or_else(|| absolute(&first.dir), Ok)?;
+    }
+    let name = stack::with_files("stack", &flags, &files, None, |input| {
+        match args.project_name.clone().or_else(|| rswarm_stack::project_name(input)) {
+            Some(name) => Ok(name),
+            None => rswarm_stack::config(input, false).map(|_| String::new()),
+        }
+    })?;
+    match rswarm_types::validate::stack_name(&name) {
+        Some(violation) => Err(Error::Usage(format!("{violation}; name the project with -p"))),
+        None => Ok((name, flags, files)),
+    }
+}
+
+fn first(dir: &Path, names: &[&str]) -> Option<PathBuf> {
+    let mut found = names.iter().filter(|name| dir.join(name).exists());
+    let name = found.next()?;
+    found.for_each(|other| note(&format!("warning: {other} is ignored, because {name} exists\n")));
+    Some(dir.join(name))
+}
+
+/// Prints the nodes and the addresses of each service that runs.
+async fn addresses(client: &Client, name: &str) -> Result<()> {
+    let (mut services, mut tasks) = tokio::try_join!(services_of_stack(client, name), stack::tasks_of(client, name))?;
+    tasks.retain(|task| task.is_live() && task.has_run());
+    services.sort_by(|a, b| a.service.spec.name.cmp(&b.service.spec.name));
+    let nodes = some_nodes(client, nodes_of(&tasks)).await?;
+    for service in services.iter().map(|view| &view.service) {
+        let (mut names, mut all) = (BTreeSet::new(), BTreeSet::new());
+        for task in tasks.iter().filter(|task| task.service == service.id).take(SHOWN_MAX) {
+            let Some(node) = nodes.iter().map(|view| &view.node).find(|node| Some(node.id) == task.node) else {
+                continue;
+            };
+            let of_mesh = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress);
+            let shown = |port: &PortConfig| {
+                Some(format!(
+                    "{}/{}",
+                    SocketAddr::new(port.address.or(node.status.address)?, port.published),
+                    port.protocol
+                ))
+            };
+            all.extend(of_mesh.chain(&task.status.host_ports).take(SHOWN_MAX).filter_map(shown));
+            names.insert(node.display_name());
+        }
+        for one in domain::of_labels(&service.spec.labels) {
+            all.insert(format!("{}://{one}", if one.tls == Tls::Off { "http" } else { "https" }));
+        }
+        let [names, all] = [names, all].map(|texts| Vec::from_iter(texts).join(", "));
+        let state = if names.is_empty() { "has no running task".to_owned() } else { format!("runs on {names}") };
+        line(&format!("{} {state}{}{all}", service.spec.name, if all.is_empty() { "" } else { ": " }))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! Reads the files and folders that travel with a compose project.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use flate2::write::GzEncoder;
+use rswarm_stack::Found;
+use rswarm_types::limits::PROJECT_PATH_BYTES_MAX;
+use rswarm_types::spec::ARCHIVE_ROOT;
+use tar::{Builder, EntryType, Header};
+
+/// Ends of the names of files that programs write.
+const DATA_NAMES: [&str; 5] = [".db", ".log", ".sqlite", ".sqlite3", "acme.json"];
+const SQLITE: &[u8] = b"SQLite format 3";
+/// Size that an entry has in a node's memory, in addition to its content.
+const ENTRY_BYTES: u64 = 4_096;
+
+/// See [`rswarm_stack::Compose::look`].
+pub fn look(project: &Path, path: &Path) -> io::Result<Found> {
+    let exists = |path: &&Path| !path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    let existing = path.ancestors().find(exists).unwrap_or(path);
+    if !existing.canonicalize()?.starts_with(project.canonicalize()?) {
+        return Ok(Found::Foreign);
+    }
+    Ok(match existing.metadata()? {
+        _ if existing != path => Found::Nothing,
+        about if about.is_dir() => Found::Folder,
+        about if about.is_file() => {
+            let mut start = Vec::new();
+            File::open(path)?.take(SQLITE.len() as u64).read_to_end(&mut start)?;
+            let has_name = DATA_NAMES.iter().any(|end| path.to_string_lossy().ends_with(end));
+            if start.is_empty() || start == SQLITE || has_name { Found::DataFile } else { Found::File }
+        }
+        _ => Found::Foreign,
+    })
+}
+
+/// See [`rswarm_stack::Compose::pack`]. The archive has no times, so that the same files give the same bytes.
+pub fn pack(path: &Path, folders: &[PathBuf]) -> io::Result<Vec<u8>> {
+    let mut archive = Archive { builder: Builder::new(GzEncoder::new(Vec::new(), Default::default())), size: 0 };
+    if path.try_exists()? {
+        archive.add(path, Path::new(ARCHIVE_ROOT), &path.metadata()?)?;
+    }
+    let all: BTreeSet<&Path> = folders.iter().flat_map(|folder| folder.ancestors()).chain([Path::new("")]).collect();
+    for folder in all.into_iter().filter(|folder| !path.is_file() && !path.join(folder).exists()) {
+        let name = Path::new(ARCHIVE_ROOT).join(folder);
+        archive.builder.append_data(&mut header(EntryType::Directory, [0o755, 0, 0]), name, io::empty())?;
+    }
+    archive.builder.into_inner()?.finish()
+}
+
+fn header(kind: EntryType, [mode, user, group]: [u32; 3]) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_mode(mode & 0o7777);
+    header.set_uid(user.into());
+    header.set_gid(group.into());
+    header.set_size(0);
+    header
+}
+
+struct Archive {
+    builder: Builder<GzEncoder<Vec<u8>>>,
+    size: u64,
+}
+
+impl Archive {
+    /// Adds a path with everything below it. Links stay links.
+    fn add(&mut self, path: &Path, name: &Path, about: &Metadata) -> io::Result<()> {
+        self.size += ENTRY_BYTES + if about.is_file() { about.len() } else { 0 };
+        if self.size > PROJECT_PATH_BYTES_MAX {
+            return Err(io::Error::other(format!("it has more than {} MiB", PROJECT_PATH_BYTES_MAX >> 20)));
+        }
+        let named = |error: io::Error| io::Error::other(format!("{}: {error}", path.display()));
+        let header = |kind| header(kind, [about.mode(), about.uid(), about.gid()]);
+        if about.is_symlink() {
+            return self.builder.append_link(
+                &mut header(EntryType::Symlink),
+                name,
+                fs::read_link(path).map_err(named)?,
+            );
+        }
+        if about.is_file() {
+            let (content, mut header) = (fs::read(path).map_err(named)?, header(EntryType::Regular));
+            header.set_size(content.len() as u64);
+            return self.builder.append_data(&mut header, name, &content[..]);
+        }
+        if !about.is_dir() {
+            return Err(named(io::Error::other("it is neither a file nor a folder")));
+        }
+        self.builder.append_data(&mut header(EntryType::Directory), name, io::empty())?;
+        let names = fs::read_dir(path)
+            .and_then(|all| all.map(|entry| Ok(entry?.file_name())).collect::<io::Result<BTreeSet<_>>>());
+        names.map_err(named)?.iter().try_for_each(|inner| {
+            let path = path.join(inner);
+            self.add(&path, &name.join(inner), &path.symlink_metadata().map_err(named)?)
+        })
+    }
+}

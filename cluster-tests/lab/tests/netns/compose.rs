@@ -1,0 +1,150 @@
+//! Tests of `rswarm up` and `rswarm down`. They share one cluster.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use rswarm_lab::cluster::{BUSYBOX, Cluster, must, refused, rswarm};
+
+const ON_WORKER: &str = "deploy: {placement: {constraints: [node.hostname==w1]}, update_config: {monitor: 1s}}";
+
+struct Project<'a> {
+    cluster: &'a Cluster,
+    folder: PathBuf,
+}
+
+impl<'a> Project<'a> {
+    /// Each service consists of a name and further keys, and sleeps by default.
+    fn new(cluster: &'a Cluster, name: &str, services: &[(&str, &str)], rest: &str) -> Self {
+        let folder = cluster.manager().log("projects").with_extension("").join(name);
+        let base = format!("x-base: &base {{image: '{BUSYBOX}', command: sleep 999, stop_signal: SIGKILL}}");
+        let services: Vec<_> = services.iter().map(|(name, keys)| format!("  {name}: {{<<: *base, {keys}}}")).collect();
+        let project = Self { cluster, folder };
+        project.write("compose.yaml", &format!("{base}\nservices:\n{}\n{rest}", services.join("\n")));
+        project
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.folder.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    fn line(&self, command: &str) -> String {
+        format!("{command} --project-directory {}", self.folder.display())
+    }
+
+    #[track_caller]
+    fn run(&self, command: &str) -> String {
+        self.cluster.run(&self.line(command))
+    }
+}
+
+#[test]
+fn compose_projects_run_unchanged() {
+    let cluster = Cluster::new(1, 1);
+    std::thread::scope(|scope| {
+        for part in [files_travel, folders_keep_data, sidecars_follow, names_resolve, deployers_gain_no_rights] {
+            let cluster = &cluster;
+            scope.spawn(move || part(cluster));
+        }
+    });
+}
+
+fn files_travel(cluster: &Cluster) {
+    let web = format!("volumes: ['./www:/www:ro'], security_opt: ['seccomp=calls.json'], shm_size: 7m, {ON_WORKER}");
+    let project = Project::new(cluster, "site", &[("web", &web), ("other", "init: true")], "");
+    let rule = r#"{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}"#;
+    project.write("calls.json", &format!(r#"{{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{rule}]}}"#));
+    project.write("www/run", "#!/bin/sh\necho one");
+    fs::set_permissions(project.folder.join("www/run"), fs::Permissions::from_mode(0o750)).unwrap();
+    assert!(project.run("up").contains("site_web runs on w1"));
+    assert!(rswarm(cluster.manager(), "exec site_web mkdir /new").stderr.contains("not permitted"));
+    assert!(cluster.run("exec site_web df -k /dev/shm").contains("7168"));
+    let tasks = || ["site_web", "site_other"].map(|name| cluster.tasks(name).len());
+    project.run("up");
+    assert_eq!(tasks(), [1, 1]);
+
+    project.write("www/run", "#!/bin/sh\necho two");
+    assert_eq!(cluster.run("exec site_web /www/run"), "one\n");
+    project.run("up");
+    assert_eq!((cluster.run("exec site_web /www/run").as_str(), tasks()), ("two\n", [2, 1]));
+    cluster.run("stack rollback site");
+    assert_eq!(cluster.run("exec site_web /www/run"), "one\n");
+}
+
+fn folders_keep_data(cluster: &Cluster) {
+    let services = [("db", "volumes: ['./data:/data']")];
+    let project = Project::new(cluster, "shop", &services, "");
+    let add = |row: u32| cluster.run(&format!("exec shop_db sh -c 'printf {row} >> /data/rows; cat /data/rows'"));
+    project.run("up");
+    add(1);
+    project.run("down");
+    Project::new(cluster, "copy/shop", &services, "").run("up");
+    add(2);
+    assert_eq!(fs::read_to_string(project.folder.join("data/rows")).unwrap(), "12");
+
+    project.run("up --to-volume ./data");
+    assert_eq!(add(3), "123");
+    cluster.run("volume move shop_folder.data w1");
+    project.run("down");
+    assert!(project.run("up").contains("shop_db runs on w1"));
+    assert_eq!(add(4), "1234");
+}
+
+fn sidecars_follow(cluster: &Cluster) {
+    let vpn = format!("volumes: [/shared], restart: always, {ON_WORKER}");
+    Project::new(cluster, "box", &[("vpn", &vpn), ("app", "network_mode: 'service:vpn', volumes_from: [vpn]")], "")
+        .run("up");
+    cluster.run("exec box_vpn touch /shared/file");
+    let network = |name: &str| rswarm(cluster.manager(), &format!("exec {name} ip -o address")).stdout;
+    assert_eq!(network("box_app"), network("box_vpn"));
+    for is_crash in [false, true] {
+        let old = cluster.container("w1", "box_app");
+        match cluster.container("w1", "box_vpn").filter(|_| is_crash) {
+            Some(id) => must(cluster.host("w1"), &format!("kill {id}")),
+            None => cluster.run("service update --quiet --force box_vpn"),
+        };
+        cluster.until("a new sidecar has joined the new leader", || {
+            cluster.container("w1", "box_app") != old
+                && network("box_app").contains("eth0")
+                && network("box_app") == network("box_vpn")
+        });
+    }
+    assert_eq!(cluster.run("exec box_app ls /shared"), "file\n");
+}
+
+fn names_resolve(cluster: &Cluster) {
+    let services = [
+        ("setup", "command: 'true'"),
+        ("my.db", "container_name: store, networks: {default: {ipv4_address: 10.77.0.9}}"),
+        ("app", "links: ['my.db:alias'], depends_on: {setup: {condition: service_completed_successfully}}"),
+    ];
+    let networks = "networks: {default: {driver: bridge, ipam: {config: [{subnet: 10.77.0.0/24}]}}}";
+    Project::new(cluster, "names", &services, networks).run("up");
+    for name in ["my.db", "store", "alias"] {
+        let ping = format!("exec names_app ping -c 1 -W 1 {name}");
+        cluster.until(&ping, || rswarm(cluster.manager(), &ping).stdout.contains("(10.77.0.9)"));
+    }
+    let broken = Project::new(cluster, "broken", &[("app", "command: 'false', restart: 'no'")], "");
+    refused(cluster.manager(), &broken.line("up"));
+}
+
+fn deployers_gain_no_rights(cluster: &Cluster) {
+    let token = format!("RSWARM_TOKEN={}", cluster.run("token create --role deployer:team ci").trim());
+    cluster.run(&format!("stack allow team --image {}", BUSYBOX.rsplit_once(':').unwrap().0));
+    let up = |keys: &str| {
+        let project = Project::new(cluster, "team", &[("app", keys)], "");
+        project.write("data/rows", "first");
+        cluster.manager().exec(&["env", &token, "sh", "-c", &project.line("rswarm up")]).unwrap()
+    };
+    for keys in ["privileged: true", "pid: host", "network_mode: host", "volumes: ['/var/run/docker.sock:/s']"] {
+        let output = up(keys);
+        assert!(!output.is_success() && output.stderr.contains("stack allow"), "{keys}: {}", output.stderr);
+    }
+    let said = up("volumes: ['./data:/data']").stderr;
+    assert!(said.contains("becomes volume team_folder.data"), "{said}");
+    assert_eq!(cluster.run("exec team_app cat /data/rows"), "first");
+}

@@ -1,0 +1,82 @@
+//! The further input for files with the meaning of the Compose Specification.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rswarm_types::NodeId;
+
+use crate::folder::Folder;
+use crate::report::Report;
+use crate::{Input, interpolate, project, yaml};
+
+/// The project's folder as the client sees it, and what the cluster remembers.
+pub struct Compose<'a> {
+    pub home: Home,
+    /// Tells what is at the second path. The first one is the project's folder.
+    pub look: &'a dyn Fn(&Path, &Path) -> io::Result<Found>,
+    pub pack: &'a Packer<'a>,
+}
+
+/// Returns the archive of a file or folder, with these further folders inside it. A missing path is an empty folder.
+type Packer<'a> = dyn Fn(&Path, &[PathBuf]) -> io::Result<Vec<u8>> + 'a;
+
+/// The node of a stack's first deploy, and where the project's data is.
+#[derive(Clone, Debug, Default)]
+pub struct Home {
+    pub node: NodeId,
+    pub node_name: String,
+    /// The client runs on that node, and may mount its folders.
+    pub is_here: bool,
+    /// Paths on that node by their paths in the project, such as `./data`, or else by themselves.
+    pub folders: BTreeMap<String, String>,
+    /// Volumes that stand for paths of the project.
+    pub volumes: BTreeSet<String>,
+    pub secrets: BTreeSet<String>,
+}
+
+/// The kind of a path on the client's machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    Nothing,
+    Folder,
+    File,
+    /// A file that programs usually write, such as an empty one or a database.
+    DataFile,
+    /// A link that leaves the project, a socket or a device.
+    Foreign,
+}
+
+/// A `pull_policy` other than the default, which pulls missing images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pull {
+    Always,
+    Never,
+}
+
+/// Returns a variable of the environment, or else of `--env-file` or the `.env` in `dir`. Errors in these files are
+/// left to [`crate::load`].
+#[must_use]
+pub fn variable(input: &Input<'_>, dir: &Path, name: &str) -> Option<String> {
+    let mut all = project::variables(input, &Folder::of(Path::new(""), dir), &mut Report::new(input.read, false));
+    all.remove(name).filter(|value| !value.is_empty())
+}
+
+/// Returns `COMPOSE_PROJECT_NAME`, or else the last top-level `name`, or else the name of the project's folder.
+/// Returns `None` if a file cannot be parsed, because it may have a name.
+#[must_use]
+pub fn project_name(input: &Input<'_>) -> Option<String> {
+    let (first, mut report) = (input.files.first()?, Report::new(input.read, false));
+    let env = project::variables(input, &Folder::of(&first.path, &first.dir), &mut report);
+    let mut name = first.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    for file in input.files {
+        if let Some(mut entry) = yaml::parse(0, &crate::decode(&file.bytes).ok()?).ok()?.take("name") {
+            interpolate::node(&mut entry.value, "name", &env, &mut report);
+            name = entry.value.scalar().filter(|text| !text.is_empty()).map_or(name, str::to_owned);
+        }
+    }
+    let mut name =
+        env.get("COMPOSE_PROJECT_NAME").filter(|text| !text.is_empty()).unwrap_or(&name).to_ascii_lowercase();
+    name.retain(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    (!report.has_errors()).then(|| name.trim_matches(['-', '_']).to_owned())
+}

@@ -1,0 +1,305 @@
+//! Converts the keys of a service that only `--compose` honours.
+
+use std::sync::Arc;
+
+use rswarm_types::host_access::{HostAccess, OF_LEADER};
+use rswarm_types::seccomp;
+use rswarm_types::spec::{
+    COMPOSE_LABEL, Dependency, EndpointMode, NetworkAttachment, PublishMode, Resources, ServiceSpec,
+};
+use rswarm_types::standalone::link_parts;
+use rswarm_types::units::NanoCpus;
+
+use crate::convert::Context;
+use crate::convert::service::is_usual;
+use crate::report::Report;
+use crate::tree::{Entry, Node, Position, Value};
+use crate::{Compose, decode};
+
+/// Keys that mean the same as a flag of `run`.
+const FLAGS: [(&str, &str); 16] = [
+    ("annotations", "annotation"),
+    ("cgroup", "cgroupns"),
+    ("cgroup_parent", "cgroup-parent"),
+    ("cgroupns_mode", "cgroupns"),
+    ("cpu_shares", "cpu-shares"),
+    ("cpuset", "cpuset-cpus"),
+    ("device_cgroup_rules", "device-cgroup-rule"),
+    ("domainname", "domainname"),
+    ("ipc", "ipc"),
+    ("oom_kill_disable", "oom-kill-disable"),
+    ("pid", "pid"),
+    ("privileged", "privileged"),
+    ("security_opt", "security-opt"),
+    ("shm_size", "shm-size"),
+    ("storage_opt", "storage-opt"),
+    ("uts", "uts"),
+];
+const OTHERS: [&str; 11] = [
+    "blkio_config",
+    "container_name",
+    "cpu_period",
+    "cpu_quota",
+    "external_links",
+    "links",
+    "mem_swappiness",
+    "memswap_limit",
+    "network_mode",
+    "pull_policy",
+    "volumes_from",
+];
+/// Keys that change nothing in a container on Linux.
+const HARMLESS: [&str; 6] = ["attach", "cpu_count", "cpu_percent", "develop", "expose", "pull_refresh_after"];
+/// Keys that cannot work, with their alternative.
+const REFUSED: [(&[&str], &str); 8] = [
+    (&["cpu_rt_period", "cpu_rt_runtime"], "use cpus or cpu_shares"),
+    (&["credential_spec", "isolation"], "remove it, because it is for Windows"),
+    (&["mac_address"], "use network_mode: host, or a standalone container: rswarm run --mac-address"),
+    (&["models", "provider"], "run the program as a service with an image"),
+    (&["post_start", "pre_start"], "use a one-off service, and depends_on with service_completed_successfully"),
+    (&["pre_stop"], "let the entrypoint handle stop_signal"),
+    (&["runtime"], "for a GPU, use gpus: all; the runtime is set for the whole node"),
+    (&["use_api_socket"], "mount /var/run/docker.sock"),
+];
+const DISK_KEYS: [&str; 6] =
+    ["device_read_bps", "device_read_iops", "device_write_bps", "device_write_iops", "weight", "weight_device"];
+const SERVICE_PREFIX: &str = "service:";
+
+pub fn is_honoured(key: &str) -> bool {
+    OTHERS.contains(&key) || FLAGS.iter().any(|(own, _)| *own == key)
+}
+
+/// Reports a key that cannot work. Returns whether `--compose` treats the key differently.
+pub fn check(path: &str, entry: &Entry, report: &mut Report<'_>) -> bool {
+    let key = entry.key.as_str();
+    let refused = REFUSED.iter().find(|(keys, _)| keys.contains(&key));
+    if let Some((_, advice)) = refused.filter(|_| !is_usual(entry)) {
+        report.error(entry.place, format!("{path} is not supported; {advice}"));
+    }
+    refused.is_some() || is_honoured(key) || HARMLESS.contains(&key)
+}
+
+/// Returns a `network_mode` other than the default.
+pub fn network_mode(service: &Entry) -> Option<&Node> {
+    service.value.get("network_mode").filter(|node| !matches!(node.scalar(), Some("" | "default")))
+}
+
+pub fn apply(
+    context: &Context<'_>,
+    compose: &Compose<'_>,
+    service: &Entry,
+    spec: &mut ServiceSpec,
+    report: &mut Report<'_>,
+) {
+    spec.labels.insert(COMPOSE_LABEL.into(), compose.home.node.to_string());
+    let mut keys = Keys { context, spec, report, host: HostAccess::default(), path: String::new() };
+    for entry in service.value.entries().iter().filter(|entry| entry.value.value != Value::Null) {
+        keys.path = format!("services.{}.{}", service.key, entry.key);
+        keys.take(service, entry);
+    }
+    let mut host = keys.host;
+    if let Some(first) = host.volumes_from.first().filter(|_| host.leader.is_empty()) {
+        link_parts(first).0.clone_into(&mut host.leader);
+    }
+    spec.task.container.host = Arc::new(host);
+    limits(service, &mut spec.task.resources, report);
+    let given = service.value.get("container_name").and_then(Node::scalar).filter(|name| !name.is_empty());
+    let name = given.map_or_else(|| format!("{}-{}-1", context.name, service.key), str::to_owned);
+    let fits = given.is_some() || name.len() <= rswarm_types::limits::NAME_LENGTH_MAX;
+    for network in spec
+        .task
+        .networks
+        .iter_mut()
+        .filter(|network| fits && !network.aliases.is_empty() && !network.aliases.contains(&name))
+    {
+        network.aliases.push(name.clone());
+    }
+    for port in spec.endpoint.ports.iter_mut().filter(|port| port.address.is_some_and(|address| address.is_loopback()))
+    {
+        port.mode = PublishMode::Host;
+    }
+    // The name must lead to the fixed address, so there is no virtual one, and without that no routing mesh.
+    if spec.has_fixed_address() {
+        spec.endpoint.mode = EndpointMode::DnsRr;
+        spec.endpoint.ports.iter_mut().for_each(|port| port.mode = PublishMode::Host);
+    }
+}
+
+struct Keys<'a, 'r> {
+    context: &'a Context<'a>,
+    spec: &'a mut ServiceSpec,
+    report: &'a mut Report<'r>,
+    host: HostAccess,
+    /// The path of the current key, for messages.
+    path: String,
+}
+
+impl Keys<'_, '_> {
+    fn take(&mut self, service: &Entry, Entry { key, value, place }: &Entry) {
+        let path = &self.path.clone();
+        let flag = FLAGS.iter().find(|(own, _)| own == key).map_or("", |(_, flag)| flag);
+        match (key.as_str(), value.scalar().and_then(|text| text.strip_prefix(SERVICE_PREFIX))) {
+            ("ipc" | "pid", Some(leader)) => {
+                OF_LEADER.clone_into(if key == "ipc" { &mut self.host.ipc } else { &mut self.host.pid });
+                self.follow(*place, leader);
+            }
+            ("network_mode", leader) if network_mode(service).is_some() => self.network_mode(service, value, leader),
+            ("privileged" | "oom_kill_disable", _) => {
+                let is_on = self.report.boolean(path, value).unwrap_or_default();
+                self.set(*place, flag, &is_on.to_string());
+            }
+            ("annotations" | "storage_opt", _) => {
+                for pair in self.report.pairs(path, value) {
+                    self.set(pair.place, flag, &format!("{}={}", pair.key, pair.value.unwrap_or_default()));
+                }
+            }
+            ("security_opt" | "device_cgroup_rules", _) => {
+                for (place, text) in self.report.texts(path, value).into_iter().filter(|(_, text)| !text.is_empty()) {
+                    let read = |name: &str| {
+                        decode(&self.report.read_bytes(&self.context.file(name).full)?).map_err(std::io::Error::other)
+                    };
+                    match seccomp::with_content(&text, read) {
+                        // rswarm sets no SELinux labels.
+                        Ok(text) if text.starts_with("label") && !text.ends_with("disable") => {
+                            self.report.ignore(path, place)
+                        }
+                        Ok(text) => self.set(place, flag, &text),
+                        Err(problem) => self.report.error(place, format!("{path}: {problem}")),
+                    }
+                }
+            }
+            ("blkio_config", _) => self.disks(value),
+            ("external_links", _) => {
+                self.host.links.extend(self.report.texts(path, value).into_iter().map(|(_, text)| text))
+            }
+            ("links", _) => {
+                for (_, text) in self.report.texts(path, value) {
+                    let (other, alias) = link_parts(&text);
+                    let name = self.depend(other);
+                    self.host.links.push(format!("{name}:{alias}"));
+                }
+            }
+            ("volumes_from", _) => {
+                for (place, text) in self.report.texts(path, value) {
+                    let bare = text.strip_prefix(SERVICE_PREFIX).unwrap_or(&text);
+                    match bare.split_once(':').unwrap_or((bare, "rw")) {
+                        (other, mode @ ("ro" | "rw")) => {
+                            let name = self.depend(other);
+                            self.host.volumes_from.push(if mode == "ro" { name + ":ro" } else { name });
+                        }
+                        _ => self
+                            .report
+                            .error(place, format!("{path} is \"{text}\"; use SERVICE[:ro], or an external volume")),
+                    }
+                }
+            }
+            _ if flag.is_empty() => {}
+            _ => {
+                let text = self.report.text_or_number(path, value).flatten();
+                text.iter().for_each(|text| self.set(value.place, flag, text));
+            }
+        }
+    }
+
+    fn set(&mut self, place: Position, flag: &str, value: &str) {
+        self.report.accept(&self.path, place, self.host.set(flag, value, &mut self.spec.task.container.privileges));
+    }
+
+    /// Lets the service start after another one, and returns that one's full name.
+    fn depend(&mut self, key: &str) -> String {
+        let dependency = Dependency { service: self.context.service_name(key), condition: Default::default() };
+        if !self.spec.depends_on.contains(&dependency) {
+            self.spec.depends_on.push(dependency.clone());
+        }
+        dependency.service
+    }
+
+    fn follow(&mut self, place: Position, key: &str) {
+        let name = self.depend(key);
+        if !self.host.leader.is_empty() && self.host.leader != name {
+            self.report.error(place, format!("{}: name the same service in network_mode, ipc and pid", self.path));
+        }
+        self.host.leader = name;
+    }
+
+    fn network_mode(&mut self, service: &Entry, node: &Node, leader: Option<&str>) {
+        let path = &self.path.clone();
+        let target = match (self.report.text(path, node), leader) {
+            (_, Some(leader)) => {
+                self.host.joins_network = true;
+                self.follow(node.place, leader);
+                "none".to_owned()
+            }
+            (Some(mode), _) if ["host", "none", "bridge"].contains(&mode.as_str()) => mode,
+            (mode, _) => {
+                let mode = mode.unwrap_or_default();
+                return self.report.error(
+                    node.place,
+                    format!("{path} is \"{mode}\"; use host, none, bridge, service:NAME, or the key networks"),
+                );
+            }
+        };
+        if service.value.get("networks").is_some_and(|all| !all.items().is_empty() || !all.entries().is_empty()) {
+            self.report.error(node.place, format!("{path} cannot be combined with networks; remove one of them"));
+        }
+        if target != "bridge" && !std::mem::take(&mut self.spec.endpoint.ports).is_empty() {
+            let place = service.value.key_place("ports").unwrap_or(node.place);
+            match leader {
+                Some(leader) => self
+                    .report
+                    .error(place, format!("services.{}.ports: publish these ports in service {leader}", service.key)),
+                None => self
+                    .report
+                    .warn_at(place, &format!("ports have no effect with network_mode: {target}, as in Docker")),
+            }
+        }
+        self.spec.task.networks = vec![NetworkAttachment { target, ..NetworkAttachment::default() }];
+    }
+
+    fn disks(&mut self, node: &Node) {
+        let path = &self.path.clone();
+        for Entry { key, value, .. } in
+            self.report.map(path, node, &DISK_KEYS).into_iter().filter(|entry| DISK_KEYS.contains(&&*entry.key))
+        {
+            let flag = key.replace('_', "-").replace("weight", "blkio-weight");
+            if key == "weight" {
+                self.set(value.place, &flag, value.scalar().unwrap_or(value.kind()));
+                continue;
+            }
+            for item in self.report.list(path, value) {
+                let parts: Vec<&str> =
+                    ["path", "rate", "weight"].iter().filter_map(|key| item.get(key)?.scalar()).collect();
+                self.set(
+                    item.place,
+                    &flag,
+                    &format!("{}:{}", parts.first().unwrap_or(&""), parts.get(1).unwrap_or(&"")),
+                );
+            }
+        }
+    }
+}
+
+/// Reads the limits for swap and for processor time.
+fn limits(service: &Entry, resources: &mut Resources, report: &mut Report<'_>) {
+    let given = |key: &str| Some((format!("services.{}.{key}", service.key), service.value.get(key)?));
+    let mut number = |key: &str| given(key).and_then(|(path, node)| u64::try_from(report.integer(&path, node)?).ok());
+    resources.swappiness = number("mem_swappiness").map(|percent| u32::try_from(percent).unwrap_or(u32::MAX));
+    if let Some(quota @ 1..) = number("cpu_quota") {
+        resources.limit_cpu = NanoCpus::of_quota(quota, number("cpu_period").unwrap_or_default());
+    }
+    match given("memswap_limit") {
+        Some((_, node)) if node.scalar() == Some("-1") => resources.limit_swap = Some(-1),
+        Some((path, node)) => {
+            let Some(both) = report.bytes(&path, node).filter(|both| both.0 > 0) else { return };
+            resources.limit_swap =
+                both.0.checked_sub(resources.limit_memory.0).and_then(|swap| i64::try_from(swap).ok());
+            if resources.limit_swap.is_none() {
+                report.error(
+                    node.place,
+                    format!("{path} counts memory and swap together; it must be at least mem_limit"),
+                );
+            }
+        }
+        None => {}
+    }
+}

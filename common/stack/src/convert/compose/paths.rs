@@ -1,0 +1,320 @@
+//! Decides what each mounted path of the project becomes: files that travel with the stack, a folder on the stack's
+//! home, or a volume. Data stays where an earlier deploy has put it, wherever the client runs now.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use rswarm_types::command::NewPayload;
+use rswarm_types::limits::{PAYLOAD_NAME_LENGTH_MAX, PROJECT_BYTES_MAX, SECRET_BYTES_MAX};
+use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::spec::{
+    ARCHIVE_ROOT, FileRef, Mount, MountKind, ServiceSpec, VolumeOptions, folder_volume, path_name, short_hash,
+};
+
+use crate::convert::{Context, volumes};
+use crate::report::Report;
+use crate::tree::{Entry, Node, Position};
+use crate::{Compose, Found};
+
+/// What the services do with one path.
+#[derive(Clone, Copy)]
+struct Use {
+    place: Position,
+    found: Found,
+    is_writable: bool,
+    /// A service keeps data there.
+    is_data: bool,
+}
+
+enum Source {
+    /// The secret with the archive.
+    Travels(String),
+    /// The path on the stack's home.
+    Folder(PathBuf),
+    /// `seed` is the secret with the first content.
+    Volume { name: String, subpath: PathBuf, seed: Option<String> },
+}
+
+struct Paths<'a> {
+    context: &'a Context<'a>,
+    compose: &'a Compose<'a>,
+    root: PathBuf,
+    /// By paths such as `./data`.
+    uses: BTreeMap<PathBuf, Use>,
+    /// By the names of their secrets.
+    archives: BTreeMap<String, Vec<u8>>,
+}
+
+/// Replaces the mounts of the project's paths, and returns the secrets with their archives.
+pub fn resolve(
+    context: &Context<'_>,
+    compose: &Compose<'_>,
+    entries: &[&Entry],
+    specs: &mut [ServiceSpec],
+    report: &mut Report<'_>,
+) -> Vec<NewPayload> {
+    let mut paths =
+        Paths { context, compose, root: context.file(".").full, uses: BTreeMap::new(), archives: BTreeMap::new() };
+    for entry in entries {
+        let key = format!("services.{}.volumes", entry.key);
+        entry.value.get("volumes").map_or(&[][..], Node::items).iter().for_each(|item| paths.note(&key, item, report));
+    }
+    let mut sources = BTreeMap::new();
+    for (path, used) in paths.uses.clone() {
+        match paths.decide(&path, used, &mut |text| report.warn_at(used.place, &format!("{} {text}", path.display()))) {
+            Ok(source) => drop(sources.insert(path, source)),
+            Err(problem) => report.error(used.place, format!("{} {problem}", path.display())),
+        }
+    }
+    let labels = context.labelled(BTreeMap::new());
+    for container in specs.iter_mut().map(|spec| &mut spec.task.container) {
+        container.mounts.retain_mut(|mount| {
+            let Some((path, source)) = paths.within(mount).and_then(|path| sources.get_key_value(&path)) else {
+                return true;
+            };
+            let archive = |secret: &String| FileRef { is_archive: true, ..FileRef::new(PayloadKind::Secret, secret) };
+            match source {
+                Source::Travels(secret) => container
+                    .files
+                    .push(FileRef { target: mount.target.trim_end_matches('/').to_owned(), ..archive(secret) }),
+                Source::Folder(folder) => (mount.source, mount.bind.project_path) = (text(folder), text(path)),
+                Source::Volume { name, subpath, seed } => {
+                    (mount.kind, mount.source, mount.bind) = (MountKind::Volume, name.clone(), Default::default());
+                    mount.volume = VolumeOptions {
+                        no_copy: true,
+                        labels: labels.clone(),
+                        subpath: text(subpath),
+                        ..Default::default()
+                    };
+                    let seed = seed.as_ref().map(|secret| FileRef { fills: name.clone(), ..archive(secret) });
+                    container.files.extend(seed.filter(|seed| !container.files.contains(seed)));
+                }
+            }
+            !matches!(source, Source::Travels(_))
+        });
+    }
+    let secret = |(name, bytes): (String, Vec<u8>)| NewPayload {
+        id: Default::default(),
+        spec: PayloadSpec { kind: PayloadKind::Secret, name, labels: labels.clone() },
+        content: Content { bytes: bytes.into(), is_template: false },
+    };
+    paths.archives.into_iter().map(secret).collect()
+}
+
+/// Returns a path without a slash at its end.
+fn text(path: &Path) -> String {
+    path.components().collect::<PathBuf>().display().to_string()
+}
+
+impl Paths<'_> {
+    /// Returns the source of a bind mount as a path in the project, if it is one.
+    fn within(&self, mount: &Mount) -> Option<PathBuf> {
+        let full = self.context.file(&mount.source).full;
+        let is_candidate = mount.kind == MountKind::Bind && self.root.parent().is_some();
+        full.strip_prefix(&self.root)
+            .ok()
+            .filter(|_| is_candidate)
+            .map(|rest| Path::new(".").join(rest).components().collect())
+    }
+
+    fn full(&self, path: &Path) -> PathBuf {
+        self.context.folder.join(path).full
+    }
+
+    fn note(&mut self, key: &str, item: &Node, report: &mut Report<'_>) {
+        let Some(mount) = volumes::mount(key, item, report).filter(|mount| mount.kind == MountKind::Bind) else {
+            return;
+        };
+        let (home, source) = (&self.compose.home, &mount.source);
+        let Some(path) = self.within(&mount) else {
+            if !source.starts_with('/') && !home.is_here {
+                let advice = format!("use its absolute path on {}, or run this command there", home.node_name);
+                report.error(
+                    item.place,
+                    format!("{key}: {source} is outside the project, so it does not travel; {advice}"),
+                );
+            }
+            return;
+        };
+        let found = match (self.compose.look)(&self.root, &self.full(&path)) {
+            Ok(found) => found,
+            // Containers often make their folders unreadable for the user.
+            Err(_) if home.is_here => Found::Foreign,
+            Err(error) => return report.error(item.place, format!("{key}: cannot read {source}: {error}")),
+        };
+        if found == Found::Nothing
+            && item.scalar().is_none()
+            && !mount.bind.create_source
+            && self.known(&path).is_none()
+        {
+            report
+                .error(item.place, format!("{key}: {source} does not exist; create it, or set bind.create_host_path"));
+        }
+        let options = item.scalar().and_then(|text| text.splitn(3, ':').nth(2));
+        let says_rw =
+            options.map_or(item.get("read_only").is_some(), |options| options.split(',').any(|one| one == "rw"));
+        let used =
+            self.uses.entry(path).or_insert(Use { place: item.place, found, is_writable: false, is_data: false });
+        used.is_writable |= !mount.read_only;
+        used.is_data |= !mount.read_only && (found != Found::File || says_rw);
+    }
+
+    fn file_volume(&self, path: &Path) -> String {
+        format!("{}_file.{}", self.context.name, path_name(path))
+    }
+
+    fn secret(&self, kind: &str, path: &Path) -> String {
+        let (stack, name) = (self.context.name, format!("{kind}.{}", path_name(path)));
+        format!("{stack}_{}", if stack.len() + name.len() < PAYLOAD_NAME_LENGTH_MAX { name } else { short_hash(&name) })
+    }
+
+    /// Returns where an earlier deploy has put a path, or a folder around it.
+    fn known(&self, path: &Path) -> Option<Source> {
+        let home = &self.compose.home;
+        let around = || {
+            path.ancestors()
+                .filter(|outer| outer.starts_with("."))
+                .filter_map(|outer| Some((outer, path.strip_prefix(outer).ok()?)))
+        };
+        let of_folders = around().map(|(outer, rest)| (folder_volume(self.context.name, outer), outer, rest));
+        let mut volumes = of_folders.chain([(self.file_volume(path), path, Path::new(ARCHIVE_ROOT))]);
+        if let Some((name, outer, rest)) = volumes.find(|(name, ..)| home.volumes.contains(name)) {
+            let seed = Some(self.secret("seed", outer)).filter(|secret| home.secrets.contains(secret));
+            return Some(Source::Volume { name, subpath: rest.to_owned(), seed });
+        }
+        around().find_map(|(outer, rest)| {
+            let folder = home.folders.get(&text(outer)).or_else(|| home.folders.get(&text(&self.full(outer))))?;
+            Some(Source::Folder(text(&Path::new(folder).join(rest)).into()))
+        })
+    }
+
+    fn decide(&mut self, path: &Path, used: Use, warn: &mut dyn FnMut(String)) -> Result<Source, String> {
+        let (home, full, secret) = (&self.compose.home, self.full(path), self.secret("path", path));
+        let node = &home.node_name;
+        // The outermost mounted folder around this path in which a service keeps data that the path shows.
+        let shows_data =
+            self.uses.iter().any(|(other, used)| used.is_data && (path.starts_with(other) || other.starts_with(path)));
+        let outer = self.uses.keys().find(|outer| shows_data && path.starts_with(outer)).cloned();
+        match self.known(path) {
+            Some(Source::Folder(old)) if home.is_here && old == full && !shows_data && !used.is_writable => {}
+            Some(Source::Folder(_)) if !shows_data && !used.is_writable && home.secrets.contains(&secret) => {}
+            Some(Source::Folder(old))
+                if home.is_here
+                    && old != full
+                    && (self.compose.look)(Path::new("/"), &old).is_ok_and(|it| it == Found::Nothing) =>
+            {
+                return match used.found {
+                    Found::Nothing => Err(format!(
+                        "was {}, which is gone; move that data here, or start without it: rswarm down, rswarm up --here",
+                        old.display()
+                    )),
+                    _ => {
+                        warn(format!("was {}, which is gone; this copy is used from now on", old.display()));
+                        Ok(Source::Folder(full))
+                    }
+                };
+            }
+            Some(source) => {
+                match &source {
+                    Source::Folder(old) if !home.is_here || *old != full => {
+                        warn(format!("stays {} on {node}; this copy is not used", old.display()))
+                    }
+                    Source::Volume { name, .. } if used.found != Found::Nothing => {
+                        warn(format!("stays volume {name}; this copy is not used"))
+                    }
+                    _ => {}
+                }
+                return Ok(source);
+            }
+            None => {}
+        }
+        if used.found == Found::Nothing && used.is_writable && home.secrets.contains(&secret) {
+            return Err("does not exist any more; restore it, or create a folder with this name".into());
+        }
+        if let Some(outer) = outer {
+            return self.new_data(path, &outer, warn);
+        }
+        match self.pack(&secret, path, &[]) {
+            Ok(()) if used.is_writable => {
+                warn("travels with the stack, and is read-only; if the service writes it, add :rw".into())
+            }
+            Ok(()) if used.found == Found::Nothing => {
+                warn("does not exist, so the service gets an empty folder".into())
+            }
+            Ok(()) => {}
+            Err(why) if home.is_here => {
+                warn(format!("cannot travel with the stack, so its services run on {node}: {why}"));
+                return Ok(Source::Folder(full));
+            }
+            Err(why) => {
+                return Err(format!(
+                    "cannot travel with the stack: {why}; put it in the image, or run this command on {node}"
+                ));
+            }
+        }
+        Ok(Source::Travels(secret))
+    }
+
+    /// Finds a place for data that no deploy has placed yet. `outer` is the mounted folder around it, or the path itself.
+    fn new_data(&mut self, path: &Path, outer: &Path, warn: &mut dyn FnMut(String)) -> Result<Source, String> {
+        let (home, folder) = (&self.compose.home, folder_volume(self.context.name, outer));
+        let is_elsewhere = |(inner, old): (&String, &String)| {
+            Path::new(inner).starts_with(outer) && !(home.is_here && self.full(Path::new(inner)) == Path::new(old))
+        };
+        let is_inner = |name: &&String| {
+            outer == Path::new(".")
+                || [&folder, &self.file_volume(outer)].iter().any(|own| name.starts_with(&format!("{own}.")))
+        };
+        if let Some(part) = home
+            .folders
+            .iter()
+            .find(|one| is_elsewhere(*one))
+            .map(|(_, old)| old)
+            .or(home.volumes.iter().find(is_inner))
+        {
+            return Err(format!("would lack the data that is in {part}; mount the folders inside it one by one"));
+        }
+        if home.is_here {
+            return Ok(Source::Folder(self.full(path)));
+        }
+        let inner = || self.uses.iter().filter_map(|(inner, used)| Some((inner.strip_prefix(outer).ok()?, used.found)));
+        if inner().any(|(_, found)| found == Found::Foreign) {
+            return Err(format!(
+                "leads out of the project; use its absolute path on {}, or run this command there",
+                home.node_name
+            ));
+        }
+        let missing: Vec<PathBuf> =
+            inner().filter(|(_, found)| *found == Found::Nothing).map(|(rest, _)| rest.to_owned()).collect();
+        let (name, subpath) = match self.uses[outer].found {
+            Found::File | Found::DataFile => (self.file_volume(outer), ARCHIVE_ROOT.into()),
+            _ => (folder, path.strip_prefix(outer).unwrap_or(path).to_owned()),
+        };
+        let seed = self.secret("seed", outer);
+        self.pack(&seed, outer, &missing).map_err(|why| {
+            format!("cannot fill a volume: {why}; copy the project to {}, and run this command there", home.node_name)
+        })?;
+        warn(format!("becomes volume {name}, which starts with its content; later changes here do not reach it"));
+        Ok(Source::Volume { name, subpath, seed: Some(seed) })
+    }
+
+    fn pack(&mut self, secret: &str, path: &Path, folders: &[PathBuf]) -> Result<(), String> {
+        if self.uses[path].found == Found::Foreign {
+            return Err("it is a link that leaves the project, a socket, or unreadable".into());
+        }
+        if !self.archives.contains_key(secret) {
+            let bytes = (self.compose.pack)(&self.full(path), folders).map_err(|error| error.to_string())?;
+            if bytes.len() > SECRET_BYTES_MAX
+                || self.archives.values().chain([&bytes]).map(Vec::len).sum::<usize>() > PROJECT_BYTES_MAX
+            {
+                let [own, each, all] =
+                    [bytes.len(), SECRET_BYTES_MAX, PROJECT_BYTES_MAX].map(|bytes| bytes.div_ceil(1_024));
+                return Err(format!(
+                    "it has {own} KiB when compressed; the limit is {each} KiB for one path, and {all} KiB for all"
+                ));
+            }
+            self.archives.insert(secret.to_owned(), bytes);
+        }
+        Ok(())
+    }
+}

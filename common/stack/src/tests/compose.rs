@@ -1,0 +1,109 @@
+//! Tests of files with the meaning of the Compose Specification.
+
+use super::*;
+
+fn home(is_here: bool) -> Home {
+    Home { node_name: "n1".into(), is_here, ..Home::default() }
+}
+
+/// Loads a project in which `*.conf` are files, `link` leaves the project, and `huge` is too large to travel.
+fn up(text: &str, home: Home) -> Result<Stack, String> {
+    let look = |_: &Path, path: &Path| {
+        Ok(match path.extension() {
+            Some(_) => Found::File,
+            None if path.ends_with("link") => Found::Foreign,
+            None => Found::Folder,
+        })
+    };
+    let pack = |path: &Path, _: &[PathBuf]| Ok(vec![1; if path.ends_with("huge") { 1 << 20 } else { 1 }]);
+    let compose = Compose { home, look: &look, pack: &pack };
+    let (files, env, read) = ([file("1.yml", text)], env(&[]), lying(&[("app.env", "A=\"b c\"\n")]));
+    load(&Input { compose: Some(&compose), ..input(&files, &env, &read) }).map_err(|errors| joined(&errors))
+}
+
+fn only(lines: &str, home: Home) -> ServiceSpec {
+    up(&web(lines), home).unwrap().services.remove(0)
+}
+
+fn source(home: Home) -> String {
+    only("volumes: [./data:/data]", home).task.container.mounts.remove(0).source
+}
+
+#[test]
+fn only_compose_honours_the_settings_of_a_container() {
+    let lines = "privileged: true\nshm_size: 1g\npid: host\ncpuset: 0-1";
+    let plain = stack(&web(lines));
+    assert!(plain.services[0].task.container.host.words().is_empty());
+    assert!(plain.warnings.join("\n").contains("--compose"));
+    let spec = only(lines, home(true));
+    let host = &spec.task.container.host;
+    assert!(host.privileged && host.shares_pid && spec.is_at_home());
+    assert_eq!((host.shared_memory, host.cpus.as_str()), (Bytes(1 << 30), "0-1"));
+}
+
+#[test]
+fn files_and_read_only_folders_travel() {
+    let stack = up(&web("volumes: ['./a.conf:/a.conf', './www:/www:ro']"), home(true)).unwrap();
+    let container = &stack.services[0].task.container;
+    assert_eq!((stack.payloads.len(), container.files.len(), container.mounts.len()), (2, 2, 0));
+    assert!(!stack.services[0].is_at_home());
+}
+
+#[test]
+fn a_large_folder_or_a_link_out_of_the_project_does_not_travel() {
+    for name in ["huge", "link"] {
+        let text = web(&format!("volumes: ['./{name}:/www:ro']"));
+        let stack = up(&text, home(true)).unwrap();
+        assert!(stack.payloads.is_empty() && stack.services[0].is_at_home());
+        assert!(up(&text, home(false)).unwrap_err().contains("cannot travel"));
+    }
+}
+
+#[test]
+fn data_stays_where_the_first_deploy_has_put_it() {
+    assert_eq!([true, false].map(home).map(source), ["/srv/app/data", "app_folder.data"]);
+    for is_here in [true, false] {
+        assert_eq!(source(Home { folders: env(&[("./data", "/old/data")]), ..home(is_here) }), "/old/data");
+        assert_eq!(source(Home { volumes: ["app_folder.data".into()].into(), ..home(is_here) }), "app_folder.data");
+    }
+    let inner = Home { volumes: ["app_folder.data.db".into()].into(), ..home(true) };
+    assert!(up(&web("volumes: [./data:/data]"), inner).unwrap_err().contains("would lack the data"));
+}
+
+#[test]
+fn a_reader_of_a_written_folder_gets_no_copy() {
+    let text = web("volumes: [./data:/data]") + "  reader: {image: a, volumes: ['./data/out:/in:ro']}";
+    let stack = up(&text, home(true)).unwrap();
+    assert!(stack.payloads.is_empty() && stack.services.iter().all(ServiceSpec::is_at_home));
+}
+
+#[test]
+fn a_placement_overrides_the_home_except_for_folders_of_the_project() {
+    let placed =
+        |lines| only(&format!("{lines}\ndeploy: {{placement: {{constraints: [node.role==worker]}}}}"), home(true));
+    for lines in ["volumes: [/mnt:/mnt]", "network_mode: host", "ports: ['127.0.0.1:80:80']", "devices: [/dev/fuse]"] {
+        assert!(only(lines, home(true)).is_at_home() && !placed(lines).is_at_home(), "{lines}");
+    }
+    assert!(placed("volumes: [./data:/data]").is_at_home());
+}
+
+#[test]
+fn an_env_file_loses_its_quotes() {
+    assert_eq!(
+        only("env_file: app.env", home(true)).task.container.env,
+        only("environment: [A=b c]", home(true)).task.container.env
+    );
+}
+
+#[test]
+fn a_key_that_cannot_work_is_refused_with_its_line() {
+    for (lines, advice) in [
+        ("mac_address: 02:00:00:00:00:01", "use network_mode: host"),
+        ("network_mode: service:vpn", "missing service"),
+        ("network_mode: container:vpn", "service:NAME"),
+        ("pull_policy: sometimes", "must be always"),
+    ] {
+        let error = up(&web(lines), home(true)).unwrap_err();
+        assert!(error.contains("1.yml:4") && error.contains(advice), "{error}");
+    }
+}

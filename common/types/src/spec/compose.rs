@@ -1,0 +1,107 @@
+//! Services of a stack that was deployed with `--compose`.
+
+use std::path::Path;
+
+use super::{MountKind, NetworkAttachment, ServiceSpec, UpdateOrder};
+use crate::network::Addresses;
+use crate::standalone::wanted_addresses;
+use crate::task::Slot;
+
+/// Label of such a service. Its value is the id of the stack's home, the node of the first deploy.
+pub const COMPOSE_LABEL: &str = "rswarm.stack.compose";
+/// Name of the outermost entry in the archive of a project's file or folder.
+pub const ARCHIVE_ROOT: &str = "item";
+/// Paths of Docker's socket.
+pub const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+
+impl ServiceSpec {
+    #[must_use]
+    pub fn is_compose(&self) -> bool {
+        self.labels.contains_key(COMPOSE_LABEL)
+    }
+
+    /// Returns the constraint for the stack's home.
+    #[must_use]
+    pub fn home_constraint(&self) -> Option<String> {
+        self.labels.get(COMPOSE_LABEL).map(|node| format!("node.id=={node}"))
+    }
+
+    /// Returns whether the tasks must run on the stack's home.
+    #[must_use]
+    pub fn is_at_home(&self) -> bool {
+        self.home_constraint().is_some_and(|own| self.task.placement.constraints.contains(&own))
+    }
+
+    /// Names something that the tasks use of one particular host. `host_network` is the name or id of that network.
+    #[must_use]
+    pub fn host_need(&self, host_network: &str) -> Option<String> {
+        let (container, host) = (&self.task.container, &self.task.container.host);
+        let of_project = container.mounts.iter().find(|mount| !mount.bind.project_path.is_empty());
+        let paths = container.mounts.iter().filter_map(|mount| match mount.kind {
+            MountKind::Bind => Some(&mount.source),
+            _ if mount.volume.options.get("type").is_some_and(|kind| kind == "tmpfs") => Some(&mount.source),
+            _ => mount.volume.options.get("device").filter(|path| path.starts_with('/') && !path.starts_with("//")),
+        });
+        let devices = container.devices.iter().filter(|device| device.starts_with('/'));
+        let path = of_project.map(|mount| &mount.source).into_iter().chain(paths).chain(devices).next();
+        let port = self.endpoint.ports.iter().find(|port| port.address.is_some_and(|address| address.is_loopback()));
+        let is_on_host = self.task.networks.iter().any(|network| network.target == host_network);
+        let has_access = host.privileged || host.shares_pid || host.shares_ipc || !host.device_rules.is_empty();
+        path.cloned()
+            .or_else(|| is_on_host.then(|| "the host's network".to_owned()))
+            .or_else(|| port.map(|port| format!("the port {port}")))
+            .or_else(|| has_access.then(|| "the host's devices or processes".to_owned()))
+    }
+
+    /// Returns whether a new task may start while the one that it replaces still runs.
+    #[must_use]
+    pub fn has_overlapping_tasks(&self) -> bool {
+        self.canary.is_some()
+            || [self.update, self.rollback].iter().flatten().any(|one| one.order == UpdateOrder::StartFirst)
+    }
+
+    /// Returns the start of the names that a node gives to a slot's unnamed volumes, so that they outlive its tasks.
+    /// `None` if each task has its own, because two tasks could run at once.
+    #[must_use]
+    pub fn unnamed_prefix(&self, slot: Slot) -> Option<String> {
+        (self.is_compose() && !self.has_overlapping_tasks()).then(|| format!("{}.{slot}.", self.name))
+    }
+
+    /// Returns the addresses that the only task must have on a network. Other services ignore that option.
+    #[must_use]
+    pub fn fixed_addresses(&self, network: &NetworkAttachment) -> Addresses {
+        if self.is_compose() { wanted_addresses(&network.driver_opts) } else { Addresses::default() }
+    }
+
+    #[must_use]
+    pub fn has_fixed_address(&self) -> bool {
+        self.task.networks.iter().any(|network| !self.fixed_addresses(network).is_empty())
+    }
+}
+
+/// Returns the volume that stands for a folder of a project, such as `./data`.
+#[must_use]
+pub fn folder_volume(stack: &str, path: &Path) -> String {
+    format!("{stack}_folder.{}", path_name(path))
+}
+
+/// Turns a path into a part of a name: `./data/db` becomes `data.db`. A hash keeps less regular paths apart.
+#[must_use]
+pub fn path_name(path: &Path) -> String {
+    const LENGTH_MAX: usize = 100;
+    let parts: Vec<_> =
+        path.iter().filter(|part| *part != "." && *part != "/").map(|part| part.to_string_lossy()).collect();
+    let (text, is_plain) = (parts.join("/"), |c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
+    let name: String = text.chars().map(|c| if is_plain(c) { c } else { '.' }).take(LENGTH_MAX).collect();
+    let is_regular = name.replace('.', "/") == text && name.ends_with(|c: char| c.is_ascii_alphanumeric());
+    if is_regular { name } else { format!("{name}-{}", short_hash(&text)) }
+}
+
+/// Returns a text's 32-bit FNV-1a hash. It is part of stored names, and protects against no attacker.
+#[must_use]
+pub fn short_hash(text: &str) -> String {
+    format!(
+        "{:08x}",
+        text.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+    )
+}

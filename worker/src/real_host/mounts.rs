@@ -1,0 +1,129 @@
+//! Completes the mounts of a container with what only its node knows.
+
+use std::borrow::Cow;
+use std::path::Path;
+use std::sync::Arc;
+
+use rswarm_image::{Image, ImageConfig};
+use rswarm_runtime::all_mounts;
+use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::errors::chain;
+use rswarm_types::spec::{ANONYMOUS_LABEL, DOCKER_SOCKETS, Mount, MountKind, STACK_LABEL, ServiceSpec, path_name};
+
+use super::RealHost;
+use crate::project_files;
+
+impl RealHost {
+    /// Returns a task's spec with rswarm's socket where Docker's is missing, and with lasting names for the unnamed
+    /// volumes of a compose project.
+    pub(super) fn local_spec(&self, task: &AssignedTask, image: &ImageConfig) -> Arc<ServiceSpec> {
+        let mut spec = Arc::clone(&task.spec);
+        // Earlier versions have created a folder in the socket's place.
+        let is_missing = |mount: &Mount| {
+            let path = Path::new(&mount.source);
+            mount.kind == MountKind::Bind
+                && DOCKER_SOCKETS.contains(&&*mount.source)
+                && (path.is_dir() || !path.exists())
+        };
+        while let Some(at) = spec
+            .task
+            .container
+            .mounts
+            .iter()
+            .position(is_missing)
+            .filter(|_| !DOCKER_SOCKETS.map(Path::new).contains(&&*self.docker_socket))
+        {
+            let mount = &mut Arc::make_mut(&mut spec).task.container.mounts[at];
+            (mount.source, mount.bind.create_source) = (self.docker_socket.display().to_string(), false);
+        }
+        // The whole project is missing if it has moved, or if its disk is not mounted. A new folder would hide that.
+        let lacks_project = |mount: &Mount| {
+            let depth = Path::new(&mount.bind.project_path).components().count().checked_sub(1);
+            let project = depth.and_then(|depth| Path::new(&mount.source).ancestors().nth(depth));
+            mount.bind.create_source && project.is_some_and(|project| !project.exists())
+        };
+        while let Some(at) = spec.task.container.mounts.iter().position(lacks_project) {
+            Arc::make_mut(&mut spec).task.container.mounts[at].bind.create_source = false;
+        }
+        if let Some(prefix) = spec.unnamed_prefix(task.slot).filter(|_| !task.is_standalone()) {
+            let mut mounts = all_mounts(&task.id.to_string(), image, &spec.task.container);
+            for mount in mounts.iter_mut().filter(|mount| mount.is_anonymous()) {
+                mount.source = format!("{prefix}{}", path_name(Path::new(&mount.target)));
+                mount.volume.labels.remove(ANONYMOUS_LABEL);
+                mount.volume.labels.extend(spec.stack().map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())));
+            }
+            Arc::make_mut(&mut spec).task.container.mounts = mounts;
+        }
+        spec
+    }
+
+    /// Adds the unnamed volumes of the services in `volumes_from`. The spec already has their other mounts.
+    pub(super) fn with_volumes_from<'a>(
+        &self,
+        task: &'a AssignedTask,
+        orders: &Assignments,
+    ) -> Result<Cow<'a, AssignedTask>, String> {
+        let mut whole = Cow::Borrowed(task);
+        for text in task.host.volumes_from.iter().filter(|_| !task.is_standalone()) {
+            let (name, is_read_only) = text.strip_suffix(":ro").map_or((text.as_str(), false), |name| (name, true));
+            let here =
+                orders.tasks.iter().filter(|other| other.spec.name == name && other.spec.stack() == task.spec.stack());
+            let other = here.max_by_key(|other| {
+                (other.id.to_string() == task.host.leader, other.slot == task.slot, !other.state.is_terminal())
+            });
+            let missing = || format!("volumes_from: {name} has not started on this node");
+            let other = other.ok_or_else(missing)?;
+            let (declared, id) = (&other.spec.task.container, other.id.to_string());
+            let image = self.images.get(&declared.image).ok_or_else(missing)?.config;
+            let own = &mut Arc::make_mut(&mut whole.to_mut().spec).task.container;
+            for mut mount in all_mounts(&id, &image, &self.local_spec(other, &image).task.container) {
+                let is_at = |target: &str| Path::new(target) == Path::new(&mount.target);
+                let mut named = declared.mounts.iter().filter(|one| !one.is_anonymous()).chain(&own.mounts);
+                if !named.any(|one| is_at(&one.target)) && !own.files.iter().any(|file| is_at(&file.path())) {
+                    mount.volume.labels.clear();
+                    mount.volume.no_copy = true;
+                    own.mounts.push(Mount { read_only: is_read_only, ..mount });
+                }
+            }
+        }
+        Ok(whole)
+    }
+
+    /// Refuses the unnamed volumes of another stack. Stacks `a` and `a_b` can both have a service `a_b_db`.
+    fn check_unnamed_volumes(&self, task: &AssignedTask, image: &Image) -> Result<(), String> {
+        let Some(prefix) = task.spec.unnamed_prefix(task.slot) else { return Ok(()) };
+        let spec = self.local_spec(task, &image.config);
+        for name in spec.named_volumes().map(|mount| &mount.source).filter(|name| name.starts_with(&prefix)) {
+            let owner = self.volumes.stored(name).ok().and_then(|volume| volume.wish.labels.get(STACK_LABEL).cloned());
+            if owner.is_some_and(|owner| Some(owner.as_str()) != spec.stack()) {
+                return Err(format!("volume {name} belongs to another stack; rename the service"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the missing volumes that start with the content of a project's folder.
+    pub(super) async fn fill_volumes(
+        &self,
+        task: &AssignedTask,
+        image: &Image,
+        orders: &Assignments,
+    ) -> Result<(), String> {
+        self.check_unnamed_volumes(task, image)?;
+        for file in task.spec.task.container.files.iter().filter(|file| !file.fills.is_empty()) {
+            let (name, mut mounts) = (&file.fills, task.spec.named_volumes());
+            let Some(mount) = mounts.find(|mount| mount.source == *name && self.volumes.stored(name).is_err()) else {
+                continue;
+            };
+            let payload = orders.payloads.get((file.id, file.version));
+            let packed = Arc::clone(
+                &payload.ok_or_else(|| format!("the content for volume {name} has not arrived"))?.content.bytes,
+            );
+            let fill = move |folder: &Path| project_files::unpack(&packed, folder, None);
+            let created = self.volumes.create_filled(name, mount.volume.labels.clone(), fill).await;
+            created.map_err(|error| format!("volume {name}: {}", chain(&error)))?;
+            self.make_volumes(task, image).await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+}
