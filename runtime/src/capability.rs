@@ -3,11 +3,8 @@
 use std::io;
 
 use rswarm_types::sort::SortExt;
-use rswarm_types::validate::{CAPABILITIES, DEFAULT_CAPABILITIES};
+use rswarm_types::validate::{CAPABILITIES, DEFAULT_CAPABILITIES, DOCKER_ADDS};
 use rustix::thread::CapabilitySet;
-
-/// Docker's default capabilities that are not in [`DEFAULT_CAPABILITIES`].
-const DOCKER_ADDS: [&str; 2] = ["AUDIT_WRITE", "MKNOD"];
 
 /// Selects the default capabilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -72,6 +72,7 @@ pub async fn find(
         node: Wire::from_pb(known.node)?,
         node_name: known.node_name,
         folders: known.folders,
+        is_limited: client.daemon().is_limited(),
         volumes: known.volumes.into_iter().collect(),
         secrets: known.secrets.into_iter().collect(),
     };

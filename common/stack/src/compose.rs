@@ -33,6 +33,8 @@ pub struct Home {
     /// Volumes that stand for paths of the project.
     pub volumes: BTreeSet<String>,
     pub secrets: BTreeSet<String>,
+    /// The client is a deployer.
+    pub is_limited: bool,
 }
 
 /// The kind of a path on the client's machine.

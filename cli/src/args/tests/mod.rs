@@ -79,7 +79,7 @@ fn arguments_after_the_image_go_to_the_container() {
 
 #[test]
 fn a_word_with_a_leading_dash_is_a_flag_and_never_the_image() {
-    for flag in ["--no-such-flag", "--privileged", "--security-opt=x", "-z"] {
+    for flag in ["--no-such-flag", "--rm", "--mac-address=x", "-z"] {
         let error = parse_line(&format!("rswarm service create {flag} nginx")).unwrap_err().to_string();
         let name = flag.split('=').next().unwrap_or(flag);
         assert!(error.contains(&format!("unexpected argument '{name}' found")), "{error}");

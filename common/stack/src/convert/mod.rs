@@ -48,9 +48,16 @@ impl Context<'_> {
         format!("{}_{name}", self.name)
     }
 
-    /// Returns the full name of a service.
+    /// Returns the full name of a service. Compose has no limit, so a long name ends with a hash.
     fn service_name(&self, key: &str) -> String {
-        self.without_dots(self.scoped(key))
+        const NAME_MAX: usize = 63;
+        let name = self.without_dots(self.scoped(key));
+        let hash = rswarm_types::spec::short_hash(&name);
+        let start = name.get(..NAME_MAX - hash.len() - 1).filter(|start| start.len() > self.name.len());
+        match start.filter(|_| self.compose.is_some() && name.len() > NAME_MAX) {
+            Some(start) => format!("{start}-{hash}"),
+            None => name,
+        }
     }
 
     /// Compose allows dots in the names of services and networks. In a cluster, they separate the parts of a task's name.

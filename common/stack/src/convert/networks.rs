@@ -118,6 +118,8 @@ fn network(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> Sta
         }
     }
     spec.labels = context.labelled(own_labels);
+    // Docker ignores the IPv6 subnets of a network without IPv6.
+    spec.ipam.subnets.retain(|own| context.compose.is_none() || spec.ipv6 || own.subnet.addr().is_ipv4());
     for violation in validate::network_spec(&spec) {
         let (field, _) = violation.parts();
         let (key, parent) = match field {

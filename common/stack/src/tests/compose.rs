@@ -32,7 +32,7 @@ fn source(home: Home) -> String {
 #[test]
 fn only_compose_honours_the_settings_of_a_container() {
     let lines = "privileged: true\nshm_size: 1g\npid: host\ncpuset: 0-1";
-    let plain = stack(&web(lines));
+    let plain = stack(&web("privileged: true\nshm_size: 1g\npid: host"));
     assert!(plain.services[0].task.container.host.words().is_empty());
     assert!(plain.warnings.join("\n").contains("--compose"));
     let spec = only(lines, home(true));
@@ -106,4 +106,18 @@ fn a_key_that_cannot_work_is_refused_with_its_line() {
         let error = up(&web(lines), home(true)).unwrap_err();
         assert!(error.contains("1.yml:4") && error.contains(advice), "{error}");
     }
+}
+
+#[test]
+fn an_admin_gets_the_capabilities_of_docker_unless_the_file_drops_them() {
+    let added = |lines, is_limited| only(lines, Home { is_limited, ..home(false) }).task.container.cap_add;
+    assert_eq!(added("cap_drop: [MKNOD]", false), ["AUDIT_WRITE"]);
+    assert!(added("cap_drop: [ALL]", false).is_empty() && added("init: true", true).is_empty());
+}
+
+#[test]
+fn a_long_name_is_shortened_and_stays_a_host_name() {
+    let key = "x".repeat(62);
+    let spec = up(&format!("services: {{{key}: {{image: a}}}}"), home(true)).unwrap().services.remove(0);
+    assert_eq!((spec.name.len(), &spec.task.networks[0].aliases[..]), (63, &[key][..]));
 }

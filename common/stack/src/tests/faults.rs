@@ -215,7 +215,7 @@ fn errors_outside_services_are_reported_too() {
         ("services: {}\nsecrets: {a: {driver: vault}}\n", "1.yml:2:11: secrets.a has no source"),
         (
             "services: {}\nnetworks: {a: {driver: bridge}}\n",
-            "1.yml:2:24: networks.a.driver is \"bridge\", which does not connect different nodes; remove the key, or use overlay",
+            "1.yml:2:24: networks.a.driver is \"bridge\", which does not connect different nodes; deploy with --compose, or remove the key, or use overlay",
         ),
         (
             "services: {}\nnetworks: {a: {driver_opts: {encrypted: \"maybe\"}}}\n",
@@ -318,6 +318,7 @@ fn keys_without_effect_are_named_with_their_places_or_refused() {
              1.yml:5:5: services.web.pid\n  1.yml:11:26: services.web.networks.default.ipv4_address",
             "Ignoring deprecated options:\n\ncontainer_name: Setting the container name is not supported.\n\nexpose: Exposing ports is \
              unnecessary - services on the same network can access each other's containers on any port.",
+            "With --compose, or with rswarm up, these options take effect: container_name, ipv4_address, pid, privileged",
         ]
     );
     let (files, env) = ([file("a.yml", &text)], env(&[]));

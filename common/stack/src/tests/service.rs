@@ -339,6 +339,7 @@ volumes:
             "Ignoring unsupported options: ipv4_address, priority, pull_policy\n  1.yml:20:15: \
              services.web.networks.front.ipv4_address\n  1.yml:20:39: services.web.networks.front.priority\n  \
              1.yml:26:5: services.web.pull_policy",
+            "With --compose, or with rswarm up, these options take effect: ipv4_address, pull_policy",
         ]
     );
 }

@@ -62,6 +62,9 @@ pub const CAPABILITIES: [&str; 41] = [
     "WAKE_ALARM",
 ];
 
+/// Docker's default capabilities that are not in [`DEFAULT_CAPABILITIES`].
+pub const DOCKER_ADDS: [&str; 2] = ["AUDIT_WRITE", "MKNOD"];
+
 /// Default capabilities: Docker's 14 without MKNOD and AUDIT_WRITE.
 pub const DEFAULT_CAPABILITIES: [&str; 12] = [
     "CHOWN",

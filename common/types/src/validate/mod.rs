@@ -25,7 +25,7 @@ mod volume_settings;
 
 pub use backup_target::{backup_credentials, backup_target};
 pub use cluster::{cluster_spec, node_spec};
-pub use container::{CAPABILITIES, DEFAULT_CAPABILITIES};
+pub use container::{CAPABILITIES, DEFAULT_CAPABILITIES, DOCKER_ADDS};
 pub use mount::{container_path, volume_name};
 pub use name::{image_reference, node_hostname, stack_name};
 pub use network::network_spec;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use rswarm_types::command::NewPayload;
 use rswarm_types::spec::{FOREVER, Mount, MountKind, PublishMode, ServiceSpec};
 use rswarm_types::standalone::link_parts;
+use rswarm_types::validate::DOCKER_ADDS;
 
 use super::Context;
 use crate::report::Report;
@@ -64,7 +65,25 @@ pub fn finish(
     (0..specs.len()).for_each(|at| inherit(specs, at, &mut done));
     let payloads = paths::resolve(context, compose, &entries, specs, report);
     place(&entries, specs);
+    match compose.home.is_limited {
+        true => report.warn_at(
+            services.place,
+            &format!("a deployer's containers lack Docker's capabilities {}", DOCKER_ADDS.join(" and ")),
+        ),
+        false => specs.iter_mut().for_each(add_capabilities),
+    }
     payloads
+}
+
+/// Gives a service all of Docker's default capabilities, unless it drops them.
+fn add_capabilities(spec: &mut ServiceSpec) {
+    let own = &mut spec.task.container;
+    for name in DOCKER_ADDS {
+        if own.cap_add.iter().chain(&own.cap_drop).all(|other| other != name && other != "ALL") {
+            own.cap_add.push(name.to_owned());
+        }
+    }
+    own.cap_add.sort();
 }
 
 fn find(specs: &[ServiceSpec], name: &str) -> Option<usize> {
