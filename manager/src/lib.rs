@@ -26,6 +26,7 @@ pub mod recover;
 mod roles;
 mod server;
 mod sign_in;
+mod sites;
 pub mod troubles;
 pub mod trust;
 mod volumes;

@@ -109,6 +109,8 @@ pub struct InitRequest {
     pub availability: Availability,
     pub description: NodeDescription,
     pub key_hash: [u8; 32],
+    /// Stored name of the first site.
+    pub site: String,
 }
 
 impl Manager {
@@ -183,6 +185,7 @@ impl Manager {
             description: request.description,
             membership: Membership { role: Role::Manager, member: self.member, is_voter: true, raft_lost: false },
             key_hash: request.key_hash,
+            site: request.site,
             ..Node::default()
         };
         let networks = predefined(&environment);

@@ -67,7 +67,10 @@ impl pb::ca_server::Ca for CaService {
         let cluster = snapshot.state.cluster().ok_or_else(|| {
             Status::unavailable("this manager does not have the cluster's state yet; try again in a moment")
         })?;
-        Ok(Response::new(pb::GetRootCaReply { certificate: cluster.root.certificate.clone() }))
+        Ok(Response::new(pb::GetRootCaReply {
+            certificate: cluster.root.certificate.clone(),
+            source: source(&request).map(|address| address.to_canonical()).to_pb(),
+        }))
     }
 
     async fn issue_certificate(
@@ -109,9 +112,19 @@ impl pb::ca_server::Ca for CaService {
             unlock_key: issued.unlock_key.to_pb(),
             root: issued.root,
             warnings: issued.warnings,
+            neighbours: if message.token.is_empty() {
+                Vec::new()
+            } else {
+                crate::sites::neighbours(&self.core.consensus).to_pb()
+            },
             snapshot_interval: cluster.map_or(0, |cluster| cluster.spec.snapshot_interval),
             entries_kept: cluster.map_or(0, |cluster| cluster.spec.entries_kept),
         }))
+    }
+
+    async fn enter_site(&self, request: Request<pb::EnterSiteRequest>) -> Answer<pb::EnterSiteReply> {
+        let node = node_of(&self.core, &request)?.node;
+        crate::sites::enter(&self.core.consensus, node, source(&request), request.into_inner()).await.map(Response::new)
     }
 
     async fn certificate_status(

@@ -89,6 +89,7 @@ async fn start_with_credentials(folder: &std::path::Path) -> (Manager, JoinToken
     };
     let manager = Manager::start(config).await.unwrap();
     let request = InitRequest {
+        site: String::new(),
         root,
         spec: ClusterSpec::default(),
         unlock_key: None,

@@ -44,7 +44,7 @@ impl NodeFile {
             }
             format!(
                 "this host does not have the address {advertised} itself, so a router must translate it\n         \
-                 containers use {data_path}, which all other nodes must reach; to use another address: --data-path-addr"
+                 containers use {data_path}, which the other nodes of this site must reach; to use another address: --data-path-addr"
             )
         })
     }

@@ -62,6 +62,10 @@ pub struct Admitted {
     /// The cluster's settings for the log, which a worker needs once it is promoted. `None` stands for the default.
     pub snapshot_interval: Option<u64>,
     pub entries_kept: Option<u64>,
+    /// The address at which the manager has answered.
+    pub dialled: SocketAddr,
+    /// That manager and some nodes of each site. Empty if the cluster cannot have sites.
+    pub neighbours: Vec<rswarm_types::assignment::Peer>,
 }
 
 fn failure(address: SocketAddr, status: &Status) -> AdmissionError {
@@ -88,7 +92,7 @@ fn deepest(status: &Status) -> String {
     text
 }
 
-async fn within<T>(
+pub(crate) async fn within<T>(
     address: SocketAddr,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, AdmissionError> {
@@ -204,6 +208,8 @@ fn admitted(
         managers,
         unlock_key: Wire::from_pb(issued.unlock_key).map_err(wire)?,
         warnings: issued.warnings,
+        dialled: address,
+        neighbours: Wire::from_pb(issued.neighbours).map_err(wire)?,
         snapshot_interval: Some(issued.snapshot_interval).filter(|entries| *entries > 0),
         entries_kept: Some(issued.entries_kept).filter(|entries| *entries > 0),
     })

@@ -154,6 +154,7 @@ pub fn read(packet: &[u8], is_v6: bool) -> Option<(Probe, bool)> {
 struct Paths<'a> {
     request: &'a ExamineRequest,
     sizes: ProbeSizes,
+    far: crate::SiteProbes,
     found: BTreeMap<NodeId, PathProbe>,
 }
 
@@ -202,7 +203,8 @@ impl Paths<'_> {
                 let address = if kind.is_overlay { peer.ingress.iter().next() } else { Some(peer.address) };
                 let Some(address) = address else { continue };
                 let probe = Probe { run: self.request.run, from: self.request.node, to: peer.node, kind };
-                let message = request(&probe, address.is_ipv6(), self.size(kind));
+                let size = self.far.get(&peer.node).map_or(u32::MAX, |path| path.mtu).min(self.size(kind));
+                let message = request(&probe, address.is_ipv6(), size);
                 // Ignore errors: a request that cannot be sent gets no reply, which is the result to report.
                 let _ = sockets.send(address, &message);
             }
@@ -293,12 +295,16 @@ fn read_any(packet: &[u8]) -> Option<(Probe, bool)> {
 /// # Errors
 ///
 /// If the kernel does not provide a socket.
-pub fn exchange(request: &ExamineRequest, sizes: ProbeSizes) -> io::Result<Vec<PathProbe>> {
+pub fn exchange(request: &ExamineRequest, sizes: ProbeSizes, far: crate::SiteProbes) -> io::Result<Vec<PathProbe>> {
     let sockets = Sockets::open()?;
     // Ignore errors: the node may not have the ingress network.
     let arrivals = arrivals().ok();
-    let found = request.peers.iter().map(|p| (p.node, PathProbe { node: p.node, ..PathProbe::default() })).collect();
-    let mut paths = Paths { request, sizes, found };
+    let found = request
+        .peers
+        .iter()
+        .map(|p| (p.node, PathProbe { node: p.node, site: far.get(&p.node).copied(), ..PathProbe::default() }))
+        .collect();
+    let mut paths = Paths { request, sizes, far, found };
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     let began = Instant::now();
     let mut send_at = began;
@@ -376,7 +382,7 @@ mod tests {
         let request = ExamineRequest { run: 7, node: NodeId(2), peers: vec![peer], ..ExamineRequest::default() };
         let path = PathProbe { node: NodeId(1), ..PathProbe::default() };
         let sizes = ProbeSizes { underlay: 0, overlay: 1_450 };
-        let mut paths = Paths { request: &request, sizes, found: [(NodeId(1), path)].into() };
+        let mut paths = Paths { request: &request, sizes, found: [(NodeId(1), path)].into(), far: Default::default() };
         assert_eq!(paths.kinds().count(), 2, "what has no size is not probed");
         paths.note(&Probe { run: 8, ..PROBE }, true);
         paths.note(&Probe { from: NodeId(9), ..PROBE }, true);
@@ -401,7 +407,7 @@ mod tests {
         for address in [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)] {
             let peer = ExaminePeer { node: NodeId(1), address, ingress: Addresses::default() };
             let request = ExamineRequest { run: 1, node: NodeId(2), peers: vec![peer], ..ExamineRequest::default() };
-            let found = exchange(&request, ProbeSizes { underlay: 1_500, overlay: 0 }).unwrap();
+            let found = exchange(&request, ProbeSizes { underlay: 1_500, overlay: 0 }, Default::default()).unwrap();
             assert!(found[0].underlay.small.is_answered && found[0].underlay.full.is_answered, "{address}");
             assert!(!found[0].underlay.small.is_heard);
         }

@@ -69,6 +69,9 @@ impl Cluster {
             ingress: both([10, 0, 0, u8::try_from(number).unwrap_or(0) + 1]),
             tunnel_keys: Vec::new(),
             path_mtu: 1_500,
+            control: None,
+            public: None,
+            site: String::new(),
         };
         let ingress = AssignedNetwork {
             id: INGRESS,

@@ -30,6 +30,7 @@ mod partners;
 mod path_mtu;
 mod shell;
 mod silence;
+mod site_paths;
 mod sys;
 mod tunnel_plan;
 
@@ -46,6 +47,7 @@ pub use net::namespaces::NamespaceSource;
 pub use overlay::{Converged, Disturbance, Overlay, OverlayConfig, OverlayError, has_run_since_boot, has_sandboxes};
 pub use path_mtu::{Narrow, narrow_paths_from};
 pub use ports::PortProblem;
+pub use site_paths::SiteProbes;
 
 #[cfg(test)]
 mod fixture;

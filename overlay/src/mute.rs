@@ -31,6 +31,15 @@ pub fn muted(assignments: &Assignments, view: &GossipView) -> BTreeSet<TaskId> {
         let there = assignments.endpoints.iter().filter(|e| dead.contains(&e.node) && is_ready(e));
         muted.extend(there.map(|e| e.task));
     }
+    let cut_off: BTreeSet<NodeId> =
+        view.unreachable.iter().copied().filter(|node| is_up(node) && !dead.contains(node)).collect_tree();
+    if !cut_off.is_empty() {
+        // Perhaps only gossip is blocked, so a service without other tasks keeps these.
+        let ready = assignments.endpoints.iter().filter(|e| is_ready(e) && !muted.contains(&e.task));
+        let (there, elsewhere): (Vec<_>, Vec<_>) = ready.partition(|e| cut_off.contains(&e.node));
+        let served: BTreeSet<_> = elsewhere.iter().map(|e| (e.service, e.spec_version)).collect_tree();
+        muted.extend(there.iter().filter(|e| served.contains(&(e.service, e.spec_version))).map(|e| e.task));
+    }
     muted
 }
 
@@ -53,13 +62,15 @@ pub fn kept(assignments: &Assignments, view: &GossipView) -> Vec<TaskOnNode> {
     view.withdrawn.iter().filter(is_here).copied().collect()
 }
 
-fn member(peer: &Peer) -> GossipMember {
-    GossipMember { id: peer.id, number: peer.number, address: peer.address, is_down: !peer.is_up }
+fn member(assignments: &Assignments, peer: &Peer) -> GossipMember {
+    GossipMember { id: peer.id, number: peer.number, address: assignments.address_of(peer), is_down: !peer.is_up }
 }
 
 /// Returns whether two orders give the same gossip table. Only their differences are compared.
 pub fn has_same_members(last: &Assignments, now: &Assignments) -> bool {
+    let member = |peer: &Peer| member(now, peer);
     (last.node.id, last.node.cluster) == (now.node.id, now.node.cluster)
+        && (&last.node.site, last.node.has_sites) == (&now.node.site, now.node.has_sites)
         && now.peers.changes(&last.peers).all(|change| change.before().map(member) == change.after().map(member))
 }
 
@@ -79,7 +90,7 @@ pub fn table(
         node: own,
         address,
         port: GOSSIP_PORT,
-        members: assignments.peers.iter().map(member).collect(),
+        members: assignments.peers.iter().map(|peer| member(assignments, peer)).collect(),
         keys: keys.keys.iter().map(|key| SealKey { id: key.id, secret: key.secret }).collect(),
         primary: keys.primary,
         kept,
@@ -123,6 +134,9 @@ mod tests {
             ingress: Default::default(),
             tunnel_keys: vec![],
             path_mtu: 0,
+            control: None,
+            public: None,
+            site: String::new(),
         };
         Assignments {
             node: NodeOrders { id: OWN, ..NodeOrders::default() },
@@ -145,6 +159,8 @@ mod tests {
             unsure: vec![],
             withdrawn: withdrawn.collect(),
             notices: vec![],
+            relayed: Vec::new(),
+            unreachable: Vec::new(),
         }
     }
 

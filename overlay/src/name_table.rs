@@ -85,6 +85,7 @@ impl NameTable {
             networks: assignments.networks.iter().filter(|n| self.used.contains(&n.id)).map(network).collect(),
             published,
             tunnels: None,
+            relay: None,
         }
     }
 }

@@ -34,7 +34,8 @@ impl Partners {
         let mut dirty = BTreeSet::new();
         dirty.extend(orders.peers.changes(&peers).filter_map(|c| c.before().or(c.after())).map(|peer| peer.id));
         let is_small = orders.peers.len() <= SMALL_CLUSTER_MAX;
-        if is_small != (peers.len() <= SMALL_CLUSTER_MAX) {
+        let has_moved = peers.get(orders.node.id).is_some_and(|own| own.site != orders.node.site);
+        if has_moved || is_small != (peers.len() <= SMALL_CLUSTER_MAX) {
             dirty.extend(orders.peers.iter().map(|peer| peer.id));
         }
         for change in orders.endpoints.changes(&endpoints) {
@@ -47,7 +48,12 @@ impl Partners {
         }
         for node in dirty {
             let is_wanted = node != orders.node.id && (is_small || self.counts.contains_key(&node));
-            match orders.peers.get(node).filter(|p| is_wanted && p.is_up && p.address.is_ipv4() == own.is_ipv4()) {
+            match orders
+                .peers
+                .get(node)
+                .filter(|p| is_wanted && p.is_up && (orders.is_far(p) || p.address.is_ipv4() == own.is_ipv4()))
+            {
+                Some(peer) if orders.is_far(peer) => self.places.insert(node, (orders.address_of(peer), 0)),
                 Some(peer) => self.places.insert(node, (peer.address, peer.path_mtu)),
                 None => self.places.remove(&node),
             };

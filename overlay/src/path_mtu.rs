@@ -1,4 +1,5 @@
-//! Measures the MTU of the paths to other hosts with echo requests that may not be fragmented.
+//! Measures the MTU of the paths to other hosts with echo requests that may not be fragmented. Each request is
+//! sent with ICMP and to the gossip port, because clouds drop the first kind and older nodes ignore the second.
 //!
 //! Routers do not always report that a packet was too large, and firewalls drop such reports. Therefore, a size only
 //! counts as possible if the other host replies. If a host does not reply to small requests either, the MTU of its path
@@ -6,11 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use rswarm_types::NodeId;
+use rswarm_netd::ping::{self, Pong};
+use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::sort::CollectExt;
+use rswarm_types::{ClusterId, NodeId};
+use rustix::net::sockopt;
 
 use crate::desired::{PATH_MTU, vxlan_overhead};
 use crate::echo::{Kind, PACKET_BYTES_MAX, Probe, Sockets, read, request, too_large};
@@ -43,6 +47,14 @@ impl Narrow {
     pub fn network_mtu(&self) -> u32 {
         self.carries.saturating_sub(vxlan_overhead(self.to))
     }
+}
+
+/// Result for several hosts.
+#[derive(Debug, Default)]
+pub struct Measured {
+    pub narrow: Vec<Narrow>,
+    /// Hosts that have not answered at all.
+    pub silent: BTreeSet<IpAddr>,
 }
 
 /// Search for the MTU of one path.
@@ -91,11 +103,11 @@ impl Search {
         if self.result.is_some() || size < self.asked {
             return;
         }
+        self.carried = self.carried.max(Some(size));
         if size >= self.full {
             self.result = Some(None);
             return;
         }
-        self.carried = self.carried.max(Some(size));
         self.halve();
     }
 
@@ -124,19 +136,26 @@ impl Search {
 /// # Errors
 ///
 /// If the kernel does not provide a socket or random numbers.
-pub fn narrow_paths(own: IpAddr, hosts: &BTreeMap<IpAddr, u32>, needed: u32) -> io::Result<Vec<Narrow>> {
+pub fn narrow_paths(
+    cluster: ClusterId,
+    own: IpAddr,
+    hosts: &BTreeMap<IpAddr, u32>,
+    needed: u32,
+) -> io::Result<Measured> {
     if hosts.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Measured::default());
     }
-    let sockets = Sockets::open()?;
+    let (sockets, pings) = (Sockets::open()?, ping_socket(own)?);
     let mut chance = [0; 16];
     getrandom::fill(&mut chance).map_err(io::Error::other)?;
     let run = u128::from_ne_bytes(chance);
     let at_most = |mtu: u32| if mtu == 0 { needed } else { needed.min(mtu) };
     let hosts: Vec<(IpAddr, u32)> = hosts.iter().map(|(host, mtu)| (*host, at_most(*mtu))).collect();
-    let mut narrow = Vec::new();
+    let (mut narrow, mut silent) = (Vec::new(), BTreeSet::new());
     for some in hosts.chunks(AT_ONCE) {
-        let searches = search(&sockets, some, run);
+        let searches = search(&sockets, (&pings, cluster), some, run);
+        silent
+            .extend(some.iter().zip(&searches).filter(|(_, search)| search.carried.is_none()).map(|((to, _), _)| *to));
         let found =
             some.iter().zip(searches).map(|((to, full), search)| (*to, search.result.flatten().unwrap_or(*full)));
         let found = found.map(|(to, carries)| Narrow { to, carries, needed });
@@ -148,10 +167,25 @@ pub fn narrow_paths(own: IpAddr, hosts: &BTreeMap<IpAddr, u32>, needed: u32) -> 
             let _ = sockets.send(own, &message);
         }
     }
-    Ok(narrow)
+    Ok(Measured { narrow, silent })
 }
 
-fn search(sockets: &Sockets, hosts: &[(IpAddr, u32)], run: u128) -> Vec<Search> {
+fn ping_socket(own: IpAddr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((own, 0))?;
+    socket.set_nonblocking(true)?;
+    match own {
+        IpAddr::V4(_) => sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::PROBE)?,
+        IpAddr::V6(_) => sockopt::set_ipv6_mtu_discover(&socket, sockopt::Ipv6PathMtuDiscovery::PROBE)?,
+    }
+    Ok(socket)
+}
+
+fn search(
+    sockets: &Sockets,
+    (pings, cluster): (&UdpSocket, ClusterId),
+    hosts: &[(IpAddr, u32)],
+    run: u128,
+) -> Vec<Search> {
     let mut searches: Vec<Search> = hosts.iter().map(|(_, full)| Search::new(*full)).collect();
     let mut due = vec![Instant::now(); hosts.len()];
     let mut buffer = vec![0; PACKET_BYTES_MAX];
@@ -165,21 +199,37 @@ fn search(sockets: &Sockets, hosts: &[(IpAddr, u32)], run: u128) -> Vec<Search> 
                 let probe = Probe { run, from: NodeId(0), to, kind: Kind::FULL };
                 // Ignore errors: a request that cannot be sent gets no reply.
                 let _ = sockets.send(*address, &request(&probe, address.is_ipv6(), size));
+                let headers = if address.is_ipv6() { 48 } else { 28 };
+                let ping = ping::request(
+                    cluster,
+                    (at as u64) << u32::BITS | u64::from(size),
+                    size.saturating_sub(headers) as usize,
+                );
+                let _ = pings.send_to(&ping, (*address, GOSSIP_PORT));
             }
             is_open |= searches[at].result.is_none();
         }
         if !is_open {
             return searches;
         }
+        let pongs = std::iter::from_fn(|| pings.recv(&mut buffer).ok().map(|length| Pong::read(&buffer[..length])));
+        let mut answers: Vec<_> = pongs
+            .take(AT_ONCE)
+            .flatten()
+            .map(|pong| (u128::from(pong.token >> u32::BITS), pong.token as u32))
+            .collect();
         for is_v6 in [false, true] {
             let Some(socket) = sockets.of_version(is_v6) else { continue };
             let Some(packet) = Sockets::next(socket, &mut buffer) else { continue };
             let length = packet.len() + if is_v6 { 40 } else { 0 };
             let Some((probe, false)) = read(packet, is_v6).filter(|(probe, _)| probe.run == run) else { continue };
-            let Ok(at) = usize::try_from(probe.to.0) else { continue };
+            answers.push((probe.to.0, u32::try_from(length).unwrap_or(u32::MAX)));
+        }
+        for (at, size) in answers {
+            let Ok(at) = usize::try_from(at) else { continue };
             if let Some(search) = searches.get_mut(at) {
                 let before = *search;
-                search.answered(u32::try_from(length).unwrap_or(u32::MAX));
+                search.answered(size);
                 if *search != before {
                     due[at] = Instant::now();
                 }
@@ -194,11 +244,11 @@ fn search(sockets: &Sockets, hosts: &[(IpAddr, u32)], run: u128) -> Vec<Search> 
 /// # Errors
 ///
 /// Like `narrow_paths`, and if the kernel does not return the interface.
-pub fn narrow_paths_from(own: IpAddr, hosts: &BTreeSet<IpAddr>) -> io::Result<Vec<Narrow>> {
+pub fn narrow_paths_from(cluster: ClusterId, own: IpAddr, hosts: &BTreeSet<IpAddr>) -> io::Result<Vec<Narrow>> {
     let mut socket = Socket::open(NETLINK_ROUTE).map_err(io::Error::other)?;
     let mtu = readings::mtu_of(&mut socket, own).map_err(io::Error::other)?;
     let hosts = hosts.iter().map(|host| (*host, 0)).collect();
-    narrow_paths(own, &hosts, mtu.map_or(PATH_MTU, |mtu| mtu.min(PATH_MTU)))
+    narrow_paths(cluster, own, &hosts, mtu.map_or(PATH_MTU, |mtu| mtu.min(PATH_MTU))).map(|found| found.narrow)
 }
 
 /// Converts the results to the MTU for each node.
@@ -268,10 +318,13 @@ mod tests {
     fn the_path_to_this_host_carries_the_full_size() {
         // This test needs root, like all tests of the overlay.
         let (one, other) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
-        assert_eq!(narrow_paths(one, &[(one, 0), (other, 9_000)].into(), 1_500).unwrap(), []);
+        assert_eq!(narrow_paths(ClusterId(1), one, &[(one, 0), (other, 9_000)].into(), 1_500).unwrap().narrow, []);
         // A known MTU of the other host needs no search.
         let narrow = Narrow { to: other, carries: 1_400, needed: 1_500 };
-        assert_eq!(narrow_paths(one, &[(one, 1_500), (other, 1_400)].into(), 1_500).unwrap(), [narrow]);
+        assert_eq!(
+            narrow_paths(ClusterId(1), one, &[(one, 1_500), (other, 1_400)].into(), 1_500).unwrap().narrow,
+            [narrow]
+        );
     }
 
     #[test]

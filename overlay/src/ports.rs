@@ -142,10 +142,18 @@ impl Planning<'_> {
         is_free
     }
 
+    fn is_of_tunnels(&self, port: &PortConfig, number: u16) -> bool {
+        let node = &self.assignments.node;
+        (number, port.protocol) == (node.encrypted_port, rswarm_types::spec::Protocol::Udp)
+            && rswarm_types::spec::cluster::is_reserved(number, node.has_sites)
+    }
+
     fn take(&mut self, owner: Owner, port: PortConfig) {
         let it = PublishedPort::of(&port);
         if RESERVED_PORTS.contains(&port.published) {
             self.refuse(owner, port, format!("port {} is reserved for the cluster; publish another", port.published));
+        } else if self.is_of_tunnels(&port, port.published) {
+            self.refuse(owner, port, rswarm_types::spec::cluster::port_of_tunnels(port.published));
         } else if let Some(other) = self.owner(it) {
             let reason = format!("{it} is already published here by {}", self.name(other));
             self.refuse(owner, port, reason);
@@ -157,7 +165,9 @@ impl Planning<'_> {
     fn choose(&mut self, owner: Owner, port: PortConfig) {
         let (first, last) =
             port.range.map_or((*HOST_PORTS.start(), *HOST_PORTS.end()), |range| (range.first, range.last));
-        let is_open = |number: &u16| !RESERVED_PORTS.contains(number) && self.is_free(&port, *number);
+        let is_open = |number: &u16| {
+            !RESERVED_PORTS.contains(number) && !self.is_of_tunnels(&port, *number) && self.is_free(&port, *number)
+        };
         match (first..=last).find(is_open) {
             Some(number) => self.give(owner, port, number),
             None => {

@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use rswarm_netd::relay::{self, Guest, RelayPlan};
 use rswarm_types::NetworkId;
-use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
+use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments, Peer};
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::limits::ENCRYPTED_PORT;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task::EndpointState;
 
+use crate::desired::sites::{LINK_NETWORK, LINK_VNI};
 use crate::model::{Mac, names};
 use crate::partners::SMALL_CLUSTER_MAX;
 use rswarm_netd::tunnel::address::inner_address;
 use rswarm_netd::{EncryptedNetwork, KeyFile, PlannedPeer, TunnelPlan};
 
-/// Returns the tunnels for the networks of these tasks and for the ingress network, or `None` if none is encrypted. `made` returns the namespace of
+/// Returns the tunnels for the networks of these tasks and for the ingress network, or `None` if none is needed. `made` returns the namespace of
 /// an existing network.
 pub fn plan(
     assignments: &Assignments,
@@ -26,9 +28,13 @@ pub fn plan(
     made: impl Fn(NetworkId) -> Option<PathBuf>,
 ) -> Option<TunnelPlan> {
     let used: BTreeSet<NetworkId> = tasks.iter().flat_map(|t| t.attachments.iter().map(|a| a.network)).collect_tree();
+    let has_sites = assignments.node.has_sites;
+    let uses_tunnels = |n: &&AssignedNetwork| {
+        n.encrypted || has_sites && !n.ingress && n.driver == rswarm_types::spec::NetworkDriver::Overlay
+    };
     let encrypted: Vec<_> =
-        assignments.networks.iter().filter(|n| n.encrypted && (n.ingress || used.contains(&n.id))).collect();
-    if encrypted.is_empty() {
+        assignments.networks.iter().filter(uses_tunnels).filter(|n| n.ingress || used.contains(&n.id)).collect();
+    if encrypted.is_empty() && !has_sites {
         return None;
     }
     let peers = peers(assignments, data_path);
@@ -47,12 +53,50 @@ pub fn plan(
             remotes,
         }));
     }
+    if has_sites {
+        let far = peers.iter().filter(|(_, peer)| peer.attempt.is_some());
+        let remotes: Vec<_> = far.map(|(number, peer)| (Mac::of_node(*number).0, peer.inner)).collect();
+        nodes.extend(remotes.iter().map(|(_, inner)| *inner));
+        let device = Some(names::SITE_LINK.to_owned());
+        networks.extend(made(LINK_NETWORK).map(|netns| EncryptedNetwork {
+            id: LINK_NETWORK,
+            vni: LINK_VNI,
+            netns,
+            device,
+            remotes,
+        }));
+    }
     Some(TunnelPlan {
-        local: SocketAddr::new(data_path, port(assignments)),
+        local: SocketAddr::new(
+            if has_sites { std::net::Ipv6Addr::UNSPECIFIED.into() } else { data_path },
+            port(assignments),
+        ),
         inner: inner_address(assignments.node.number),
         keys: keys.to_vec(),
         peers: peers.into_values().filter(|peer| nodes.contains(&peer.inner)).collect(),
         networks,
+    })
+}
+
+/// Returns this node's part in the relay, or `None` if the cluster has one site.
+pub fn relay(assignments: &Assignments, keys: &[KeyFile]) -> Option<RelayPlan> {
+    let own = assignments.peers.get(assignments.node.id).filter(|_| assignments.node.has_sites)?;
+    let addresses = |peer: &Peer| if assignments.is_far(peer) { peer.outside_addresses() } else { vec![peer.address] };
+    let managers = assignments.peers.iter().filter(|peer| peer.control.is_some());
+    let guests = assignments.peers.iter().filter(|_| own.control.is_some());
+    Some(RelayPlan {
+        own: own.number,
+        port: port(assignments),
+        keys: keys.to_vec(),
+        peers: assignments.far_peers().map(|peer| peer.number).collect(),
+        managers: managers.map(|peer| (peer.number, addresses(peer))).collect(),
+        guests: guests.map(|peer| Guest { number: peer.number, keys: peer.tunnel_keys.clone() }).collect(),
+        listen: own
+            .addresses
+            .iter()
+            .copied()
+            .filter(|address| own.control.is_some() && *address != own.address)
+            .collect(),
     })
 }
 
@@ -67,10 +111,16 @@ fn port(assignments: &Assignments) -> u16 {
 /// Returns the possible peers of tunnels, by node number.
 fn peers(assignments: &Assignments, data_path: IpAddr) -> BTreeMap<u16, PlannedPeer> {
     let others = assignments.peers.iter().filter(|p| p.id != assignments.node.id && p.number > 0);
-    let reachable = others.filter(|p| !p.tunnel_keys.is_empty() && p.address.is_ipv4() == data_path.is_ipv4());
+    let reachable = others
+        .filter(|p| !p.tunnel_keys.is_empty() && (assignments.is_far(p) || p.address.is_ipv4() == data_path.is_ipv4()));
+    let own = assignments.peers.get(assignments.node.id).map(Peer::outside_addresses).unwrap_or_default();
+    let has_version = |address: &IpAddr| own.iter().any(|own| own.is_ipv4() == address.is_ipv4());
     let planned = reachable.map(|p| {
-        let endpoint = SocketAddr::new(p.address, port(assignments));
-        (p.number, PlannedPeer { inner: inner_address(p.number), endpoint, keys: p.tunnel_keys.clone() })
+        let attempt = assignments.is_far(p).then_some(0);
+        let address =
+            if attempt.is_some() { p.outside_addresses().into_iter().find(has_version) } else { Some(p.address) };
+        let endpoint = address.map_or(relay::endpoint(p.number), |address| SocketAddr::new(address, port(assignments)));
+        (p.number, PlannedPeer { inner: inner_address(p.number), endpoint, keys: p.tunnel_keys.clone(), attempt })
     });
     planned.collect()
 }
@@ -93,7 +143,7 @@ fn remotes(
     let endpoints = assignments.endpoints.iter().filter(|e| !only_calls || e.task != edge_of(e.node));
     let elsewhere = endpoints.filter(|e| e.node != assignments.node.id && e.state != EndpointState::Dead);
     let found = elsewhere.filter_map(|endpoint| {
-        let peer = peers.get(&endpoint.node_number)?;
+        let peer = peers.get(&endpoint.node_number).filter(|peer| network.encrypted || peer.attempt.is_some())?;
         let (_, addresses) = endpoint.addresses.iter().find(|(id, _)| *id == network.id)?;
         Some((Mac::of_addresses(*addresses).0, peer.inner))
     });

@@ -1,5 +1,6 @@
 //! Keeps this node's edge in step with the orders, and tells when the edges have drained a task.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -57,6 +58,8 @@ struct State {
     /// Input of `endpoints`, like `splits`.
     basis: (Table<Endpoint>, BTreeSet<TaskId>),
     splits: Vec<(ServiceId, Split)>,
+    balances: BTreeMap<ServiceId, rswarm_types::spec::Balance>,
+    far: Vec<NodeId>,
 }
 
 /// Returns the table with the splits that belong to the endpoints in `orders`. The table may be newer, and would then
@@ -104,6 +107,8 @@ impl Edge {
                 supervisor: Supervisor::new(launch),
                 endpoints: Arc::default(),
                 basis: Default::default(),
+                balances: BTreeMap::new(),
+                far: Vec::new(),
                 splits: Vec::new(),
             }),
         }
@@ -166,8 +171,17 @@ impl Edge {
             .0
             .changes(&state.basis.0)
             .any(|change| change.before().into_iter().chain(change.after()).any(is_on_network));
-        if has_other_tasks || basis.1 != state.basis.1 || table.splits != state.splits {
-            state.endpoints = Arc::new(Endpoints::of(&orders, &basis.1, &table.splits));
+        let backends = table.routes.iter().filter_map(|route| route.backend.as_ref());
+        let balances =
+            backends.map(|own| (own.service, own.balance)).filter(|(_, own)| *own != Default::default()).collect();
+        let far: Vec<NodeId> = orders.far_peers().map(|peer| peer.id).collect();
+        if has_other_tasks
+            || (&state.balances, &state.far) != (&balances, &far)
+            || basis.1 != state.basis.1
+            || table.splits != state.splits
+        {
+            state.endpoints = Arc::new(Endpoints::of(&orders, &basis.1, &table.splits, &balances));
+            (state.balances, state.far) = (balances, far);
             state.splits.clone_from(&table.splits);
         }
         state.basis = basis;

@@ -51,7 +51,7 @@ pub async fn node(
     let began = Instant::now();
     let networks = timeout(EXAMINE_PART_TIMEOUT, networks(request, overlay));
     let (networks, disk, managers) =
-        tokio::join!(networks, disk.probe(), reach(&request.managers, |manager| credentials.nearest(manager)));
+        tokio::join!(networks, disk.probe(), reach(&request.managers, |manager| credentials.addresses_of(manager)));
     let networks = networks.unwrap_or_else(|_| Networks {
         unseen: vec![format!("container networks: no result within {EXAMINE_PART_TIMEOUT:?}")],
         ..Networks::default()
@@ -90,9 +90,9 @@ async fn networks(request: &ExamineRequest, overlay: &Overlay) -> Networks {
         Checkup::default()
     });
     let fast_path = Some(overlay.fast_path().await);
-    let (sizes, probed) = (checkup.sizes, request.clone());
+    let (sizes, probed, far) = (checkup.sizes, request.clone(), overlay.site_probes());
     let lasting = overlay.lasting(checkup.kernel.clone());
-    let echoes = rswarm_runtime::blocking(move || rswarm_overlay::exchange(&probed, sizes));
+    let echoes = rswarm_runtime::blocking(move || rswarm_overlay::exchange(&probed, sizes, far));
     // Run the measurements in parallel, because many of them time out on a node with problems.
     let (echoes, names, answers, streams, lasting) =
         tokio::join!(echoes, names(&checkup.questions), overlay.call(request), streams(request), lasting);
@@ -137,9 +137,14 @@ async fn names(questions: &[Question]) -> NamesProbe {
 }
 
 /// Returns for each manager whether it accepts connections. The connection is closed again without sending data.
-async fn reach(managers: &[SocketAddr], nearest: impl Fn(SocketAddr) -> SocketAddr) -> Vec<ManagerReach> {
+async fn reach(
+    managers: &[SocketAddr],
+    addresses_of: impl Fn(SocketAddr) -> Vec<(SocketAddr, String)>,
+) -> Vec<ManagerReach> {
     let connect = |address: SocketAddr| {
-        let connecting = TcpStream::connect(nearest(address));
+        let connecting = futures::future::select_ok(
+            addresses_of(address).into_iter().map(|(to, _)| Box::pin(TcpStream::connect(to))),
+        );
         async move {
             let error = match timeout(EXAMINE_CONNECT_TIMEOUT, connecting).await {
                 Ok(Ok(_)) => String::new(),
@@ -241,7 +246,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let open = listener.local_addr().unwrap();
         let closed = SocketAddr::from(([127, 0, 0, 1], 1));
-        let reached = reach(&[open, closed], |address| address).await;
+        let reached = reach(&[open, closed], |address| vec![(address, String::new())]).await;
         assert_eq!(reached[0], ManagerReach { address: open, error: String::new() });
         assert!(reached[1].address == closed && reached[1].error.contains("refused"), "{:?}", reached[1]);
     }

@@ -10,6 +10,7 @@ use rswarm_types::TaskId;
 use rswarm_types::assignment::Assignments;
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::limits::GOSSIP_PORT;
+use rswarm_types::site::{PathState, SitePath};
 use rswarm_types::spec::Protocol;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -116,4 +117,28 @@ pub async fn tell_path_mtu(mut path: watch::Receiver<u32>, shared: Arc<Shared>, 
             _ => return,
         }
     }
+}
+
+/// Keeps the paths to other sites working, and reports their states to the managers.
+pub async fn tell_site_paths(overlay: rswarm_overlay::Overlay, shared: Arc<Shared>) {
+    /// Number of rounds for which a report stays, so that a flapping path does not fill the log.
+    const KEPT_FOR: u32 = 10;
+    let mut age = KEPT_FOR;
+    let following = overlay.follow_sites(|orders, probes| {
+        let mut worst = std::collections::BTreeMap::<&String, PathState>::new();
+        for (peer, probe) in probes.iter().filter_map(|(node, probe)| Some((orders.peers.get(*node)?, probe))) {
+            let state = worst.entry(&peer.site).or_default();
+            *state = probe.state.max(*state);
+        }
+        let paths: Vec<_> = worst.into_iter().map(|(site, state)| SitePath { site: site.clone(), state }).collect();
+        age = KEPT_FOR.min(age + 1);
+        if (age == KEPT_FOR || paths.is_empty())
+            && shared
+                .description
+                .send_if_modified(|known| std::mem::replace(&mut known.site_paths, paths) != known.site_paths)
+        {
+            age = 0;
+        }
+    });
+    following.await;
 }

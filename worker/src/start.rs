@@ -299,6 +299,11 @@ impl Worker {
             tasks.spawn(telling.boxed());
         }
         tasks.spawn(stop.clone().run_until_cancelled_owned(tell_images(config.images, self.clone())).boxed());
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(network::tell_site_paths(overlay.clone(), Arc::clone(shared)))
+                .boxed(),
+        );
         tasks.spawn(tell_host_network(Arc::clone(shared), stop.clone()).boxed());
         tasks.spawn(network::tell_path_mtu(overlay.path_mtu(), Arc::clone(shared), stop.clone()).boxed());
         let stop = stop.clone();

@@ -155,6 +155,13 @@ impl Worker {
         *self.inner.shared.applied.borrow() > LogId::default()
     }
 
+    /// Waits until this node has tried its paths to other sites, and returns whether one of them works.
+    pub async fn reaches_other_sites(&self) -> bool {
+        let mut description = self.inner.shared.description.subscribe();
+        let tried = description.wait_for(|own| !own.site_paths.is_empty()).await;
+        tried.is_ok_and(|own| own.site_paths.iter().any(|path| path.state < rswarm_types::site::PathState::Unreachable))
+    }
+
     /// Returns the containers of this node, or none if the worker has stopped.
     pub async fn containers(&self) -> Vec<ContainerView> {
         let (sender, receiver) = oneshot::channel();

@@ -32,7 +32,7 @@ pub struct Init {
     /// UDP port for overlay networks, 1024-49151; cannot be changed later [default: 4789]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     pub data_path_port: u32,
-    /// UDP port for encrypted networks, 1024-65535; cannot be changed later [default: 51820]
+    /// UDP port for encrypted networks and sites, 1024-65535 [default: 51820, or the next free one]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     pub encrypted_port: u32,
     /// IPv4 or IPv6 address pool for networks without --subnet; can be repeated [default: 10.0.0.0/8, or another pool
@@ -72,12 +72,18 @@ pub struct Init {
     pub autolock: Option<bool>,
     #[command(flatten)]
     pub later: Later<LaterInit>,
+    /// Name of this node's site; traffic between sites is encrypted [default: default]
+    #[arg(long, value_name = "NAME")]
+    pub site: Option<String>,
 }
 
 /// Update the settings of the cluster; settings without a flag stay unchanged
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm swarm update --dispatcher-heartbeat 5s")]
 pub struct Update {
+    /// UDP port for encrypted networks and sites, 1024-65535; open it between the nodes first
+    #[arg(long, value_name = "PORT")]
+    pub encrypted_port: Option<u16>,
     /// Validity period of node certificates, at least 1h; applies from their next renewal
     #[arg(long, value_name = "DURATION")]
     pub cert_expiry: Option<String>,
@@ -171,7 +177,7 @@ pub struct Addresses {
     /// Address on which this node listens as a manager [default: port 2377 on all addresses]
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "", hide_default_value = true)]
     pub listen_addr: String,
-    /// Address or interface for traffic between containers; all nodes need the same IP version [default: the advertised
+    /// Address or interface for traffic between containers; a site uses one IP version [default: the advertised
     /// address]
     #[arg(long, value_name = "IP|INTERFACE", default_value = "", hide_default_value = true)]
     pub data_path_addr: String,
@@ -192,6 +198,9 @@ pub struct Join {
     /// Address of a manager
     #[arg(value_name = "HOST:PORT")]
     pub remote: String,
+    /// Site of this node; traffic between sites is encrypted [default: the one that it reaches, or a new one]
+    #[arg(long, value_name = "NAME")]
+    pub site: Option<String>,
 }
 
 /// Display the command for joining the cluster, or manage join tokens

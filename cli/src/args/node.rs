@@ -41,6 +41,9 @@ pub struct Add {
     /// Advertised address: one interface for all hosts, or repeated for each host in order
     #[arg(long, value_name = "IP|INTERFACE[:PORT]")]
     pub advertise_addr: Vec<String>,
+    /// Site of the new nodes [default: the one that each reaches, or a new one]
+    #[arg(long, value_name = "NAME")]
+    pub site: Option<String>,
     #[command(flatten)]
     pub ssh: Installation,
     /// [USER@]HOST[:PORT], a name from ~/.ssh/config, or "localhost" for this machine without SSH
@@ -123,6 +126,12 @@ pub struct Update {
     /// Permission of commands on a worker to access the cluster: none, read or full
     #[arg(long, value_name = "CONTROL")]
     pub control: Option<String>,
+    /// Move the node to this site, whose nodes it must reach at their own addresses
+    #[arg(long, value_name = "NAME")]
+    pub site: Option<String>,
+    /// Address at which other sites reach the node; "" for the one that they see
+    #[arg(long, value_name = "IP")]
+    pub public_addr: Option<String>,
     /// Name or ID of the node, or self
     #[arg(value_name = "NODE")]
     pub node: String,

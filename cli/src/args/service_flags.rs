@@ -20,7 +20,7 @@ pub struct SpecFlags {
     /// Endpoint mode: vip (one address for the service) or dnsrr (the addresses of the tasks)
     #[arg(long, value_name = "MODE")]
     pub endpoint_mode: Option<String>,
-    /// Preferred tasks for new connections: any, or local for those on the node that received the connection
+    /// Preferred tasks for new connections: local (on the receiving node), site (at its site) or any [default: site]
     #[arg(long, value_name = "PREFERENCE")]
     pub endpoint_prefer: Option<String>,
     /// Overwrite the default entrypoint of the image; '' = no entrypoint

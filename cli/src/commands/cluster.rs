@@ -49,6 +49,7 @@ pub async fn init(client: &Client, args: Init) -> Result<()> {
         spec: Some(spec.to_pb()),
         force_new_cluster: args.force_new_cluster,
         given: specs::given_settings(&args),
+        site: args.site.clone(),
     };
     let client = client.waiting_for("creating the swarm".into());
     let reply = client.node(request, async |mut c, r| c.init(r).await).await?;
@@ -87,6 +88,8 @@ pub async fn join(client: &Client, args: Join) -> Result<()> {
         listen_address: args.addresses.listen_addr.clone(),
         data_path_address: args.addresses.data_path_addr.clone(),
         availability: availability(&args.addresses)?,
+        site: args.site.clone(),
+        other_remotes: Vec::new(),
     };
     let mut joining = pin!(client.node(request, async |mut c, r| c.join(r).await));
     let mut told = String::new();
@@ -107,6 +110,9 @@ pub async fn join(client: &Client, args: Join) -> Result<()> {
     let role: Role = Wire::from_pb(reply.role)?;
     for warning in &reply.warnings {
         note(&format!("warning: {warning}\n"));
+    }
+    if !reply.site_note.is_empty() {
+        note(&format!("{}\n", reply.site_note));
     }
     line(&format!("This node joined a swarm as a {role}."))?;
     if role == Role::Manager {
@@ -145,6 +151,9 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
 pub async fn update(client: &Client, args: Update) -> Result<()> {
     let (version, mut spec) = settings(client).await?;
     let was_locked = spec.autolock;
+    if args.encrypted_port.is_some() {
+        check_nodes(client, rswarm_types::level::SITES_LEVEL).await?;
+    }
     if !specs::change_cluster(&args, &mut spec, &surroundings())? {
         return test_alerts(client).await;
     }

@@ -1,12 +1,15 @@
 //! The `node` commands.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
+use rswarm_types::site::{SiteChange, is_on_link, shown};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NodeSpec, Role};
 use tokio::time::{Instant, sleep};
 
+use super::check_nodes;
 use super::{drain, list_tasks, names_for, node_add, node_upgrade, nodes, placement};
 use crate::args::node::{Inspect, Ls, Node, Ps, Rm, Update};
 use crate::client::{Client, reference, retry_stale};
@@ -90,11 +93,43 @@ pub async fn change(
             name: view.node.id.to_string(),
             version: view.node.meta.version,
             spec: Some(spec.to_pb()),
+            site: None,
         };
         client.change(request, async |mut c, r| c.update_node(r).await).await?;
         Ok(true)
     })
     .await
+}
+
+async fn change_site(client: &Client, args: &Update) -> Result<()> {
+    let public_address = match args.public_addr.as_deref() {
+        None if args.site.is_none() => return Ok(()),
+        None => None,
+        Some("") => Some(Ipv4Addr::UNSPECIFIED.into()),
+        Some(text) => {
+            let address =
+                text.parse().ok().filter(|own: &IpAddr| !own.is_loopback() && !own.is_multicast() && !is_on_link(*own));
+            Some(address.ok_or_else(|| {
+                Error::Usage(format!(
+                    "invalid --public-addr {text:?}: must be an IP address that other hosts can reach"
+                ))
+            })?)
+        }
+    };
+    // A mistake in another flag must change nothing.
+    let mut node = node_named(client, &args.node).await?.node;
+    specs::change_node(args, &mut node.spec)?;
+    check_nodes(client, rswarm_types::level::SITES_LEVEL).await?;
+    let site = Some(SiteChange { site: args.site.clone(), public_address, ..SiteChange::default() }.to_pb());
+    let request = pb::UpdateNodeRequest { name: args.node.clone(), site, ..Default::default() };
+    client.change(request, async |mut c, r| c.update_node(r).await).await?;
+    let Some(site) = args.site.as_deref().filter(|name| *name != shown(&node.site)) else { return Ok(()) };
+    if nodes(client).await?.iter().any(|other| other.node.id != node.id && shown(&other.node.site) == site) {
+        note(&format!(
+            "Nodes of site {site} use each other's own addresses, without encryption. Check that they can: rswarm doctor\n"
+        ));
+    }
+    Ok(())
 }
 
 async fn update(client: &Client, args: Update) -> Result<()> {
@@ -106,6 +141,7 @@ async fn update(client: &Client, args: Update) -> Result<()> {
     }
     // Look before the change, because afterwards the tasks may already run elsewhere.
     let outlook = if is_drain { drain::outlook(client, &args.node).await? } else { drain::Outlook::default() };
+    change_site(client, &args).await?;
     change(client, &args.node, |_, spec| specs::change_node(&args, spec).map(|()| true)).await?;
     outlook.notes.iter().for_each(|text| note(&format!("{text}\n")));
     if args.wait {

@@ -33,6 +33,7 @@ const TO_CREATE: &str = "to create a new cluster on the first host, add --init\n
 struct NewHost {
     machine: Machine,
     advertise: String,
+    site: Option<String>,
 }
 
 /// A cluster that existed when the command began.
@@ -131,7 +132,7 @@ async fn plan(daemon: &Host, args: &Add, destinations: Vec<(Destination, String)
                 let mut found = check(&machine, plan.known.as_ref(), &plan.hosts, &programs);
                 found.extend(machine.facts.problem_to_advertise(&advertise).filter(|_| machine.facts.member.is_none()));
                 problems.extend(found.into_iter().map(|problem| machine.error(problem)));
-                plan.hosts.push(NewHost { machine, advertise });
+                plan.hosts.push(NewHost { machine, advertise, site: args.site.clone() });
             }
             // Without the first host, nobody can tell whether the others are in its cluster.
             Err(error) if is_first => return Err(error),
@@ -157,6 +158,7 @@ fn read_flags(args: &Add) -> Result<Flags> {
     let mut problems = Problems::default();
     let labels = problems.labels("--label", &args.label);
     problems.broken(validate::node_spec(&NodeSpec { labels: labels.clone(), ..NodeSpec::default() }));
+    problems.take("--site", args.site.as_deref().map(rswarm_types::site::parse_name).transpose());
     let count = args.destinations.len();
     let addresses = match &args.advertise_addr[..] {
         [] => vec![String::new(); count],
@@ -242,20 +244,20 @@ fn warn(name: &str, warnings: &[String]) {
     warnings.iter().for_each(|warning| note(&format!("warning: {name}: {warning}\n")));
 }
 
-async fn create_cluster(NewHost { mut machine, advertise }: NewHost) -> Result<(Client, NodeId)> {
+async fn create_cluster(NewHost { mut machine, advertise, site }: NewHost) -> Result<(Client, NodeId)> {
     machine.install(true).await?;
     machine.say("creating the cluster");
     let name = machine.name.clone();
     let client = machine.into_client().await?;
     let spec = Some(ClusterSpec::default().to_pb());
-    let request = pb::InitRequest { advertise_address: advertise, spec, ..Default::default() };
+    let request = pb::InitRequest { advertise_address: advertise, spec, site, ..Default::default() };
     let reply = client.node(request, async |mut c, r| c.init(r).await).await.map_err(|error| at(&name, &error))?;
     warn(&name, &reply.warnings);
     Ok((client, Wire::from_pb(reply.node)?))
 }
 
 /// Installs rswarm and joins the cluster, unless the host is already a node.
-async fn join(cluster: &Client, NewHost { mut machine, advertise }: NewHost, role: Role) -> Result<NodeId> {
+async fn join(cluster: &Client, NewHost { mut machine, advertise, site }: NewHost, role: Role) -> Result<NodeId> {
     if let Some((_, id)) = machine.facts.member {
         machine.say("is already in the cluster");
         machine.close().await;
@@ -268,9 +270,27 @@ async fn join(cluster: &Client, NewHost { mut machine, advertise }: NewHost, rol
     let joining = async {
         let tokens = cluster.read(pb::Empty {}, async |mut c, r| c.get_tokens(r).await).await?;
         let managers = nodes(cluster).await?.into_iter().filter(|view| view.is_reachable || view.is_leader);
-        let manager = managers.max_by_key(|view| view.is_leader).and_then(|view| view.node.description.control_address);
+        let manager = managers
+            .max_by_key(|view| view.is_leader)
+            .and_then(|view| Some((view.node.description.control_address?, view.node)));
+        let (control, manager) = manager.ok_or_else(|| Error::NoManager("no manager is reachable".into()))?;
+        // From another site, the manager may only answer where SSH has reached it.
+        let ssh =
+            manager.spec.labels.get(Destination::LABEL).and_then(|label| match Destination::parse(label).ok()? {
+                Destination::Ssh { target, .. } => target.rsplit('@').next().map(str::to_owned),
+                Destination::Local => None,
+            });
+        let with_port = |host: String| {
+            if host.contains(':') {
+                format!("[{host}]:{}", control.port())
+            } else {
+                format!("{host}:{}", control.port())
+            }
+        };
         let request = pb::JoinRequest {
-            remote: manager.ok_or_else(|| Error::NoManager("no manager is reachable".into()))?.to_string(),
+            remote: control.to_string(),
+            other_remotes: manager.public().map(|own| own.to_string()).into_iter().chain(ssh).map(with_port).collect(),
+            site,
             token: if role == Role::Manager { tokens.manager } else { tokens.worker },
             advertise_address: advertise,
             availability: Availability::Active.to_pb(),
@@ -279,6 +299,9 @@ async fn join(cluster: &Client, NewHost { mut machine, advertise }: NewHost, rol
         daemon.node(request, async |mut c, r| c.join(r).await).await
     };
     let reply = joining.await.map_err(|error| at(&name, &error))?;
+    if !reply.site_note.is_empty() {
+        note(&format!("{name}: {}\n", reply.site_note));
+    }
     warn(&name, &reply.warnings);
     Ok(Wire::from_pb(reply.node)?)
 }

@@ -11,6 +11,9 @@ use crate::listing::{Listing, labels_text};
 use crate::template::LABELS;
 use crate::view::NodeView;
 
+/// The default columns in a cluster with one site.
+macro_rules! columns { () => { "{{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}{{if .ManagerNote}} ({{.ManagerNote}}){{end}}\t{{.EngineVersion}}" }; }
+
 /// Keys of `--filter`.
 pub const FILTERS: [&str; 6] = ["id", "label", "node.label", "membership", "name", "role"];
 
@@ -21,6 +24,7 @@ pub const FILTERS: [&str; 6] = ["id", "label", "node.label", "membership", "name
 pub fn listing(mut nodes: Vec<NodeView>, filters: &Filters) -> Result<Listing> {
     filters.check("role", &["manager", "worker"])?;
     filters.check("membership", &["accepted", "pending"])?;
+    let has_sites = nodes.iter().any(|view| view.node.site != nodes[0].node.site);
     nodes.retain(|view| {
         let node = &view.node;
         filters.prefix("id", &node.id.to_string())
@@ -44,8 +48,10 @@ pub fn listing(mut nodes: Vec<NodeView>, filters: &Filters) -> Result<Listing> {
             ("TLSStatus", "TLS STATUS"),
             ("EngineVersion", "ENGINE VERSION"),
             ("Control", "CONTROL"),
+            ("Site", "SITE"),
+            ("Paths", "PATHS"),
         ],
-        table: "{{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}{{if .ManagerNote}} ({{.ManagerNote}}){{end}}\t{{.EngineVersion}}",
+        table: if has_sites { concat!(columns!(), "\t{{.Site}}\t{{.Paths}}") } else { columns!() },
         quiet: "ID",
         records: nodes.iter().map(record).collect(),
     })
@@ -64,6 +70,8 @@ fn record(view: &NodeView) -> Object {
         .with("TLSStatus", if view.awaits_certificate { "Needs Rotation" } else { "Ready" })
         .with("EngineVersion", &node.description.engine_version)
         .with("Control", node.spec.control.to_string())
+        .with("Site", rswarm_types::site::shown(&node.site))
+        .with("Paths", node.site_paths())
         .with("Labels", labels_text(&node.spec.labels))
         .with(LABELS, &node.spec.labels)
 }

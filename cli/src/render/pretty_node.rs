@@ -38,6 +38,13 @@ pub fn text(view: &NodeView, trusts: Option<&Trusts>) -> String {
     }
     line(" Availability:", &capital(&node.spec.availability.to_string()));
     line(" Address:", &node.status.address.map(|a| a.to_string()).unwrap_or_default());
+    let public = node.public_address.or(node.seen_address).map(|address| address.to_string()).unwrap_or_default();
+    for (label, value) in [(" Site:", node.site.clone()), (" Public Address:", public), (" Paths:", node.site_paths())]
+    {
+        if !value.is_empty() {
+            line(label, &value);
+        }
+    }
     line(" Control:", &capital(&node.spec.control.to_string()));
     if node.membership.role == Role::Manager {
         line("Manager Status:", "");

@@ -135,7 +135,7 @@ fn endpoint(page: &mut Page, service: &Service) {
     if balance.by_client {
         page.line(" Affinity:", balance.affinity());
     }
-    if balance.prefers_local {
+    if balance.prefers_local || balance.ignores_sites {
         page.line(" Prefer:", balance.prefer());
     }
     if !service.ports.is_empty() {

@@ -101,7 +101,7 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     let texts = (&args.cert_expiry, &args.dispatcher_heartbeat);
     let numbers = (args.task_history_limit, args.balance.auto_rebalance);
     let keeps_domains = args.edge == Box::default() && args.ui == Box::default();
-    let keeps_rest = args.autolock.is_none() && args.alerts == Box::default();
+    let keeps_rest = args.autolock.is_none() && args.encrypted_port.is_none() && args.alerts == Box::default();
     let keeps_all = texts == (&None, &None) && numbers == (None, None) && keeps_domains && keeps_rest;
     if keeps_all && !args.notify_test {
         problems.say("nothing to change: add a flag; rswarm swarm update --help lists them");
@@ -115,6 +115,7 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     spec.task_history_limit = args.task_history_limit.unwrap_or(spec.task_history_limit);
     spec.moves_per_hour = args.balance.auto_rebalance.unwrap_or(spec.moves_per_hour);
     spec.autolock = args.autolock.unwrap_or(spec.autolock);
+    spec.encrypted_port = args.encrypted_port.unwrap_or(spec.encrypted_port);
     edge::change_edge(&args.edge, &mut spec.edge, around, &mut problems);
     access::change_ui(&args.ui, &mut spec.ui);
     change_notify(&args.alerts, &mut spec.notify, &mut problems);

@@ -15,7 +15,7 @@ const CODES: &[&str] = &[
     "manager-lost", "manager-stopped", "manager-waits", "netd-died", "no-leader", "no-path", "node-down",
     "node-silent", "notify-failed", "path-fragments", "path-mtu", "path-narrow", "path-one-way",
     "paths-unlisted", "pause-long", "port-closed", "port-taken", "quorum-at-risk", "requests-failing",
-    "rotation-waits", "route-refused",
+    "rotation-waits", "route-refused", "site-unreachable",
     "secret-outdated", "socket-not-read-only", "standby-missing", "standby-outdated", "subnet-clash",
     "task-given-up", "task-not-replaced", "task-unplaced", "tasks-failing", "tasks-missing", "tunnel-blocked",
     "unseen", "update-incomplete", "update-paused", "update-rolled-back", "update-stalled", "version-skew",

@@ -58,7 +58,9 @@ pub fn apply(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Problems)
     let affinity = problems.read("--endpoint-affinity", flags.endpoint_affinity.as_ref(), choice::<AffinityWord>);
     set!(spec.endpoint.balance.by_client, affinity.map(|word| word == AffinityWord::ClientIp));
     let prefer = problems.read("--endpoint-prefer", flags.endpoint_prefer.as_ref(), choice::<PreferWord>);
-    set!(spec.endpoint.balance.prefers_local, prefer.map(|word| word == PreferWord::Local));
+    if let Some(word) = prefer {
+        spec.endpoint.balance.set_prefer(word);
+    }
     set!(spec.autoscale, problems.read("--autoscale", flags.autoscale.as_ref(), parse_autoscale));
     counts(flags, &mut spec.mode, problems);
     schedule(flags, &mut spec.schedule, problems);

@@ -358,7 +358,7 @@ fn ports_on_single_addresses_are_added_and_replace_those_on_all_addresses() {
 
 #[test]
 fn balance_options_are_set_one_by_one() {
-    let balance = |by_client, prefers_local| Balance { by_client, prefers_local };
+    let balance = |by_client, prefers_local| Balance { by_client, prefers_local, ignores_sites: false };
     let spec = created("--endpoint-affinity client-ip");
     assert_eq!(spec.endpoint.balance, balance(true, false));
     let spec = update(&spec, "--endpoint-prefer local").unwrap();
@@ -366,10 +366,10 @@ fn balance_options_are_set_one_by_one() {
     let spec = update(&spec, "--endpoint-affinity none").unwrap();
     assert_eq!(spec.endpoint.balance, balance(false, true));
     let spec = update(&spec, "--endpoint-prefer any").unwrap();
-    assert_eq!(spec.endpoint.balance, balance(false, false));
+    assert_eq!(spec.endpoint.balance, Balance { ignores_sites: true, ..balance(false, false) });
     for (flags, part) in [
         ("--endpoint-affinity cookie nginx", "invalid --endpoint-affinity \"cookie\": unknown endpoint affinity"),
-        ("--endpoint-prefer near nginx", "allowed: any, local"),
+        ("--endpoint-prefer near nginx", "allowed: any, "),
         ("--endpoint-mode dnsrr --endpoint-prefer local nginx", "invalid endpoint-prefer: with endpoint-mode dnsrr"),
     ] {
         let error = create(flags).unwrap_err().to_string();
@@ -552,6 +552,7 @@ fn an_existing_cluster_applies_or_refuses_every_flag_of_init() {
         "advertise-addr",
         "listen-addr",
         "data-path-addr",
+        "site",
         "availability",
         "force-new-cluster",
         "force",

@@ -23,6 +23,7 @@ pub mod ssh;
 pub mod switch;
 pub mod volume;
 mod wait;
+pub mod wan;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;

@@ -17,6 +17,8 @@ pub enum Command {
     Visit,
     Drain(String),
     Activate(String),
+    /// Gives the host its own site.
+    FormSite(String),
     RemoveNode(String),
     Move(String),
     FailOver,
@@ -52,6 +54,7 @@ impl Command {
             Self::Visit => "curl -sm 10 http://shop.localhost/".into(),
             Self::Drain(host) => format!("{rswarm} node update --availability drain {host}"),
             Self::Activate(host) => format!("{rswarm} node update --availability active {host}"),
+            Self::FormSite(host) => format!("{rswarm} node update --site {host} {host}"),
             Self::RemoveNode(host) => format!("{rswarm} node rm --force {host}"),
             Self::Move(host) => format!("{rswarm} volume move -d {STACK}_data {host}"),
             Self::FailOver => format!("{rswarm} volume failover --owner-is-off {STACK}_data"),

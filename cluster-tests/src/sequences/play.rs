@@ -266,6 +266,7 @@ impl Player<'_> {
                 self.run(Command::Drain(host.clone()), false).await;
                 self.user.drained.push(host);
             }
+            Action::FormSite => drop(self.run(Command::FormSite(host), false).await),
             Action::Move => {
                 if let Some(other) = self.user.nodes.iter().rfind(|other| **other != host).cloned() {
                     self.run(Command::Move(other), false).await;

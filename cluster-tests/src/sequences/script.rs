@@ -48,6 +48,7 @@ pub enum Action {
     CutPower,
     FailOver,
     RemoveNode,
+    FormSite,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +88,7 @@ impl Script {
         if is_real {
             themes.push(vec![Protect(Protection::Backup), BackUp, BackUp, Restore, Restore, AddVolume]);
             themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
+            themes.push(vec![FormSite, FormSite, copies, Move, Drain, Activate, Reboot]);
         }
         // Faults lie between two features, and need several commands of each.
         dice.shuffle(&mut themes);

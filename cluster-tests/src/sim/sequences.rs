@@ -255,8 +255,12 @@ impl Simulated {
                 let Node { mut spec, meta, .. } = self.node(name).await?;
                 spec.availability =
                     if matches!(command, Command::Drain(_)) { Availability::Drain } else { Availability::Active };
-                let update =
-                    pb::UpdateNodeRequest { name: name.clone(), version: meta.version, spec: Some(spec.to_pb()) };
+                let update = pb::UpdateNodeRequest {
+                    name: name.clone(),
+                    version: meta.version,
+                    spec: Some(spec.to_pb()),
+                    site: None,
+                };
                 api.update_node(request(update, false)).await.map(|_| Vec::new())
             }
             Command::RemoveNode(name) => api

@@ -381,6 +381,8 @@ pub struct EdgeBackend {
     pub socket: ::prost::alloc::string::String,
     #[prost(bool, tag = "1730")]
     pub can_sleep: bool,
+    #[prost(message, optional, tag = "2600")]
+    pub balance: ::core::option::Option<Balance>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StickyCookie {
@@ -432,6 +434,15 @@ pub struct EdgeStatus {
     pub https: ::core::option::Option<EdgePort>,
     #[prost(string, repeated, tag = "4")]
     pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Balance {
+    #[prost(bool, tag = "1")]
+    pub by_client: bool,
+    #[prost(bool, tag = "2")]
+    pub prefers_local: bool,
+    #[prost(bool, tag = "3")]
+    pub ignores_sites: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2494,13 +2505,6 @@ pub struct PortConfig {
     #[prost(message, optional, tag = "920")]
     pub range: ::core::option::Option<PortRange>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Balance {
-    #[prost(bool, tag = "1")]
-    pub by_client: bool,
-    #[prost(bool, tag = "2")]
-    pub prefers_local: bool,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointSpec {
     #[prost(enumeration = "EndpointMode", tag = "1")]
@@ -2762,6 +2766,8 @@ pub struct NodeDescription {
     pub volumes: ::core::option::Option<HeldVolumes>,
     #[prost(message, repeated, tag = "2500")]
     pub symptoms: ::prost::alloc::vec::Vec<Symptom>,
+    #[prost(message, repeated, tag = "2600")]
+    pub site_paths: ::prost::alloc::vec::Vec<SitePath>,
 }
 /// Since 0.5.0.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2934,6 +2940,12 @@ pub struct Node {
     pub admitted: u64,
     #[prost(message, optional, tag = "13")]
     pub ingress: ::core::option::Option<Addresses>,
+    #[prost(string, tag = "2600")]
+    pub site: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2601")]
+    pub public_address: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2602")]
+    pub seen_address: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubnetBlock {
@@ -3524,7 +3536,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -3797,6 +3809,8 @@ pub mod body {
         DescribeNode(DescribeNode),
         #[prost(message, tag = "4420")]
         SetEdgeVersion(SetEdgeVersion),
+        #[prost(message, tag = "4600")]
+        SetSite(super::SiteChange),
         #[prost(message, tag = "10")]
         SetNodeState(SetNodeState),
         #[prost(message, tag = "11")]
@@ -4535,6 +4549,33 @@ pub struct Endpoint {
     pub spec_version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SitePath {
+    #[prost(string, tag = "1")]
+    pub site: ::prost::alloc::string::String,
+    #[prost(enumeration = "PathState", tag = "2")]
+    pub state: i32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SiteProbe {
+    #[prost(enumeration = "PathState", tag = "1")]
+    pub state: i32,
+    #[prost(uint64, tag = "2")]
+    pub round_trip_us: u64,
+    #[prost(uint32, tag = "3")]
+    pub mtu: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SiteChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, optional, tag = "2")]
+    pub site: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub public_address: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub seen_address: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Peer {
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
@@ -4552,6 +4593,12 @@ pub struct Peer {
     pub tunnel_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(uint32, tag = "9")]
     pub path_mtu: u32,
+    #[prost(string, tag = "10")]
+    pub site: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "11")]
+    pub public: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "12")]
+    pub control: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeOrders {
@@ -4577,6 +4624,10 @@ pub struct NodeOrders {
     pub level: u32,
     #[prost(string, repeated, tag = "11")]
     pub deployer_folders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "12")]
+    pub site: ::prost::alloc::string::String,
+    #[prost(bool, tag = "13")]
+    pub has_sites: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignmentChanges {
@@ -5390,6 +5441,35 @@ impl MacvlanMode {
             "MACVLAN_MODE_PRIVATE" => Some(Self::Private),
             "MACVLAN_MODE_VEPA" => Some(Self::Vepa),
             "MACVLAN_MODE_PASSTHRU" => Some(Self::Passthru),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PathState {
+    Direct = 0,
+    Relayed = 1,
+    Unreachable = 2,
+}
+impl PathState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Direct => "PATH_STATE_DIRECT",
+            Self::Relayed => "PATH_STATE_RELAYED",
+            Self::Unreachable => "PATH_STATE_UNREACHABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PATH_STATE_DIRECT" => Some(Self::Direct),
+            "PATH_STATE_RELAYED" => Some(Self::Relayed),
+            "PATH_STATE_UNREACHABLE" => Some(Self::Unreachable),
             _ => None,
         }
     }
@@ -6423,12 +6503,42 @@ pub struct TaskLoad {
     #[prost(uint64, tag = "8")]
     pub open: u64,
 }
+/// Without a site, the node forms one that is named after its host. dialled: the address at which it has reached this manager.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnterSiteRequest {
+    #[prost(string, optional, tag = "1")]
+    pub site: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub hostname: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub former: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(string, tag = "4")]
+    pub dialled: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub data_path: ::prost::alloc::string::String,
+}
+/// has_others: a node at another site is ready.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnterSiteReply {
+    #[prost(string, tag = "1")]
+    pub site: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_new: bool,
+    #[prost(bool, tag = "3")]
+    pub has_others: bool,
+    #[prost(string, optional, tag = "4")]
+    pub source: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "5")]
+    pub encrypted_port: u32,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRootCaRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRootCaReply {
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub source: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// expired: used instead of `token` by a node whose certificate expired while it was offline. Contains the expired
 /// certificate chain in PEM. `csr` must use the same key.
@@ -6458,7 +6568,7 @@ pub struct CertificateStatusRequest {
 /// root: the root certificate to trust from now on. Empty: no change.
 /// warnings: for the user who joins the node.
 /// snapshot_interval, entries_kept: the cluster's settings for the log. 0: the default.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IssueCertificateReply {
     #[prost(bytes = "bytes", tag = "1")]
     pub node: ::prost::bytes::Bytes,
@@ -6480,6 +6590,8 @@ pub struct IssueCertificateReply {
     pub snapshot_interval: u64,
     #[prost(uint64, tag = "872")]
     pub entries_kept: u64,
+    #[prost(message, repeated, tag = "2600")]
+    pub neighbours: ::prost::alloc::vec::Vec<Peer>,
 }
 /// image: a name, with or without a digest.
 /// architecture: images for this processor are preferred.
@@ -7092,6 +7204,8 @@ pub struct PathProbe {
     pub tunnel: ::core::option::Option<Echo>,
     #[prost(uint32, optional, tag = "7")]
     pub narrow: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "8")]
+    pub site: ::core::option::Option<SiteProbe>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Echoes {
@@ -7436,6 +7550,19 @@ pub mod ca_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Puts a node into a site, after it has probed IssueCertificateReply.neighbours and before its first session.
+        pub fn enter_site(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EnterSiteRequest>,
+        ) -> Reply<'static, super::EnterSiteReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::EnterSiteRequest>,
+            ) -> Reply<'static, super::EnterSiteReply> {
+                caller.unary("/rswarm.v1.Ca/EnterSite", request)
+            }
+            call(&self.0, request.into_request())
+        }
     }
 }
 pub mod ca_server {
@@ -7460,6 +7587,11 @@ pub mod ca_server {
             &self,
             request: tonic::Request<super::CertificateStatusRequest>,
         ) -> Result<tonic::Response<super::IssueCertificateReply>, tonic::Status>;
+        /// Puts a node into a site, after it has probed IssueCertificateReply.neighbours and before its first session.
+        async fn enter_site(
+            &self,
+            request: tonic::Request<super::EnterSiteRequest>,
+        ) -> Result<tonic::Response<super::EnterSiteReply>, tonic::Status>;
     }
     /// Serves an implementation of [`Ca`].
     pub struct CaServer<T> {
@@ -7519,6 +7651,9 @@ pub mod ca_server {
                 }
                 "/rswarm.v1.Ca/CertificateStatus" => {
                     call.unary(|service, request| service.certificate_status(request))
+                }
+                "/rswarm.v1.Ca/EnterSite" => {
+                    call.unary(|service, request| service.enter_site(request))
                 }
                 _ => call.unknown(),
             }
@@ -9524,6 +9659,7 @@ pub struct NodeList {
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub next: ::core::option::Option<::prost::bytes::Bytes>,
 }
+/// Has either a spec with its version, or a change of the site.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateNodeRequest {
     #[prost(string, tag = "1")]
@@ -9532,6 +9668,8 @@ pub struct UpdateNodeRequest {
     pub version: u64,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<NodeSpec>,
+    #[prost(message, optional, tag = "4")]
+    pub site: ::core::option::Option<SiteChange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeRequest {
@@ -10138,6 +10276,8 @@ pub struct InitRequest {
     /// With force_new_cluster: the settings in spec that the caller gave, by their flags. The others stay as they are.
     #[prost(string, repeated, tag = "7")]
     pub given: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "8")]
+    pub site: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitReply {
@@ -10281,6 +10421,11 @@ pub struct JoinRequest {
     pub data_path_address: ::prost::alloc::string::String,
     #[prost(enumeration = "Availability", tag = "6")]
     pub availability: i32,
+    /// other_remotes: further addresses of the manager, which are tried after remote.
+    #[prost(string, optional, tag = "7")]
+    pub site: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8")]
+    pub other_remotes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinReply {
@@ -10290,6 +10435,8 @@ pub struct JoinReply {
     pub role: i32,
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub site_note: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveRequest {
@@ -13847,6 +13994,8 @@ crate::grpc::coded!(DrainPlan);
 crate::grpc::coded!(DrainRequest);
 crate::grpc::coded!(Empty);
 crate::grpc::coded!(EnterMessage);
+crate::grpc::coded!(EnterSiteReply);
+crate::grpc::coded!(EnterSiteRequest);
 crate::grpc::coded!(Event);
 crate::grpc::coded!(EventsRequest);
 crate::grpc::coded!(Examination);

@@ -3,6 +3,7 @@
 //! A resumed TLS session would skip the check of the client certificate. A removed or demoted node could then continue
 //! with its old identity.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use rswarm_types::examination::Validity;
+use rswarm_types::site::ManagerAliases;
 use rswarm_types::spec::Role;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -60,6 +62,8 @@ pub struct Credentials {
     current: Arc<ArcSwap<Loaded>>,
     /// See [`Credentials::set_own_address`].
     own: Arc<ArcSwapOption<(SocketAddr, SocketAddr)>>,
+    /// Further addresses of managers, by their advertised ones.
+    aliases: Arc<ArcSwap<BTreeMap<SocketAddr, ManagerAliases>>>,
 }
 
 struct Loaded {
@@ -113,7 +117,11 @@ impl Credentials {
     /// # Errors
     /// Returns an error if a PEM text cannot be parsed, or if the key does not match the certificate.
     pub fn from_pem(root: &str, chain: &str, key: &str) -> Result<Self, CredentialsError> {
-        Ok(Self { current: Arc::new(ArcSwap::from_pointee(load(root, chain, key)?)), own: Arc::default() })
+        Ok(Self {
+            current: Arc::new(ArcSwap::from_pointee(load(root, chain, key)?)),
+            own: Arc::default(),
+            aliases: Arc::default(),
+        })
     }
 
     /// Replaces the credentials after a renewal or a change of role. All later handshakes use the new ones.
@@ -205,35 +213,51 @@ impl Credentials {
         self.own.store(Some(Arc::new((advertised, local))));
     }
 
-    /// Returns the address at which this node reaches a manager.
-    pub fn nearest(&self, manager: SocketAddr) -> SocketAddr {
-        match self.own.load().as_deref() {
-            Some((advertised, local)) if *advertised == manager => *local,
-            _ => manager,
+    /// Adds or replaces the further addresses of managers. Existing channels use them for their next connection.
+    pub fn set_aliases(&self, aliases: &[(SocketAddr, ManagerAliases)]) {
+        self.aliases.rcu(|known| {
+            let mut all = BTreeMap::clone(known);
+            all.extend(aliases.iter().cloned());
+            all
+        });
+    }
+
+    /// Returns the addresses that may lead to a manager, each with the name that the certificate there must have. The
+    /// list is never empty.
+    pub fn addresses_of(&self, manager: SocketAddr) -> Vec<(SocketAddr, String)> {
+        if let Some((_, local)) = self.own.load().as_deref().filter(|(advertised, _)| *advertised == manager) {
+            return any_manager(*local);
         }
+        let all = self.aliases.load();
+        let Some(aliases) = all.get(&manager) else { return any_manager(manager) };
+        let exact = |address: &SocketAddr| (*address, aliases.node.to_string());
+        let advertised = if aliases.is_shadowed { vec![exact(&manager)] } else { any_manager(manager) };
+        advertised.into_iter().chain(aliases.addresses.iter().map(exact)).collect()
+    }
+
+    fn channel_on(&self, lane: Lane, address: SocketAddr, habits: Habits) -> Channel {
+        let credentials = self.clone();
+        lazy(habits, move || Ok((credentials.addresses_of(address), credentials.client_config(lane)?)))
     }
 
     /// Returns a channel to a manager, which authenticates with this node's certificate. The channel connects on first
     /// use.
     pub fn channel(&self, address: SocketAddr) -> Channel {
-        let credentials = self.clone();
-        lazy(self.nearest(address), CALM, move || credentials.client_config(Lane::Call))
+        self.channel_on(Lane::Call, address, CALM)
     }
 
     /// Returns a channel for a worker's session. It sends no pings, because their timeout cannot change with the
     /// cluster's size. Instead, it adds the number of bytes that arrive to `received`, and the worker watches that.
     pub fn session_channel(&self, address: SocketAddr, received: Arc<AtomicU64>) -> Channel {
-        let credentials = self.clone();
         let lane = if self.identity().role == Role::Manager { Lane::Call } else { Lane::Session };
         let habits = Habits { received: Some(received), window: WINDOW_BYTES };
-        lazy(self.nearest(address), habits, move || credentials.client_config(lane))
+        self.channel_on(lane, address, habits)
     }
 
     /// Returns a channel for one stream with a lot of data. A slow reader delays no other stream, and the small window
     /// limits the memory for unread data.
     pub fn bulk_channel(&self, address: SocketAddr) -> Channel {
-        let credentials = self.clone();
-        lazy(self.nearest(address), BULK, move || credentials.client_config(Lane::Bulk))
+        self.channel_on(Lane::Bulk, address, BULK)
     }
 }
 
@@ -248,7 +272,7 @@ pub fn anonymous_channel(address: SocketAddr, root_pem: &str) -> Result<Channel,
         .with_no_client_auth();
     config.alpn_protocols = Lane::Bulk.protocols();
     let config = Arc::new(config);
-    Ok(lazy(address, CALM, move || Ok(Arc::clone(&config))))
+    Ok(lazy(CALM, move || Ok((any_manager(address), Arc::clone(&config)))))
 }
 
 /// Returns a channel that does not verify the server. Only use it to fetch the root certificate, which the digest in
@@ -262,7 +286,7 @@ pub fn unverified_channel(address: SocketAddr) -> Result<Channel, CredentialsErr
         .with_no_client_auth();
     config.alpn_protocols = Lane::Bulk.protocols();
     let config = Arc::new(config);
-    Ok(lazy(address, CALM, move || Ok(Arc::clone(&config))))
+    Ok(lazy(CALM, move || Ok((any_manager(address), Arc::clone(&config)))))
 }
 
 /// Connects to a server without verifying its certificate. `identity` is an optional client certificate with its key,
@@ -314,9 +338,8 @@ const CALM: Habits = Habits { received: None, window: WINDOW_BYTES };
 const BULK: Habits = Habits { received: None, window: 512 << 10 };
 
 fn lazy(
-    address: SocketAddr,
     habits: Habits,
-    config: impl Fn() -> Result<Arc<ClientConfig>, CredentialsError> + Send + Sync + 'static,
+    config: impl Fn() -> Result<(Vec<(SocketAddr, String)>, Arc<ClientConfig>), CredentialsError> + Send + Sync + 'static,
 ) -> Channel {
     let source = crate::source::current();
     let config = Arc::new(config);
@@ -331,16 +354,22 @@ fn lazy(
     let open = move || -> Opening {
         let (config, received) = (Arc::clone(&config), Arc::clone(&received));
         Box::pin(async move {
-            let tcp = tokio::time::timeout(CONNECT_TIMEOUT, crate::source::connect(source, address))
-                .await
-                .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the connection attempt timed out"))??;
-            tcp.set_nodelay(true)?;
-            let name = ServerName::try_from(MANAGER_NAME).map_err(std::io::Error::other)?;
-            let config = config().map_err(std::io::Error::other)?;
-            let tls =
-                tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
-                    .await
-                    .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the TLS handshake timed out"))??;
+            let (addresses, config) = config().map_err(std::io::Error::other)?;
+            let connect = |(address, name): (SocketAddr, String)| {
+                let config = Arc::clone(&config);
+                Box::pin(async move {
+                    let tcp =
+                        tokio::time::timeout(CONNECT_TIMEOUT, crate::source::connect(source, address)).await.map_err(
+                            |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the connection attempt timed out"),
+                        )??;
+                    tcp.set_nodelay(true)?;
+                    let name = ServerName::try_from(name).map_err(std::io::Error::other)?;
+                    tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
+                        .await
+                        .map_err(|_| std::io::Error::new(std::io::ErrorKind::TimedOut, "the TLS handshake timed out"))?
+                })
+            };
+            let (tls, _) = futures::future::select_ok(addresses.into_iter().map(connect)).await?;
             let count = move |bytes: &[u8]| {
                 received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             };
@@ -348,6 +377,10 @@ fn lazy(
         })
     };
     grpc::channel(&endpoint, Box::new(open))
+}
+
+fn any_manager(address: SocketAddr) -> Vec<(SocketAddr, String)> {
+    vec![(address, MANAGER_NAME.to_owned())]
 }
 
 /// Returns the id of the node at the other end, if it presented a certificate.

@@ -138,6 +138,11 @@ pub struct Peer {
     pub tunnel_keys: Vec<TunnelKey>,
     /// MTU of the data path's interface, in bytes; 0 = unknown.
     pub path_mtu: u32,
+    pub site: String,
+    /// See [`crate::node::Node::public`]. Like `control`, it is set only in a cluster with several sites.
+    pub public: Option<IpAddr>,
+    /// Advertised address of a manager.
+    pub control: Option<SocketAddr>,
 }
 
 /// Settings of the node itself, as decided by the cluster.
@@ -157,6 +162,9 @@ pub struct NodeOrders {
     pub level: u32,
     /// Folders that deployers may mount for writing. Older nodes ignore them.
     pub deployer_folders: Vec<String>,
+    pub site: String,
+    /// The cluster has more than one site.
+    pub has_sites: bool,
 }
 
 /// Complete desired state of a node at one log position.

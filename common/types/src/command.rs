@@ -140,6 +140,7 @@ pub enum Body {
         node: NodeId,
         version: u64,
     },
+    SetSite(crate::site::SiteChange),
     /// Sets a node's state as determined by the leader. Ignored if the node has opened a newer session than `epoch`.
     SetNodeState {
         node: NodeId,

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::spec::Role;
 
 const ALLOWED: &str = "KEY == VALUE or KEY != VALUE with KEY one of node.id, node.hostname, node.ip, node.role, \
-                       node.platform.os, node.platform.arch, node.labels.NAME, engine.labels.NAME";
+                       node.platform.os, node.platform.arch, node.site, node.labels.NAME, engine.labels.NAME";
 
 const NODE_LABELS: &str = "node.labels.";
 const ENGINE_LABELS: &str = "engine.labels.";
@@ -30,6 +30,7 @@ enum Key {
     Hostname,
     Ip,
     Role,
+    Site,
     Os,
     Arch,
     NodeLabel(String),
@@ -72,6 +73,15 @@ impl Constraint {
         Ok(Self { key, is_equal, value: value.into(), net })
     }
 
+    /// Replaces [`crate::site::OF_OWNER`] with the name of a site.
+    #[must_use]
+    pub fn with_owner_at(mut self, site: &str) -> Self {
+        if self.key == Key::Site && self.value.eq_ignore_ascii_case(crate::site::OF_OWNER) {
+            crate::site::shown(site).clone_into(&mut self.value);
+        }
+        self
+    }
+
     /// Returns the only role that satisfies a constraint on `node.role`.
     pub fn role(&self) -> Option<Role> {
         let is_worker = self.value.eq_ignore_ascii_case("worker") == self.is_equal;
@@ -99,6 +109,7 @@ fn value_of<'n>(key: &Key, node: &'n Node) -> Cow<'n, str> {
         Key::Hostname => description.hostname.as_str().into(),
         Key::Ip => node.status.address.map(|address| address.to_string()).unwrap_or_default().into(),
         Key::Role => node.membership.role.to_string().into(),
+        Key::Site => crate::site::shown(&node.site).into(),
         Key::Os => description.platform.os.as_str().into(),
         Key::Arch => go_arch(&description.platform.architecture).into(),
         Key::NodeLabel(name) => label(&node.spec.labels, name),
@@ -156,6 +167,7 @@ fn read_key(key: &str) -> Result<Key, String> {
         "node.hostname" => Ok(Key::Hostname),
         "node.ip" => Ok(Key::Ip),
         "node.role" => Ok(Key::Role),
+        "node.site" => Ok(Key::Site),
         "node.platform.os" => Ok(Key::Os),
         "node.platform.arch" => Ok(Key::Arch),
         "" => Err("no key".into()),

@@ -189,6 +189,9 @@ mod tests {
             ingress: Default::default(),
             tunnel_keys: Vec::new(),
             path_mtu: 0,
+            control: None,
+            public: None,
+            site: String::new(),
         };
         let task = |(id, n): &(u128, u16)| AssignedTask { id: TaskId(*id), stop_at: (*n).into(), ..Default::default() };
         let network =

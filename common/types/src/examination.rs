@@ -140,6 +140,8 @@ pub struct PathProbe {
     pub tunnel: Option<Echo>,
     /// Path MTU in bytes, if it is lower than the networks need. Overlay networks then use a lower MTU.
     pub narrow: Option<u32>,
+    /// Set if the other node is at another site.
+    pub site: Option<crate::site::SiteProbe>,
 }
 
 /// Results of probes in two sizes.

@@ -157,6 +157,9 @@ pub const COMPOSE_LEVEL: u32 = 5;
 /// Level from which the cluster records where each volume is, and restores name their snapshot.
 pub const DATA_LEVEL: u32 = 5;
 
+/// Level from which a cluster can have several sites, and the port of the tunnels can change.
+pub const SITES_LEVEL: u32 = 5;
+
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];
@@ -236,12 +239,13 @@ impl Body {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
+            Self::SetSite(_) => SITES_LEVEL,
             Self::Batch(_) => BATCH_LEVEL,
             Self::SetEdgeVersion { .. } => EDGE_CHANGES_LEVEL,
             Self::UpdateService { revision: 1.., .. } => 2,
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::PromoteService { .. } => CANARY_LEVEL,
-            Self::Volume(change) if matches!(&**change, VolumeChange::SetPolicy(own) if own.settings.writers.is_some()) => {
+            Self::Volume(change) if matches!(&**change, VolumeChange::SetPolicy(own) if own.settings.needs_level() == DATA_LEVEL) => {
                 DATA_LEVEL
             }
             Self::Volume(change) => change.needs_level(),
@@ -290,7 +294,7 @@ impl StackChange {
     pub fn needs_level(&self) -> u32 {
         let Self { name: _, networks, payloads, services, prune: _, volumes, basis, rolls_back_on_failure } = self;
         let of_others = match payloads.is_empty() {
-            _ if volumes.iter().any(|policy| policy.settings.writers.is_some()) => DATA_LEVEL,
+            _ if volumes.iter().any(|policy| policy.settings.needs_level() == DATA_LEVEL) => DATA_LEVEL,
             _ if !basis.is_empty() => BASIS_LEVEL,
             _ if *rolls_back_on_failure => HISTORY_LEVEL,
             _ if !volumes.is_empty() => VOLUMES_LEVEL,
@@ -329,7 +333,7 @@ impl ServiceSpec {
         } = resources;
         #[rustfmt::skip]
         let Placement {
-            constraints: _, preferences, max_replicas_per_node: _, platforms: _, volume_wait,
+            constraints, preferences, max_replicas_per_node: _, platforms: _, volume_wait,
         } = placement;
         #[rustfmt::skip]
         let Privileges {
@@ -337,7 +341,7 @@ impl ServiceSpec {
         } = privileges;
         #[rustfmt::skip]
         let EndpointSpec {
-            mode: _, balance: _, ports,
+            mode: _, balance, ports,
         } = endpoint;
         let is_node = |entry: &HostEntry| entry.address == HostAddress::Node;
         let is_label =
@@ -390,6 +394,16 @@ impl ServiceSpec {
             _ if self.is_compose() || !host.is_empty() || files.iter().any(|file| file.is_archive) => COMPOSE_LEVEL,
             _ if mounts.iter().any(|mount| !mount.bind.project_path.is_empty()) => COMPOSE_LEVEL,
             _ if *starts_in_parallel => REPLICAS_LEVEL,
+            _ if balance.ignores_sites || ports.iter().any(|port| port.published == crate::limits::ENCRYPTED_PORT) => {
+                SITES_LEVEL
+            }
+            _ if constraints
+                .iter()
+                .chain(preferences.iter().map(|own| &own.descriptor))
+                .any(|text| names_site(text)) =>
+            {
+                SITES_LEVEL
+            }
             _ if domain::of_labels(labels).iter().any(domain::Domain::is_extended) => EXTENDED_LEVEL,
             _ if autoscale.is_some() => AUTOSCALE_LEVEL,
             _ if canary.is_some() => CANARY_LEVEL,
@@ -403,6 +417,18 @@ impl ServiceSpec {
     }
 }
 
+impl crate::volume::VolumeSettings {
+    fn needs_level(&self) -> u32 {
+        let has_site = self.standby.iter().flat_map(|standby| &standby.constraints).any(|text| names_site(text));
+        if has_site || self.writers.is_some() { DATA_LEVEL } else { VOLUMES_LEVEL }
+    }
+}
+
+/// Returns whether a constraint or a preference is about `node.site`.
+fn names_site(text: &str) -> bool {
+    text.trim_start().to_ascii_lowercase().starts_with("node.site")
+}
+
 impl ClusterSpec {
     /// Returns the lowest feature level that supports all settings in this spec; see [`Body::needs_level`].
     #[must_use]
@@ -413,6 +439,9 @@ impl ClusterSpec {
             task_history_limit: _, snapshot_interval: _, heartbeat, moves_per_hour, autolock, notify, entries_kept,
             roots_counted, edge, ui,
         } = self;
+        if edge.constraints.iter().any(|text| names_site(text)) {
+            return SITES_LEVEL;
+        }
         if *notify != Default::default() {
             return ALERTS_LEVEL;
         }

@@ -21,6 +21,7 @@ pub mod network;
 pub mod node;
 pub mod payload;
 pub mod service;
+pub mod site;
 pub mod task;
 pub mod task_state;
 pub mod tunnel;

@@ -24,7 +24,9 @@ pub const DATA_PATH_PORT: u16 = 4789;
 /// Default UDP port for encrypted networks.
 pub const ENCRYPTED_PORT: u16 = 51820;
 /// Ports that services cannot publish, because the cluster uses them itself.
-pub const RESERVED_PORTS: [u16; 4] = [CONTROL_PORT, GOSSIP_PORT, DATA_PATH_PORT, ENCRYPTED_PORT];
+pub const RESERVED_PORTS: [u16; 3] = [CONTROL_PORT, GOSSIP_PORT, DATA_PATH_PORT];
+/// Minimum silence before a node outside the leader's site counts as down, in milliseconds. Short outages are normal there.
+pub const OTHER_SITE_TIMEOUT_MS: u64 = 15_000;
 /// Range from which managers choose published ports of services, lowest free port first (Swarm's range).
 pub const DYNAMIC_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 /// Range from which a node chooses published ports of its standalone containers and of tasks in host mode.

@@ -87,6 +87,8 @@ pub struct NodeDescription {
     pub ports_max: u32,
     /// Services that fail their visitors on this node. Empty below feature level 5.
     pub symptoms: Vec<Symptom>,
+    /// Paths to the other sites, sorted.
+    pub site_paths: Vec<crate::site::SitePath>,
 }
 
 /// Maximum number of symptoms that a node reports.
@@ -250,6 +252,12 @@ pub struct Node {
     pub boot_id: String,
     /// SHA-256 of the public key with which the node joined. A repeated request with this key returns the same node.
     pub key_hash: [u8; 32],
+    /// Name of the node's [site](crate::site); empty = the default site.
+    pub site: String,
+    /// Address from `node update --public-addr`.
+    pub public_address: Option<IpAddr>,
+    /// Address under which another site has last seen this node.
+    pub seen_address: Option<IpAddr>,
 }
 
 impl Node {

@@ -22,7 +22,7 @@ use crate::consensus::machine::Snapshot;
 use shards::{Place, Share, Spread};
 
 pub use catalog::Catalog;
-pub(crate) use rows::data_path_address;
+pub(crate) use rows::peer;
 pub use sheet::ReaderId;
 
 /// Computes the desired state of a node from the whole replicated state.
@@ -41,7 +41,7 @@ pub fn whole_orders(snapshot: &Snapshot, node: &Node) -> Assignments {
         networks: networks.into_iter().filter_map(|id| state.network(id)).map(|n| rows::network(n)).collect(),
         services: Table::default(),
         endpoints: Table::default(),
-        peers: state.nodes().filter_map(|peer| rows::peer(peer)).collect(),
+        peers: state.nodes().filter_map(|peer| rows::peer(state, peer)).collect(),
         volumes: state.volume_groups().filter_map(|group| rows::volume(state, group, node.id, &mounted)).collect(),
         edge: snapshot.edge().table_of(state, node),
         managers: state.nodes().filter_map(|peer| rows::manager(peer)).collect(),

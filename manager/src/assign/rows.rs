@@ -1,7 +1,7 @@
 //! Functions that compute single rows of a node's desired state.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rswarm_store::State;
@@ -38,6 +38,8 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         cluster: state.cluster().map_or_else(Default::default, |c| c.id),
         level: if state.level() >= level::FAST_PATH_LEVEL { state.level() } else { 0 },
         deployer_folders: deployer_folders(state),
+        site: node.site.clone(),
+        has_sites: state.has_sites(),
     }
 }
 
@@ -204,11 +206,14 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
     // A service that is being removed still has endpoints on every node, so that open connections end properly. It
     // accepts no new ones.
     let ports = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && !service.removing);
+    let mut balance = service.spec.endpoint.balance;
+    // A canary that is alone at its site would otherwise get all connections there.
+    balance.ignores_sites |= service.canary().is_some() && state.level() >= level::SITES_LEVEL;
     let assigned = AssignedService {
         id: service.id,
         name: service.spec.name.clone(),
         mode: service.spec.endpoint.mode,
-        balance: service.spec.endpoint.balance,
+        balance,
         vips: vips.map(|vip| (vip.network, vip.addresses)).collect(),
         aliases: joined.collect(),
         ports: ports.copied().collect(),
@@ -298,23 +303,20 @@ pub fn endpoint(state: &State, task: &Task, near: &[NetworkId], has_service: boo
     })
 }
 
-pub fn peer(node: &Node) -> Option<Peer> {
+pub fn peer(state: &State, node: &Node) -> Option<Peer> {
     Some(Peer {
         id: node.id,
         number: node.number,
-        address: data_path_address(node)?,
+        address: node.data_path().filter(|_| node.has_site() || !state.has_sites())?,
         addresses: node.description.addresses.clone(),
         is_up: node.status.state != NodeState::Down && node.status.state != NodeState::Disconnected,
         ingress: node.ingress,
         tunnel_keys: node.description.tunnel_keys.clone(),
         path_mtu: node.description.path_mtu,
+        site: node.site.clone(),
+        public: node.public().filter(|_| state.has_sites()),
+        control: manager(node).filter(|_| state.level() >= level::SITES_LEVEL),
     })
-}
-
-/// Returns the address to which other nodes send VXLAN packets for this node. If the node did not report one, this is
-/// the source address of its session.
-pub fn data_path_address(node: &Node) -> Option<IpAddr> {
-    node.description.data_path_address.or(node.status.address)
 }
 
 /// Returns the address on which the node serves as a manager. `None` for workers.

@@ -172,7 +172,7 @@ fn a_node_learns_addresses_of_both_families_and_how_to_balance() {
     lab.network(9, NetworkSpec { name: "dual".into(), ipv6: true, ..NetworkSpec::default() });
     let mut spec = replicated("web", 2);
     join_network(&mut spec, "dual");
-    spec.endpoint.balance = Balance { by_client: true, prefers_local: false };
+    spec.endpoint.balance = Balance { by_client: true, prefers_local: false, ignores_sites: false };
     spec.endpoint.ports =
         vec![PortConfig { target: 80, published: 8080, address: Some([127, 0, 0, 1].into()), ..Default::default() }];
     lab.create(50, spec);
@@ -182,7 +182,7 @@ fn a_node_learns_addresses_of_both_families_and_how_to_balance() {
     let network = told.networks.iter().find(|n| n.name == "dual").expect("its task is here");
     assert_eq!(network.blocks.iter().map(|b| b.gateway.is_ipv4()).collect::<Vec<_>>(), [true, false]);
     let service = told.services.iter().next().expect("it publishes a port");
-    assert_eq!(service.balance, Balance { by_client: true, prefers_local: false });
+    assert_eq!(service.balance, Balance { by_client: true, prefers_local: false, ignores_sites: false });
     assert_eq!(service.ports[0].address, Some([127, 0, 0, 1].into()));
     assert!(both(&service.vips[0].1) && both(&told.node.ingress));
     assert!(told.tasks.iter().all(|t| both(&t.attachments[0].addresses) && both(&t.ingress)));

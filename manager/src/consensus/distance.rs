@@ -66,14 +66,16 @@ pub async fn keep_pace(consensus: Consensus, peers: GrpcPeers, stop: Cancellatio
     let mut changed_at = Instant::now();
     loop {
         let status = consensus.engine().status();
-        let others = status.voters.iter().filter(|(id, _)| **id != status.member);
+        consensus.peek(|now| peers.follow_sites(&now.state));
+        let members: BTreeMap<_, _> = status.voters.clone().into_iter().chain(status.learners.clone()).collect();
+        let others = members.iter().filter(|(id, _)| **id != status.member);
         let answers =
             join_all(others.map(|(id, address)| async { (*id, peers.distance(*id, address, PATIENCE).await) }));
         let answers = tokio::select! {
             () = stop.cancelled() => return,
             answers = answers => answers,
         };
-        distances.0.retain(|id, _| status.voters.contains_key(id));
+        distances.0.retain(|id, _| members.contains_key(id));
         let mut is_late = status.leader.is_none();
         for (id, took) in answers {
             if let Some(took) = took {
@@ -95,7 +97,7 @@ pub async fn keep_pace(consensus: Consensus, peers: GrpcPeers, stop: Cancellatio
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(in_step(if is_late { HURRY } else { LOOK })) => {}
             }
-            if !consensus.hears_leader() {
+            if !consensus.hears_leader() || !consensus.engine().status().learners.is_empty() {
                 break;
             }
         }

@@ -90,6 +90,13 @@ impl GrpcPeers {
         Self { credentials, channels: Arc::default(), lines: Arc::default(), lost: Arc::default(), nodes: None }
     }
 
+    /// Takes the further addresses of the other managers from the state.
+    pub fn follow_sites(&self, state: &rswarm_store::State) {
+        let Some(own) = state.node(self.credentials.identity().node) else { return };
+        let managers: Vec<_> = state.manager_nodes().filter_map(|node| crate::assign::peer(state, node)).collect();
+        self.credentials.set_aliases(&rswarm_types::site::manager_aliases(&own.site, &managers));
+    }
+
     fn lines(&self) -> MutexGuard<'_, Lines> {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }

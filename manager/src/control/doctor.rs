@@ -74,14 +74,14 @@ fn scope(examined: &[Examined], ready: usize) -> String {
 
 /// Returns the request for each node of a group.
 fn requests(nodes: &[&Node], managers: &[SocketAddr], run: u128) -> Vec<ExamineRequest> {
-    let peer = |node: &Node| {
-        let address = node.description.data_path_address.or(node.status.address)?;
+    let peer = |sender: &Node, node: &Node| {
+        let address = node.address_for(sender)?;
         Some(ExaminePeer { node: node.id, address, ingress: node.ingress })
     };
     let of_node = |(at, node): (usize, &&Node)| ExamineRequest {
         run,
         node: node.id,
-        peers: (1..nodes.len()).filter_map(|next| peer(nodes[(at + next) % nodes.len()])).collect(),
+        peers: (1..nodes.len()).filter_map(|next| peer(node, nodes[(at + next) % nodes.len()])).collect(),
         managers: managers.to_vec(),
     };
     nodes.iter().enumerate().map(of_node).collect()
@@ -127,6 +127,7 @@ impl ControlService {
         if permit.sees(None) {
             troubles.extend(volumes::troubles::all(state, now, wall));
             summary = volumes::troubles::summary(state);
+            troubles.extend(crate::sites::troubles(state));
             troubles.extend(alerts::trouble(state));
             alerts = alerts::summary(state);
         } else {
@@ -257,6 +258,7 @@ impl ControlService {
         troubles.extend(volumes::troubles::all(state, now, wall));
         troubles.extend(alerts::trouble(state));
         troubles.extend(crate::trust::root_change::trouble(state));
+        troubles.extend(crate::sites::troubles(state));
         Observed {
             progress: self.core.standings.all(),
             examined,
@@ -268,7 +270,7 @@ impl ControlService {
     }
 
     /// Examines one node, over its session with this manager or through the manager that has the session.
-    async fn examine(&self, request: ExamineRequest) -> Result<Examination, String> {
+    pub(super) async fn examine(&self, request: ExamineRequest) -> Result<Examination, String> {
         match self.core.examinations.ask(&self.core.sessions, request.clone()).await {
             Err(NoReply::NotHere(_)) => {}
             answer => return answer.map_err(|error| error.to_string()),
@@ -324,7 +326,7 @@ fn to_pb(diagnosis: Diagnosis, wanted: &[Check], began: Instant) -> pb::Diagnosi
             name: check.to_string(),
             summary: diagnosis.summaries.get(&check).cloned().unwrap_or_default(),
             details: diagnosis.details.get(&check).cloned().unwrap_or_default(),
-            warnings: of_check(false),
+            warnings: of_check(false).max(u32::from(diagnosis.unproved.contains(&check) && of_check(true) == 0)),
             faults: of_check(true),
         }
     });

@@ -90,14 +90,14 @@ impl ControlService {
         self.permit(&request, "GetEdgeRoot")?;
         let state = self.read().await?.state;
         if let Some(root) = state.edge_keys().and_then(|keys| keys.root.as_ref()) {
-            return Ok(pb::GetRootCaReply { certificate: root.certificate.clone() });
+            return Ok(pb::GetRootCaReply { certificate: root.certificate.clone(), source: Default::default() });
         }
         self.permit_change(&request, "GetEdgeRoot")?;
         if let Some(refusal) = level::lacking(level::EDGE_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }
         let root = certificates::root(&Replicated::new(&self.core.consensus)).await.map_err(Status::unavailable)?;
-        Ok(pb::GetRootCaReply { certificate: root.certificate })
+        Ok(pb::GetRootCaReply { certificate: root.certificate, source: Default::default() })
     }
 }
 

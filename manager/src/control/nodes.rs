@@ -6,7 +6,10 @@ use std::time::Duration;
 use rswarm_api::{Wire, pb, roots, status};
 use rswarm_store::State;
 use rswarm_types::command::Body;
+use rswarm_types::examination::ExamineRequest;
+use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::node::{Node, NodeState, Roots};
+use rswarm_types::site::SiteChange;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Role;
 use rswarm_types::{NodeId, Refusal, level, validate};
@@ -85,11 +88,28 @@ impl ControlService {
     pub(super) async fn change_node(&self, request: Request<pb::UpdateNodeRequest>) -> Result<pb::Empty, Status> {
         let ask = self.ask("UpdateNode", &request)?;
         let (this, message) = (ask.permit.node, request.into_inner());
+        if let Some(change) = message.site {
+            let change = SiteChange::from_pb(change).map_err(status::from_wire)?;
+            let decide = |state: &State| {
+                let node = node_named(state, &message.name, this)?;
+                let site = change.site.map(|name| crate::sites::check_site(state, &name, &[node.id], node.data_path()));
+                Ok(Body::SetSite(SiteChange {
+                    node: node.id,
+                    site: site.transpose().map_err(refuse)?,
+                    public_address: change.public_address,
+                    seen_address: None,
+                }))
+            };
+            return self.change(ask, decide).await.map(|_| pb::Empty {});
+        }
         let spec = message.spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
         let spec = Wire::from_pb(spec).map_err(status::from_wire)?;
         let violations = validate::node_spec(&spec);
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
+        }
+        if spec.role == Role::Manager {
+            self.check_promotion(&message.name, this).await?;
         }
         let decide = |state: &State| {
             let node = node_named(state, &message.name, this)?.id;
@@ -97,6 +117,41 @@ impl ControlService {
         };
         self.change(ask, decide).await?;
         Ok(pb::Empty {})
+    }
+
+    /// Refuses to promote a worker behind a router unless the managers at other sites can connect to it.
+    async fn check_promotion(&self, name: &str, this: NodeId) -> Result<(), Status> {
+        let state = self.core.consensus.local().state;
+        let node = node_named(&state, name, this).ok().filter(|node| node.spec.role == Role::Worker);
+        let Some((node, control)) = node.and_then(|node| Some((node, node.description.control_address?))) else {
+            return Ok(());
+        };
+        let refusal =
+            |why: String| refuse(Refusal::Conflict(format!("node {} cannot be a manager: {why}", node.display_name())));
+        for manager in state.manager_nodes().filter(|manager| manager.site != node.site) {
+            let other = manager.display_name();
+            if manager.description.control_address == Some(control) {
+                return Err(refusal(format!(
+                    "{other} advertises {control} too\n       let it leave, and join it with the token for managers"
+                )));
+            }
+            let public = node.public().filter(|address| !node.description.addresses.contains(address));
+            let Some(public) = public.filter(|_| !manager.is_lost()) else { continue };
+            // A worker does not listen on the control port yet. It gets no vote until the leader reaches that port too.
+            let (run, managers) = (self.core.consensus.environment().random(), vec![(public, GOSSIP_PORT).into()]);
+            let found = self.examine(ExamineRequest { run, node: manager.id, peers: Vec::new(), managers }).await;
+            let found = found.map_err(|why| refusal(format!("{other} cannot check the way to it: {why}")))?;
+            if let Some(failed) = found.managers.iter().find(|reach| !reach.error.is_empty()) {
+                return Err(refusal(format!(
+                    "{other} cannot connect to {} ({})\n       forward {}/tcp and {GOSSIP_PORT}/tcp from {public} to {}",
+                    failed.address,
+                    failed.error,
+                    control.port(),
+                    control.ip()
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn drop_node(&self, request: Request<pb::RemoveNodeRequest>) -> Result<pb::Empty, Status> {

@@ -40,6 +40,8 @@ pub(super) fn prepare(
     if state.level() < level::AS_GIVEN_LEVEL {
         spec.as_given.clear();
     }
+    // Files for version 0.4.0 may say `prefer: any`, which makes no difference at one site.
+    spec.endpoint.balance.ignores_sites &= state.level() >= level::SITES_LEVEL;
     let mut violations = validate::service_spec(&spec);
     violations.extend(domain_violations(state, &spec, made));
     let is_made = |file: &FileRef| made.iter().any(|new| (new.spec.kind, &new.spec.name) == (file.kind, &file.source));

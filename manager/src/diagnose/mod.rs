@@ -6,6 +6,7 @@ mod fast_path;
 mod images;
 mod node;
 mod paths;
+mod sites;
 mod sockets;
 mod subnets;
 #[cfg(test)]
@@ -163,6 +164,8 @@ pub struct Diagnosis {
     /// Lines that explain a summary, but describe no problem.
     pub details: BTreeMap<Check, Vec<String>>,
     pub findings: Vec<Finding>,
+    /// Checks that left something out, and are therefore not OK.
+    pub unproved: BTreeSet<Check>,
 }
 
 impl Observed {
@@ -211,6 +214,7 @@ pub fn diagnose(observed: &Observed) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     cluster::judge(observed, &mut diagnosis);
     paths::judge(observed, &mut diagnosis);
+    sites::judge(observed, &mut diagnosis);
     fast_path::judge(observed, &mut diagnosis);
     node::judge(observed, &mut diagnosis);
     subnets::judge(observed, &mut diagnosis);

@@ -24,6 +24,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     let nodes: BTreeMap<NodeId, &Examination> =
         observed.examinations().map(|(e, found)| (e.node, found)).collect_tree();
     let (mut pairs, mut gossips, mut tunnels) = (0, 0, 0);
+    let (mut unproved, mut has_only_handshakes) = (BTreeMap::<Check, usize>::new(), false);
     let (mut measured, mut unlisted, mut has_unlisted_fault) = (BTreeSet::new(), 0, false);
     for (&one, found) in &nodes {
         let others = found.paths.iter().map(|path| path.node).filter(|other| *other != one);
@@ -42,6 +43,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             underlay_bytes: found.sizes.underlay.max(there.sizes.underlay),
             port: observed.data_path_port,
             encrypted_port: observed.encrypted_port,
+            is_far: observed.node(*one).map(|node| &node.site) != observed.node(*other).map(|node| &node.site),
         };
         let mut findings = pair.judge();
         let lacks_port = |e: &Examination| e.kernel.iter().any(|difference| lacks_vxlan_port(&difference.refused));
@@ -51,6 +53,10 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         }
         gossips += usize::from(pair.way.gossip.is_some() || pair.back.gossip.is_some());
         tunnels += usize::from(pair.way.tunnel.is_some() || pair.back.tunnel.is_some());
+        has_only_handshakes |= !pair.is_far && pair.way.tunnel.is_some();
+        for check in pair.unproved().filter(|check| findings.iter().all(|finding| finding.check != *check)) {
+            *unproved.entry(check).or_default() += 1;
+        }
         if diagnosis.findings.len() < FINDINGS_MAX {
             diagnosis.findings.extend(findings);
         } else {
@@ -79,6 +85,13 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     diagnosis.summaries.insert(Check::DataPath, format!("{}, both ways", count(pairs, "pair")));
     let largest = nodes.values().map(|e| e.sizes.overlay).max().unwrap_or(0);
     diagnosis.summaries.insert(Check::PathMtu, format!("{}, up to {largest} bytes inside", count(pairs, "pair")));
+    if has_only_handshakes {
+        diagnosis.details.entry(Check::Tunnels).or_default().push("within a site, only handshakes are checked".into());
+    }
+    for (check, left) in unproved {
+        diagnosis.summaries.insert(check, format!("not proved for {left} of {}", count(pairs, "pair")));
+        diagnosis.unproved.insert(check);
+    }
 }
 
 fn probe(from: &Examination, to: NodeId) -> Option<PathProbe> {
@@ -177,6 +190,8 @@ struct Pair {
     underlay_bytes: u32,
     port: u16,
     encrypted_port: u16,
+    /// The nodes are at different sites, so all probes have used the tunnel.
+    is_far: bool,
 }
 
 /// Whether packets arrive from the first node of a pair at the other one (`way`), and in the opposite direction
@@ -204,7 +219,50 @@ impl Open {
 }
 
 impl Pair {
+    /// Returns the checks whose probes did not pass in both directions.
+    fn unproved(&self) -> impl Iterator<Item = Check> {
+        let fails = |of: fn(&PathProbe) -> Option<Echo>| {
+            let (way, back) = (of(&self.way), of(&self.back));
+            way.or(back).is_some() && !Open::of(way.unwrap_or_default(), back.unwrap_or_default()).is_whole()
+        };
+        let is_silent = fails(|p| p.gossip) && fails(|p| Some(p.underlay.small));
+        let has_frames = self.overlay_bytes > 0;
+        [
+            (Check::DataPath, fails(|p| Some(p.overlay.small)) && has_frames),
+            (
+                Check::PathMtu,
+                if has_frames { fails(|p| Some(p.overlay.full)) } else { fails(|p| Some(p.underlay.full)) },
+            ),
+            (Check::Gossip, fails(|p| p.gossip)),
+            // The kernel reports sessions that are up to three minutes old.
+            (Check::Tunnels, fails(|p| p.tunnel) && !self.is_far || is_silent && self.way.tunnel.is_some()),
+        ]
+        .into_iter()
+        .filter_map(|(check, is_open)| is_open.then_some(check))
+    }
+
+    fn between_sites(&self) -> Option<Finding> {
+        let pings = Open::of(self.way.underlay.small, self.back.underlay.small);
+        let gossip = Open::of(self.way.gossip.unwrap_or_default(), self.back.gossip.unwrap_or_default());
+        if pings.is_whole() || gossip.is_whole() {
+            let full = Open::of(self.way.underlay.full, self.back.underlay.full);
+            return self.gossip().or_else(|| (pings.is_whole() && !full.is_whole()).then(|| self.too_small(full)));
+        }
+        Some(Finding {
+            code: "no-path",
+            check: Check::DataPath,
+            object: String::new(),
+            is_fault: true,
+            nodes: self.both(),
+            problem: format!("nothing passes the tunnel {}, which are at different sites", self.direction(gossip)),
+            advice: rswarm_types::site::ports_to_open(self.encrypted_port),
+        })
+    }
+
     fn judge(&self) -> Vec<Finding> {
+        if self.is_far {
+            return self.between_sites().into_iter().collect();
+        }
         let path = self.path();
         // If the nodes cannot reach each other at all, do not report each blocked port as well.
         let is_whole = !path.as_ref().is_some_and(|finding| ["no-path", "path-one-way"].contains(&finding.code));
@@ -344,7 +402,7 @@ impl Pair {
     fn too_small(&self, full: Open) -> Finding {
         let (bytes, direction) = (self.overlay_bytes, self.direction(full));
         let frames = self.underlay_bytes.saturating_sub(bytes);
-        let fits = self.carries().map_or(SMALL_MTU, |carries| carries.saturating_sub(frames));
+        let fits = self.carries().unwrap_or(SMALL_MTU).saturating_sub(frames);
         Finding {
             code: "path-mtu",
             check: Check::PathMtu,

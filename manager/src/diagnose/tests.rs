@@ -25,6 +25,7 @@ fn path(node: u128) -> PathProbe {
         gossip_stream: Some(true),
         tunnel: Some(OPEN),
         narrow: None,
+        site: None,
     }
 }
 

@@ -105,7 +105,7 @@ pub async fn fetch(
         let holdings = Holdings::survey(core, peers, &state, &wanted).await;
         known.extend(holdings.with(manifest, is_local).into_iter().filter(|node| may_give(node)).map(|node| node.id));
     }
-    let address = state.node(asker).and_then(|node| node.description.data_path_address.or(node.status.address));
+    let address = state.node(asker).and_then(|node| node.data_path());
     // No digest proves a manifest that is requested by name, so it always passes through this manager.
     let address = address.filter(|_| !ticket.is_empty() && !digest.is_empty() && state.level() >= level::DIRECT_LEVEL);
     let direct = address.map(|address| pb::BlobReceiver { node: asker.to_pb(), address: address.to_string(), ticket });
@@ -204,7 +204,13 @@ impl Errand {
         let broken = |why: &str| Failure::Broken(format!("node {}: {why}", turn.node.short()));
         let mut entry = call(&self.core, &self.peers, turn.node).await.map_err(broken)?;
         let (image, digest) = (self.image.clone(), self.digest.clone());
-        let wanted = pb::ReadBlobOrder { image, digest, offset: self.offset, receiver: self.direct.clone() };
+        let receiver = self.direct.clone().and_then(|receiver| {
+            let state = self.core.consensus.local().state;
+            let address =
+                state.node(Wire::from_pb(receiver.node.clone()).ok()?)?.address_for(state.node(turn.node)?)?;
+            Some(pb::BlobReceiver { address: address.to_string(), ..receiver })
+        });
+        let wanted = pb::ReadBlobOrder { image, digest, offset: self.offset, receiver };
         let order = pb::EnterOrder { container: String::new(), what: Some(pb::enter_order::What::ReadBlob(wanted)) };
         let order = pb::EnterMessage { message: Some(Message::Order(order)) };
         entry.hears.send(Ok(order)).await.map_err(|_| broken("the connection was lost"))?;

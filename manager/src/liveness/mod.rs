@@ -288,7 +288,10 @@ impl Liveness {
             {
                 silent += 1;
                 let by_gossip = self.gossip_status(node.id);
-                if silence >= state.patience(by_gossip.patience_ms()) {
+                let is_far =
+                    state.manager_nodes().any(|own| own.membership.member.0 == leader.0 && own.site != node.site);
+                let least = Duration::from_millis(if is_far { rswarm_types::limits::OTHER_SITE_TIMEOUT_MS } else { 0 });
+                if silence >= state.patience(by_gossip.patience_ms()).max(least) {
                     overdue.push((node, silence, by_gossip));
                 }
             }

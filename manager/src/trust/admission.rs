@@ -94,7 +94,8 @@ pub async fn issue(consensus: &Consensus, csr: &str, applicant: Applicant<'_>) -
         Applicant::Joiner { token, address, data_path, availability, level, network } => {
             let role = role_of(consensus, token).await?;
             level::admit(level, consensus.local().state.level())?;
-            if let Some(data_path) = data_path {
+            // With sites, a node with the other IP version forms its own.
+            if let Some(data_path) = data_path.filter(|_| consensus.local().state.level() < level::SITES_LEVEL) {
                 check_data_path(&consensus.local(), data_path)?;
             }
             let warnings = check_host_network(&consensus.local(), network)?;

@@ -36,10 +36,15 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
     let wanted = settings.standby.as_ref().map_or(0, |standby| standby.copies as usize);
     let mut nodes: Vec<&Node> = Vec::new();
     if let Some(standby) = &settings.standby {
-        nodes = allowed(group, standby, group.replicas.iter().filter_map(|replica| state.node(replica.node)).collect());
+        nodes = allowed(
+            state,
+            group,
+            standby,
+            group.replicas.iter().filter_map(|replica| state.node(replica.node)).collect(),
+        );
         nodes.retain(|node| is_standby(node) && is_good(node));
         if nodes.len() != wanted {
-            nodes = allowed(group, standby, state.nodes().collect());
+            nodes = allowed(state, group, standby, state.nodes().collect());
             // A drained or unreachable standby is better than none.
             nodes.retain(|node| is_good(node) || is_standby(node));
             nodes = best(state, group, nodes, wanted, &|node| (!is_good(node), !is_standby(node)));
@@ -101,8 +106,15 @@ fn best<'a>(
 }
 
 /// Returns those of the nodes that meet the constraints, except the owner.
-fn allowed<'a>(group: &VolumeGroup, standby: &StandbySettings, nodes: Vec<&'a Arc<Node>>) -> Vec<&'a Node> {
-    let constraints: Result<Vec<_>, _> = standby.constraints.iter().map(|text| Constraint::parse(text)).collect();
+fn allowed<'a>(
+    state: &State,
+    group: &VolumeGroup,
+    standby: &StandbySettings,
+    nodes: Vec<&'a Arc<Node>>,
+) -> Vec<&'a Node> {
+    let site = group.owner.and_then(|owner| state.node(owner)).map_or("", |owner| owner.site.as_str());
+    let constraints: Result<Vec<_>, _> =
+        standby.constraints.iter().map(|text| Constraint::parse(text).map(|own| own.with_owner_at(site))).collect();
     let is_met = |node: &Node| constraints.as_ref().is_ok_and(|all| all.iter().all(|one| one.matches(node)));
     nodes.into_iter().map(|node| &**node).filter(|node| group.owner != Some(node.id) && is_met(node)).collect()
 }

@@ -30,6 +30,8 @@ pub(crate) enum Tag {
     Payload(PayloadId),
     /// The service publishes a port through the routing mesh.
     Ingress,
+    /// The node is at this site. The variant comes last, so that the sites end the set.
+    Site(String),
 }
 
 /// Tags with the ids of the nodes or services that have them.
@@ -66,10 +68,30 @@ impl Tags {
 }
 
 impl State {
+    /// Returns the stored names of the sites, sorted.
+    pub fn sites(&self) -> impl Iterator<Item = &str> {
+        let from = |name: &str, id| match self.indexes.tags.0.get_next(&(Tag::Site(name.to_owned()), id)) {
+            Some((Tag::Site(next), _)) => Some(next.as_str()),
+            _ => None,
+        };
+        std::iter::successors(from("", 0), move |last| from(last, u128::MAX).filter(|next| next != last))
+    }
+
+    /// Returns whether the cluster has more than one site.
+    #[must_use]
+    pub fn has_sites(&self) -> bool {
+        self.sites().nth(1).is_some()
+    }
+
+    /// Returns the nodes of a site, ordered by id.
+    pub fn nodes_at<'a>(&'a self, site: &str) -> impl Iterator<Item = &'a Arc<Node>> + use<'a> {
+        self.nodes_with(Tag::Site(site.to_owned()))
+    }
+
     /// Returns the node with the lowest id whose address for VXLAN has this IP version, and that address.
     pub fn node_with_data_path(&self, is_ipv4: bool) -> Option<(&Arc<Node>, IpAddr)> {
         let node = self.nodes_with(Tag::DataPath { is_ipv4 }).next()?;
-        Some((node, data_path(node)?))
+        Some((node, node.data_path()?))
     }
 
     /// Returns the services with a label that the edge reads, including those being removed, ordered by id.
@@ -107,13 +129,15 @@ pub(crate) fn host_subnets(node: &Node) -> impl Iterator<Item = IpNet> {
     own.map(|address| IpNet::from(*address)).chain(node.description.network.subnets())
 }
 
-fn data_path(node: &Node) -> Option<IpAddr> {
-    node.description.data_path_address.or(node.status.address)
-}
-
 fn of_node(node: &Node) -> Vec<Tag> {
-    let path = data_path(node).map(|address| Tag::DataPath { is_ipv4: address.to_canonical().is_ipv4() });
-    node.description.former.iter().map(|id| Tag::Former(*id)).chain(path).collect()
+    let path = node.data_path().map(|address| Tag::DataPath { is_ipv4: address.to_canonical().is_ipv4() });
+    node.description
+        .former
+        .iter()
+        .map(|id| Tag::Former(*id))
+        .chain(path)
+        .chain(node.has_site().then(|| Tag::Site(node.site.clone())))
+        .collect()
 }
 
 fn of_service(service: &Service) -> Vec<Tag> {

@@ -113,6 +113,7 @@ impl LocalApi {
 
 fn init_of(request: &pb::RestoreRequest) -> Result<Init, Status> {
     Ok(Init {
+        site: None,
         advertise: request.advertise_address.clone(),
         listen: request.listen_address.clone(),
         data_path: request.data_path_address.clone(),

@@ -95,19 +95,26 @@ impl LocalApi {
             Some(spec) => Wire::from_pb(spec).map_err(status::from_wire)?,
             None => ClusterSpec::default(),
         };
-        let init = Init {
+        let mut init = Init {
             advertise: request.advertise_address,
             listen: request.listen_address,
             data_path: request.data_path_address,
             availability: request.availability.map(Wire::from_pb).transpose().map_err(status::from_wire)?,
             spec,
             given: request.given,
+            site: request.site,
         };
         if request.force_new_cluster {
+            if init.site.is_some() {
+                return Err(Status::invalid_argument(
+                    "--site cannot be combined with --force-new-cluster; afterwards, run: rswarm node update --site",
+                ));
+            }
             return self.enter(Order::Force(init)).await;
         }
         let mut warnings = port_warnings(Some(init.spec.data_path_port)).await;
         warnings.extend(rswarm_runtime::apparmor_warning());
+        warnings.extend(crate::membership::choose_encrypted_port(&mut init));
         let reply = self.enter(Order::Init(init)).await?;
         warnings.extend(reply.warnings);
         Ok(pb::InitReply { warnings, ..reply })
@@ -139,13 +146,20 @@ impl LocalApi {
         let join = Join {
             remote: request.remote,
             token: request.token,
+            site: request.site,
+            other_remotes: request.other_remotes,
             advertise: request.advertise_address,
             listen: request.listen_address,
             data_path: request.data_path_address,
             availability: Wire::from_pb(request.availability).map_err(status::from_wire)?,
         };
         let joined = self.daemon.join(join).await.map_err(|e| refused(&e))?;
-        Ok(pb::JoinReply { node: joined.node.to_pb(), role: joined.role.to_pb(), warnings: joined.warnings })
+        Ok(pb::JoinReply {
+            node: joined.node.to_pb(),
+            role: joined.role.to_pb(),
+            warnings: joined.warnings,
+            site_note: joined.site_note,
+        })
     }
 
     async fn unlock(&self, request: pb::UnlockKey) -> Result<pb::Empty, Status> {

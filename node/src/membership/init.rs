@@ -48,6 +48,7 @@ pub async fn prepare(daemon: &Daemon, mut init: Init) -> Result<NewCluster, Memb
     if !violations.is_empty() {
         return Err(MembershipError::invalid(violations));
     }
+    init.site = super::site::checked(init.site.as_deref(), daemon.settings.feature_level)?;
     let there = address::local_addresses();
     let network = rswarm_worker::host_network().unwrap_or_default();
     init.spec.address_pools = address::pools(std::mem::take(&mut init.spec.address_pools), &there, &network);
@@ -110,6 +111,7 @@ impl NewCluster {
         let request = InitRequest {
             root,
             spec: init.spec,
+            site: init.site.unwrap_or_default(),
             unlock_key,
             address: file.advertise,
             availability: init.availability.unwrap_or_default(),

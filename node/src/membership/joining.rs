@@ -15,6 +15,7 @@ use rswarm_worker::Narrow;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
+use super::site::{self, Findings};
 use crate::address::{self, AddressError};
 use crate::admission::{self, Admitted};
 use crate::daemon::Daemon;
@@ -96,6 +97,7 @@ pub struct NewNode {
     file: NodeFile,
     admitted: Admitted,
     credentials: Credentials,
+    findings: Findings,
 }
 
 /// Chooses the node's addresses, and gets it admitted to the cluster.
@@ -106,6 +108,7 @@ pub struct NewNode {
 pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipError> {
     kernel::ensure()?;
     describe::check_hostname()?;
+    site::checked(join.site.as_deref(), daemon.settings.feature_level)?;
     let there = address::local_addresses();
     let mut given = given(daemon, join.advertise, join.listen, join.data_path);
     let port = address::told_port(&given.listen);
@@ -120,7 +123,12 @@ pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipE
     given.note(advertise.ip(), &there);
     let listen = address::listen(&given.listen, advertise.ip(), &there)?;
     let data_path = address::data_path(&given.data_path, advertise.ip(), &there)?;
-    let remotes = find_manager(daemon, &join.remote).await?;
+    let mut remotes = find_manager(daemon, &join.remote).await?;
+    for other in &join.other_remotes {
+        // These are guesses, such as a name from the client's SSH settings.
+        let found = address::remote(other).await.unwrap_or_default();
+        remotes.extend(found.into_iter().filter(|address| !remotes.contains(address)).collect::<Vec<_>>());
+    }
     let is_itself =
         |remote: &SocketAddr| remote.port() == listen.port() && there.iter().any(|local| local.address == remote.ip());
     if remotes.iter().all(is_itself) {
@@ -149,7 +157,14 @@ pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipE
         entries_kept: admitted.entries_kept,
         given: Some(given),
     };
-    let node = NewNode { file, admitted, credentials };
+    let mut node = NewNode { file, admitted, credentials, findings: Findings::default() };
+    match site::enter(daemon, &mut node.file, (&node.admitted, &node.credentials), join.site.as_deref()).await {
+        Ok(findings) => node.findings = findings,
+        Err(error) => {
+            node.withdraw().await;
+            return Err(error);
+        }
+    }
     match port {
         // Workers do not need the port.
         Err(error) if node.admitted.role == Role::Manager => {
@@ -178,18 +193,24 @@ impl NewNode {
 
     /// Returns warnings for the user. Checks whether the paths to the managers can carry packets of networks with the
     /// default MTU.
-    pub fn warnings(&self) -> Blocking<Vec<String>> {
-        let own = self.file.data_path;
-        let hosts: BTreeSet<IpAddr> =
-            self.file.managers.iter().map(SocketAddr::ip).filter(|ip| *ip != own).collect_tree();
+    pub fn warnings(&self) -> Blocking<Findings> {
+        let (own, cluster, mut findings) = (self.file.data_path, self.admitted.cluster, self.findings.clone());
+        let hosts: BTreeSet<IpAddr> = self
+            .file
+            .managers
+            .iter()
+            .map(SocketAddr::ip)
+            .filter(|ip| *ip != own && findings.encrypted_port.is_none())
+            .collect_tree();
         let known = self.admitted.warnings.iter().cloned().chain(self.file.translation_warning());
         let known: Vec<String> = known.collect();
         rswarm_runtime::blocking(move || {
-            let narrow = rswarm_worker::narrow_paths_from(own, &hosts).unwrap_or_else(|error| {
+            let narrow = rswarm_worker::narrow_paths_from(cluster, own, &hosts).unwrap_or_else(|error| {
                 tracing::warn!(%error, "paths to managers not measured");
                 Vec::new()
             });
-            narrow.iter().map(|path| path_warning(own, path)).chain(known).collect()
+            findings.warnings.extend(narrow.iter().map(|path| path_warning(own, path)).chain(known));
+            findings
         })
     }
 
@@ -224,7 +245,9 @@ impl NewNode {
         if spec.role() == pb::Role::Manager {
             spec.set_role(pb::Role::Worker);
             // Ignore errors: if the node has changed in the meantime, the next attempt uses the new version.
-            let _ = client.update_node(pb::UpdateNodeRequest { name, version: meta.version, spec: Some(spec) }).await;
+            let _ = client
+                .update_node(pb::UpdateNodeRequest { name, version: meta.version, spec: Some(spec), site: None })
+                .await;
         }
         false
     }

@@ -9,6 +9,7 @@ pub(crate) mod renewal;
 pub(crate) mod requests;
 pub(crate) mod resume;
 pub mod runner;
+mod site;
 
 use rswarm_api::pb;
 use rswarm_manager::trust::ca;
@@ -80,6 +81,7 @@ pub struct Init {
     pub spec: ClusterSpec,
     /// Names of the flags that the user has set in `spec`. An existing cluster keeps its other settings.
     pub given: Vec<String>,
+    pub site: Option<String>,
 }
 
 /// The flags of `join`.
@@ -90,6 +92,9 @@ pub struct Join {
     pub listen: String,
     pub data_path: String,
     pub availability: Availability,
+    pub site: Option<String>,
+    /// Further addresses of the manager.
+    pub other_remotes: Vec<String>,
 }
 
 /// A backup, and the flags of `backup restore`.
@@ -110,6 +115,8 @@ pub struct Joined {
     pub role: Role,
     /// For the user who has joined the node.
     pub warnings: Vec<String>,
+    /// Tells the user about the node's site; empty if the cluster has only one.
+    pub site_note: String,
 }
 
 /// Returns a warning for each port that nodes need to reach each other, but that another program on this host uses.
@@ -117,4 +124,21 @@ pub struct Joined {
 pub async fn port_warnings(data_path_port: Option<u16>) -> Vec<String> {
     let taken = rswarm_runtime::blocking(move || taken_ports(data_path_port)).await.unwrap_or_default();
     taken.into_iter().map(|taken| format!("{taken}, and other nodes reach this one by it")).collect()
+}
+
+/// Moves the tunnels of a new cluster to a free port, unless the user has chosen one. Returns a warning if theirs is taken.
+pub fn choose_encrypted_port(init: &mut Init) -> Option<String> {
+    let (usual, is_free) = (init.spec.encrypted_port, |port: &u16| {
+        std::net::UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, *port)).is_ok()
+    });
+    let free = (usual..=u16::MAX).find(is_free).filter(|free| *free != usual)?;
+    if init.given.iter().any(|flag| flag == "encrypted-port") {
+        return Some(format!(
+            "port {usual}/udp is in use, and domains and encrypted networks need it: rswarm swarm update --encrypted-port {free}"
+        ));
+    }
+    init.spec.encrypted_port = free;
+    Some(format!(
+        "port {usual}/udp is in use, so the cluster's tunnels use {free}/udp; open that port between the nodes"
+    ))
 }

@@ -22,6 +22,8 @@ use crate::view::{Member, View};
 
 /// Number of messages that may wait for the owner.
 const INBOX_SIZE: usize = 64;
+/// Maximum time for which `join` waits for a path to another site.
+const PATH_WITHIN: Duration = Duration::from_secs(15);
 /// Maximum time to wait for a worker that replaces another one.
 const WORKER_WITHIN: Duration = Duration::from_secs(5);
 
@@ -61,7 +63,7 @@ pub struct Reply {
     /// Whether a node that was told to join was in that cluster already.
     pub was_member: bool,
     /// Warnings for the user who joins the node.
-    pub warnings: Option<Blocking<Vec<String>>>,
+    pub warnings: Option<Blocking<super::site::Findings>>,
 }
 
 /// A message to the owner.
@@ -201,23 +203,39 @@ impl Daemon {
     pub async fn join(&self, join: Join) -> Result<Joined, Failure> {
         // Set this before the request, so that `info` shows it immediately.
         let _under_way = self.membership.joining.begin(&format!("manager {} to answer", join.remote));
-        let mut warnings = port_warnings(None).await;
+        let (mut warnings, site) = (port_warnings(None).await, join.site.clone());
         let reply = self.membership.ask(Order::Join(join)).await?;
         let view = self.membership.view();
         let member = view.member.as_ref().ok_or_else(|| Arc::new(MembershipError::NotIn))?;
         let Identity { node, role, .. } = member.identity();
         if reply.was_member {
-            let warnings = vec!["it was in this swarm already, and keeps its place and its containers".to_owned()];
-            return Ok(Joined { node, role, warnings });
+            let mut warnings = vec!["it was in this swarm already, and keeps its place and its containers".to_owned()];
+            warnings.extend(
+                site.map(|site| {
+                    format!("it also keeps its site; to change that: rswarm node update --site {site} NODE")
+                }),
+            );
+            return Ok(Joined { node, role, warnings, site_note: String::new() });
         }
         tracing::info!(node.id = %node, %role, "joined");
-        if let Some(found) = reply.warnings {
-            warnings.splice(..0, found.await.unwrap_or_default());
+        let found = match reply.warnings {
+            Some(found) => found.await.unwrap_or_default(),
+            None => Default::default(),
+        };
+        warnings.splice(..0, found.warnings);
+        if let Some(port) = found.encrypted_port {
+            self.membership.joining.say("a path to the other sites");
+            if tokio::time::timeout(PATH_WITHIN, member.worker.reaches_other_sites()).await != Ok(true) {
+                let advice = member.worker.network_trouble().unwrap_or_else(|| rswarm_types::site::ports_to_open(port));
+                warnings.push(format!(
+                    "no container traffic passes between this node and the other sites\n         {advice}"
+                ));
+            }
         }
         if let Some(trouble) = member.worker.network_trouble().filter(|_| !member.worker.has_settled()) {
             warnings.push(format!("this node's container networks do not work yet; retrying: {trouble}"));
         }
-        Ok(Joined { node, role, warnings })
+        Ok(Joined { node, role, warnings, site_note: found.note })
     }
 
     /// Leaves the cluster and removes its data from this host. A manager is demoted first.

@@ -204,6 +204,7 @@ mod tests {
         ] {
             let there: Vec<Local> = there.into_iter().map(local).collect();
             let init = Init {
+                site: None,
                 advertise: given.into(),
                 listen: String::new(),
                 data_path: String::new(),
@@ -232,6 +233,7 @@ mod tests {
         ] {
             let file = NodeFile { listen: ([0; 4], old.0).into(), advertise: (own, old.1).into(), ..file(own, own) };
             let init = Init {
+                site: None,
                 advertise: advertise.into(),
                 listen: listen.into(),
                 data_path: String::new(),

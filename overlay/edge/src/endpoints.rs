@@ -25,6 +25,9 @@ pub struct Endpoint {
     /// does not matter that the endpoints reach the edge before the table.
     #[serde(default)]
     pub canary_version: u64,
+    /// See [`Assignments::rank`].
+    #[serde(default)]
+    pub rank: u8,
 }
 
 /// State of a task for load balancing.
@@ -40,7 +43,12 @@ pub enum Readiness {
 
 impl Endpoints {
     /// Collects the endpoints in a node's orders. `muted` contains the tasks that are dead according to gossip.
-    pub fn of(assignments: &Assignments, muted: &BTreeSet<TaskId>, splits: &[(ServiceId, Split)]) -> Self {
+    pub fn of(
+        assignments: &Assignments,
+        muted: &BTreeSet<TaskId>,
+        splits: &[(ServiceId, Split)],
+        balances: &BTreeMap<ServiceId, rswarm_types::spec::Balance>,
+    ) -> Self {
         let mut found = Self::default();
         for endpoint in &assignments.endpoints {
             let attachment = endpoint.addresses.iter().find(|(network, _)| *network == EDGE_NETWORK);
@@ -54,7 +62,11 @@ impl Endpoints {
             let is_canary =
                 splits.iter().any(|(id, split)| (*id, split.spec_version) == (endpoint.service, endpoint.spec_version));
             let canary_version = if is_canary { endpoint.spec_version } else { 0 };
-            found.add(endpoint.service, Endpoint { task: endpoint.task.to_string(), address, state, canary_version });
+            let rank = assignments.rank(balances.get(&endpoint.service).copied().unwrap_or_default(), endpoint.node);
+            found.add(
+                endpoint.service,
+                Endpoint { task: endpoint.task.to_string(), address, state, canary_version, rank },
+            );
         }
         found
     }
@@ -92,7 +104,7 @@ mod tests {
         let endpoints = [(1, 1, 4), (2, 1, 5), (3, 1, 6), (4, 2, 5)].map(endpoint).into();
         let split = Split { spec_version: 5, percent: Some(0), header: None, cookie: None };
         let orders = Assignments { endpoints, ..Assignments::default() };
-        let found = Endpoints::of(&orders, &BTreeSet::new(), &[(ServiceId(1), split)]);
+        let found = Endpoints::of(&orders, &BTreeSet::new(), &[(ServiceId(1), split)], &BTreeMap::new());
         let versions = |id| found.of_service(ServiceId(id)).iter().map(|it| it.canary_version).collect::<Vec<_>>();
         assert_eq!((versions(1), versions(2)), (vec![0, 5, 0], vec![0]));
     }

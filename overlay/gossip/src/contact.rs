@@ -14,6 +14,8 @@ pub struct Contact {
     pub heard_at: Option<Duration>,
     /// The time of the last direct answer to a ping, which proves that both directions work.
     pub answered_at: Option<Duration>,
+    /// Number of probes since that answer which needed the help of other members.
+    pub(super) misses: u32,
 }
 
 impl Gossip {
@@ -30,11 +32,17 @@ impl Gossip {
         self.roster.place(node).map(|place| self.contacts[place])
     }
 
+    /// Returns the members that keep missing this node's pings, although other members may reach them.
+    pub fn unreachable(&self) -> impl Iterator<Item = NodeId> {
+        let all = self.roster.members().iter().zip(&self.contacts);
+        all.filter(|(_, contact)| contact.misses >= crate::limits::MISSES_MAX).map(|(member, _)| member.id)
+    }
+
     pub(super) fn note_contact(&mut self, place: usize, kind: Kind, now: Duration) {
         let contact = &mut self.contacts[place];
         contact.heard_at = Some(now);
         if matches!(kind, Kind::Ack { .. }) {
-            contact.answered_at = Some(now);
+            (contact.answered_at, contact.misses) = (Some(now), 0);
         }
     }
 }

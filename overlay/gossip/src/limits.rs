@@ -94,3 +94,6 @@ pub const WITHDRAWALS_MAX: usize = 8_192;
 /// Maximum age of a withdrawal whose endpoint is not in this node's table. Nodes that have the endpoint keep the
 /// withdrawal.
 pub const WITHDRAWAL_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// Number of probes in a row without a direct answer after which a node avoids the tasks of a member.
+pub const MISSES_MAX: u32 = 4;

@@ -108,6 +108,9 @@ impl Gossip {
     }
 
     fn ask_helpers(&mut self, number: u32, target: NodeId, now: Duration) {
+        if let Some(place) = self.roster.place(target) {
+            self.contacts[place].misses = self.contacts[place].misses.saturating_add(1);
+        }
         let helpers = self.some_live(HELPERS, Some(target));
         for helper in &helpers {
             self.send(helper, Kind::Ask { number, target }, now);

@@ -33,6 +33,9 @@ pub struct TableChange {
     pub taken: Vec<PublishedPort>,
     pub released: Vec<PublishedPort>,
     pub tunnels: TunnelChange,
+    /// The new plan, if it has changed. The default plan stands for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<crate::relay::RelayPlan>,
 }
 
 /// Ids of removed rows.
@@ -105,6 +108,7 @@ impl TableChange {
             gone: Some(Gone { sandboxes: sandboxes_gone, networks: networks_gone }),
             taken,
             released,
+            relay: (from.relay != to.relay).then(|| to.relay.clone().unwrap_or_default()),
             tunnels: if is_tunnel_same { TunnelChange::AsBefore } else { TunnelChange::To(to.tunnels.clone()) },
         }
     }
@@ -145,6 +149,7 @@ impl TableChange {
             sandboxes,
             networks,
             published,
+            relay: self.relay.as_ref().or(table.relay.as_ref()).filter(|plan| plan.own != 0).cloned(),
             tunnels: match &self.tunnels {
                 TunnelChange::AsBefore => table.tunnels.clone(),
                 TunnelChange::To(plan) => plan.clone(),
@@ -195,6 +200,7 @@ mod tests {
                 networks: networks.into_iter().map(network).collect(),
                 published: published.into_iter().map(port).collect(),
                 tunnels: None,
+                relay: None,
             }
         })
     }
@@ -234,6 +240,7 @@ mod tests {
             networks: [1, 2].map(network).into(),
             published: (1..=u16::try_from(containers).unwrap()).map(port).collect(),
             tunnels: None,
+            relay: None,
         }
     }
 

@@ -159,8 +159,13 @@ impl Client {
     pub async fn load(&self, table: &NetdTable) -> Result<Reply, ClientError> {
         let mut state = self.state.lock().await;
         let names_device = table.tunnels.iter().flat_map(|plan| &plan.networks).any(|n| n.device.is_some());
-        if let Some(link) = state.link.take_if(|link| names_device && link.hello.protocol == PROTOCOL_VERSION_MIN) {
-            tracing::info!("replacing netd, because it is too old to encrypt the ingress network");
+        let needed = if table.relay.is_some() {
+            crate::protocol::SITES_VERSION
+        } else {
+            PROTOCOL_VERSION_MIN + u32::from(names_device)
+        };
+        if let Some(link) = state.link.take_if(|link| link.hello.protocol < needed) {
+            tracing::info!("replacing netd, because it is too old for these tunnels");
             state.is_in_force = false;
             end(link, false).await;
         }
@@ -187,6 +192,14 @@ impl Client {
     /// Returns an error if netd does not answer in time or refuses the settings because they are inconsistent.
     pub async fn gossip(&self, table: &GossipTable) -> Result<(), ClientError> {
         self.order(&Request::Gossip(table.clone())).await
+    }
+
+    /// Sends [`Request::PauseRelay`].
+    ///
+    /// # Errors
+    /// Returns an error if netd does not answer in time.
+    pub async fn pause_relay(&self, nodes: Vec<u16>) -> Result<(), ClientError> {
+        self.order(&Request::PauseRelay(nodes)).await
     }
 
     /// Replaces [`GossipTable::kept`] in the last settings for gossip.

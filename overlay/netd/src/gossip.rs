@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::FutureExt as _;
 use rswarm_types::cluster::GossipKey;
 use rswarm_types::limits::{NOTICE_BYTES_MAX, NOTICE_MARK, NOTICES_MAX};
+use rswarm_types::site::{is_on_link, link_address};
 use rswarm_types::{NodeId, TaskId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -23,6 +24,8 @@ use super::handover::{MARK, Tickets};
 use super::limits::{EXCHANGE_TIMEOUT, EXCHANGES_MAX, FAREWELL, GOSSIP_BATCH, GOSSIP_ORDERS, LISTEN_PAUSE};
 use super::protocol::{GossipTable, GossipView, Reach, ReachedMember, TaskOnNode};
 use super::saved::{remove, save, saved};
+use crate::relay::Relay;
+use crate::sockets::bind_ahead;
 use rswarm_gossip::limits::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, EXCHANGE_PERIOD};
 use rswarm_gossip::seal::{Channel, KeyringError, Purpose, Stamp};
 use rswarm_gossip::{Gossip, Member, Output, Roster, RosterError, Status};
@@ -55,13 +58,20 @@ pub struct Desk {
     path: PathBuf,
     station: Option<Station>,
     pub(crate) tickets: Tickets,
+    pub(crate) relay: Relay,
     view: watch::Sender<GossipView>,
 }
 
 impl Desk {
     /// Creates the state without starting gossip.
     pub fn new(path: PathBuf) -> Self {
-        Self { path, station: None, tickets: Tickets::default(), view: watch::Sender::default() }
+        Self {
+            path,
+            station: None,
+            tickets: Tickets::default(),
+            relay: Relay::default(),
+            view: watch::Sender::default(),
+        }
     }
 
     /// Loads the table that the previous netd saved.
@@ -87,7 +97,8 @@ impl Desk {
             _ => {
                 // The old sockets must be closed first, because the new ones may use the same address.
                 self.leave().await;
-                self.station = Some(Station::start(table, self.view.clone(), self.tickets.clone())?);
+                self.station =
+                    Some(Station::start(table, self.view.clone(), self.tickets.clone(), self.relay.clone())?);
             }
         }
         if let Err(error) = save(&self.path, table) {
@@ -193,7 +204,12 @@ impl Station {
     ///
     /// # Errors
     /// Returns an error if the table is inconsistent.
-    fn start(table: &GossipTable, view: watch::Sender<GossipView>, tickets: Tickets) -> Result<Self, TableError> {
+    fn start(
+        table: &GossipTable,
+        view: watch::Sender<GossipView>,
+        tickets: Tickets,
+        relay: Relay,
+    ) -> Result<Self, TableError> {
         let place = Identity::of(table);
         let (roster, keys) = check(table)?;
         let mut chance = [0; 16];
@@ -217,6 +233,8 @@ impl Station {
             streams: JoinSet::new(),
             requests,
             requests_sender,
+            relay,
+            link: None,
             tickets,
             swept_at: Instant::now(),
             published_at: Instant::now(),
@@ -305,6 +323,9 @@ struct Speaker {
     streams: JoinSet<()>,
     requests: mpsc::Receiver<Request>,
     requests_sender: mpsc::Sender<Request>,
+    relay: Relay,
+    /// Sockets for the members at other sites.
+    link: Option<Arc<(UdpSocket, TcpListener)>>,
     tickets: Tickets,
     swept_at: Instant,
     published_at: Instant,
@@ -320,6 +341,7 @@ impl Speaker {
         self.is_listening = true;
         let mut buffer = vec![0; 2 * DATAGRAM_BYTES_MAX];
         loop {
+            let link = self.link.clone();
             self.flush(&udp);
             if self.has_news || self.published_at.elapsed() >= PUBLISH_PERIOD {
                 self.publish(true);
@@ -334,6 +356,8 @@ impl Speaker {
                     None => return,
                 },
                 Ok(()) = udp.readable() => {}
+                Some(()) = async { link.as_ref()?.0.readable().await.ok() } => {}
+                Some((stream, from)) = async { link.as_ref()?.1.accept().await.ok() }, if self.streams.len() < EXCHANGES_MAX => self.greet(stream, from.ip()),
                 Some(request) = self.requests.recv() => self.answer(request),
                 Some(done) = self.exchanges.join_next() => self.conclude(done.ok().flatten()),
                 Some(_) = self.streams.join_next() => {}
@@ -343,6 +367,7 @@ impl Speaker {
             // Read all datagrams that have arrived before handling timers. Otherwise, a node could count as silent
             // although its answer is here.
             self.receive(&udp, &mut buffer);
+            link.iter().for_each(|link| self.receive(&link.0, &mut buffer));
             let now = self.now();
             if self.gossip.next_timer().is_some_and(|at| at <= now) {
                 self.gossip.on_timer(now);
@@ -429,6 +454,15 @@ impl Speaker {
     ) -> Result<(), KeyringError> {
         self.channel.set_keys(keys, primary)?;
         self.kept = kept.iter().map(|k| (k.task, k.node)).collect();
+        let has_sites = roster.members().iter().any(|member| is_on_link(member.address.ip()));
+        let own = roster
+            .get(self.place.node)
+            .filter(|_| has_sites)
+            .map(|own| SocketAddr::new(link_address(own.number), own.address.port()));
+        let open = |at| {
+            bind_ahead(at).inspect_err(|error| tracing::error!(%error, "gossip cannot listen for other sites")).ok()
+        };
+        self.link = own.and_then(|at| self.link.take().or_else(|| open(at).map(Arc::new)));
         if self.gossip.roster() != &roster {
             self.channel.retain(|node| roster.place(node).is_some());
             let now = self.now();
@@ -449,7 +483,13 @@ impl Speaker {
     fn receive(&mut self, udp: &UdpSocket, buffer: &mut [u8]) {
         for _ in 0..GOSSIP_BATCH {
             match udp.try_recv_from(buffer) {
-                Ok((length, from)) => self.hear(&buffer[..length], from),
+                Ok((length, from)) => {
+                    match crate::ping::answer(&buffer[..length], from.ip(), self.place.cluster, self.place.node) {
+                        // An answer that cannot be sent counts as lost.
+                        Some(pong) => drop(udp.try_send_to(&pong, from)),
+                        None => self.hear(&buffer[..length], from),
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => tracing::debug!(%error, "cannot receive a datagram"),
             }
@@ -489,6 +529,7 @@ impl Speaker {
             match output {
                 Output::Datagram { to, body } => {
                     let Some((packet, _)) = self.channel.seal(&body, Purpose::Datagram) else { continue };
+                    let udp = self.link.as_ref().filter(|_| is_on_link(to.ip())).map_or(udp, |link| &link.0);
                     // A full send buffer or a missing route has the same effect as a lost packet.
                     if let Err(error) = udp.try_send_to(&packet, to) {
                         tracing::debug!(%to, %error, "cannot send a datagram");
@@ -515,15 +556,16 @@ impl Speaker {
         }
     }
 
-    /// Handles a stream from another node. Ignores streams from addresses that belong to no member.
+    /// Handles a stream from another node. An address that belongs to no member can only use the relay.
     fn greet(&mut self, stream: TcpStream, from: IpAddr) {
         if !self.gossip.roster().members().iter().any(|member| member.address.ip() == from) {
-            return;
+            return self.relay.accept(stream, false);
         }
         let (requests, tickets) = (self.requests_sender.clone(), self.tickets.clone());
+        let relay = self.relay.clone();
         self.streams.spawn(
             async move {
-                if let Ok(Err(error)) = timeout(EXCHANGE_TIMEOUT, serve(stream, requests, tickets)).await {
+                if let Ok(Err(error)) = timeout(EXCHANGE_TIMEOUT, serve(stream, requests, tickets, relay)).await {
                     tracing::debug!(%from, %error, "gossip exchange failed");
                 }
             }
@@ -558,12 +600,15 @@ impl Speaker {
         let members = gossip.standings().filter(|(member, _)| member.id != self.place.node);
         let mut view = GossipView { is_running, notices: self.notices.clone(), ..GossipView::default() };
         for (member, standing) in members {
+            view.relayed
+                .extend((is_on_link(member.address.ip()) && self.relay.carries(member.number)).then_some(member.id));
             if standing.status >= Status::Dead {
                 view.dead.push(member.id);
             } else if !standing.is_heard || standing.status == Status::Suspect {
                 view.unsure.push(member.id);
             }
         }
+        view.unreachable = gossip.unreachable().collect();
         let all = gossip.withdrawals().iter(self.origin.elapsed()).filter(|(w, _)| w.is_withdrawn);
         view.withdrawn = all.map(|(w, _)| TaskOnNode { task: w.task, node: w.author }).collect();
         self.view.send_if_modified(|known| {
@@ -594,6 +639,9 @@ async fn bind(at: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
 
 /// Connects from this node's gossip address, because the other side accepts only known ones.
 pub(crate) async fn connect(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    if is_on_link(to.ip()) {
+        return TcpStream::connect(to).await;
+    }
     let socket = if from.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
     socket.bind(SocketAddr::new(from, 0))?;
     socket.connect(to).await
@@ -607,8 +655,17 @@ async fn ask(from: IpAddr, to: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>>
     read_packet(&mut stream, length).await
 }
 
-async fn serve(mut stream: TcpStream, requests: mpsc::Sender<Request>, tickets: Tickets) -> io::Result<()> {
+async fn serve(
+    mut stream: TcpStream,
+    requests: mpsc::Sender<Request>,
+    tickets: Tickets,
+    relay: Relay,
+) -> io::Result<()> {
     let length = stream.read_u32().await?;
+    if length == crate::relay::MARK {
+        relay.accept(stream, true);
+        return Ok(());
+    }
     if length == MARK {
         return tickets.admit(stream).await;
     }

@@ -15,7 +15,9 @@ pub mod descriptors;
 pub mod edge_sockets;
 pub mod handover;
 pub mod limits;
+pub mod ping;
 pub mod protocol;
+pub mod relay;
 pub mod tunnel;
 
 mod change;

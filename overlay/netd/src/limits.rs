@@ -132,3 +132,17 @@ const _: () = assert!(EXAMINE_WINDOW.as_millis() + EXAMINE_STEPS[3].as_millis() 
 /// netd appends changes to the saved table. It rewrites the whole file when the file exceeds twice its original size
 /// plus this number of bytes.
 pub const SAVED_CHANGES_MIN: u64 = 64 << 10;
+
+/// Number of datagrams that wait for a connection to or from a relay, about 256 KiB. Further ones are dropped.
+pub const RELAY_QUEUE: usize = 180;
+/// Interval at which both ends of such a connection show that they are alive.
+pub const RELAY_PERIOD: Duration = Duration::from_millis(500);
+/// Silence after which a node prefers another relay.
+pub const RELAY_DOUBT: Duration = Duration::from_millis(1_500);
+/// Silence after which the connection is closed. It also limits the time to open one.
+pub const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
+const _: () = assert!(2 * RELAY_PERIOD.as_millis() < RELAY_DOUBT.as_millis());
+/// Maximum number of connections to a relay that have not proved their key. A further one replaces the oldest.
+pub const RELAY_STRANGERS_MAX: usize = 128;
+/// Time for which relayed datagrams are dropped while the direct path is tried. It must exceed a round trip.
+pub const RELAY_PAUSE: Duration = Duration::from_millis(500);

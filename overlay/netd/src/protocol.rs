@@ -20,7 +20,9 @@ use crate::published_port::PublishedPort;
 
 /// Version of the protocol. Increase it if an older netd would misinterpret a request. The daemon then replaces the
 /// running netd.
-pub const PROTOCOL_VERSION: u32 = 7;
+pub const PROTOCOL_VERSION: u32 = 8;
+/// First version that connects sites.
+pub const SITES_VERSION: u32 = 8;
 /// Oldest version of a running netd that the daemon does not replace. It cannot keep sockets.
 pub const PROTOCOL_VERSION_MIN: u32 = 6;
 
@@ -41,6 +43,9 @@ pub struct NetdTable {
     /// `None` = this node has no encrypted networks.
     #[serde(default)]
     pub tunnels: Option<TunnelPlan>,
+    /// `None` = the cluster has one site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<crate::relay::RelayPlan>,
 }
 
 /// Settings for the tunnels of this node's encrypted networks.
@@ -75,6 +80,9 @@ pub struct PlannedPeer {
     /// Public keys of the node. The current key is the first one.
     #[serde(with = "text::list")]
     pub keys: Vec<TunnelKey>,
+    /// Set for a node at another site, whose endpoint follows its packets. A new number returns to `endpoint`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempt: Option<u32>,
 }
 
 /// Encrypted network on this node.
@@ -342,6 +350,12 @@ pub struct GossipView {
     /// Datagrams that announce the managers, latest last. netd does not check them; the daemon does.
     #[serde(default)]
     pub notices: Vec<Vec<u8>>,
+    /// Members that keep missing direct pings from this node.
+    #[serde(default, with = "text::list")]
+    pub unreachable: Vec<NodeId>,
+    /// Members whose tunnel passes through a relay.
+    #[serde(default, with = "text::list")]
+    pub relayed: Vec<NodeId>,
 }
 
 /// Nodes that answer netd directly.
@@ -407,6 +421,8 @@ pub enum Request {
     /// Subscribes to the state of gossip. netd sends a [`Response::Gossip`] now and after each change, until the
     /// connection ends.
     WatchGossip,
+    /// Pauses the relay for the nodes with these numbers, because the daemon is about to try their direct paths.
+    PauseRelay(Vec<u16>),
     /// Waits for a connection to the gossip port that starts with this ticket. Its descriptor follows the response
     /// when it arrives. See [`crate::handover`].
     Expect {
@@ -552,6 +568,7 @@ mod tests {
                     inner: [100, 64, 0, 2].into(),
                     endpoint: "10.99.0.2:51820".parse().unwrap(),
                     keys: vec![TunnelKey([2; 32])],
+                    attempt: None,
                 }],
                 networks: vec![EncryptedNetwork {
                     device: None,
@@ -561,6 +578,7 @@ mod tests {
                     remotes: vec![([2; 6], [100, 64, 0, 2].into())],
                 }],
             }),
+            relay: None,
         }
     }
 

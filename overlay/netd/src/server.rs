@@ -185,6 +185,7 @@ impl Netd {
         }
         reply.refused = self.published.hold(&table.published).await;
         reply.shared = self.published.shared();
+        self.gossip.lock().await.relay.hold(table.relay.as_ref());
         let problems = self.tunnels.hold(table.tunnels.as_ref(), &self.doorman).await;
         (reply.tunnel_problem, reply.network_failures) = (problems.all, problems.networks);
         self.table = table;
@@ -382,6 +383,10 @@ async fn converse(
             Request::KeepWithdrawals(kept) => done(gossip.lock().await.keep(kept).await),
             Request::Withdraw { task } => done(gossip.lock().await.withdraw(task).await),
             Request::Examine { nodes } => Response::Reached(examine(&nodes, netd, gossip).await),
+            Request::PauseRelay(nodes) => {
+                gossip.lock().await.relay.pause(&nodes);
+                Response::Done
+            }
             Request::WatchGossip => {
                 let view = gossip.lock().await.view();
                 return tell_views(stream, view).await;

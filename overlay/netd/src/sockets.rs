@@ -176,3 +176,17 @@ pub fn unconnected_tcp(server: SocketAddr) -> io::Result<TcpStream> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     Ok(rustix::net::socket_with(family, SocketType::STREAM, flags, None)?.into())
 }
+
+/// Binds both protocols on an IPv4 address that the host may get only later.
+pub fn bind_ahead(at: std::net::SocketAddr) -> io::Result<(tokio::net::UdpSocket, tokio::net::TcpListener)> {
+    const BACKLOG: i32 = 128;
+    let bind = |kind: socket2::Type| {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, kind.nonblocking(), None)?;
+        socket.set_freebind_v4(true)?;
+        socket.set_reuse_address(kind == socket2::Type::STREAM)?;
+        socket.bind(&at.into()).map(|()| socket)
+    };
+    let (udp, tcp) = (bind(socket2::Type::DGRAM)?, bind(socket2::Type::STREAM)?);
+    tcp.listen(BACKLOG)?;
+    Ok((tokio::net::UdpSocket::from_std(udp.into())?, tokio::net::TcpListener::from_std(tcp.into())?))
+}

@@ -79,8 +79,21 @@ impl TunnelHolder {
     }
 }
 
+/// Binds the socket. On `[::]`, it serves both IP versions, or only IPv4 on a host without IPv6.
+fn bind(local: SocketAddr) -> io::Result<UdpSocket> {
+    if !local.ip().is_unspecified() {
+        return UdpSocket::bind(local);
+    }
+    let Ok(socket) = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::DGRAM, None) else {
+        return UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, local.port()));
+    };
+    socket.set_only_v6(false)?;
+    socket.bind(&local.into())?;
+    Ok(socket.into())
+}
+
 async fn open(local: SocketAddr) -> Result<Running, String> {
-    let started = UdpSocket::bind(local).and_then(Tunnels::start);
+    let started = bind(local).and_then(Tunnels::start);
     match started {
         Ok(tunnels) => Ok(Running { local, tunnels, attached: BTreeMap::new() }),
         Err(error) => {
@@ -151,6 +164,7 @@ fn table(plan: &TunnelPlan, keys: Vec<SecretKey>) -> TunnelTable {
     let peers = plan.peers.iter().map(|peer| TunnelPeer {
         inner: peer.inner,
         endpoint: peer.endpoint,
+        attempt: peer.attempt,
         keys: peer.keys.clone(),
     });
     let remotes = |network: &EncryptedNetwork| -> HashMap<_, _> {

@@ -49,6 +49,19 @@ pub(super) fn add(view: &View<'_>, reach: &mut Reach, sandboxes: &Sandboxes, des
         add_ingress(view, &reach.nodes, network, addresses, &mut host);
         desired.failures.extend(carrier(view, network).err().map(|reason| (Subject::Network(network.id), reason)));
     }
+    if view.assignments.node.has_sites {
+        super::sites::add_link(view, &mut host);
+        let problem =
+            view.facts.tunnel_problem.iter().map(|problem| format!("this node cannot reach other sites: {problem}"));
+        desired.failures.extend(problem.map(|problem| (Subject::Network(super::sites::LINK_NETWORK), problem)));
+    }
+    host.forwarding.clone_from(&reach.nodes.forwarding);
+    // Extend the larger map, which then shares most of its entries with the last plan.
+    let mut smaller = reach.nodes.neighbours.clone();
+    if smaller.len() > host.neighbours.len() {
+        std::mem::swap(&mut smaller, &mut host.neighbours);
+    }
+    host.neighbours.extend(smaller);
     bridges::add_to_host(view, desired, &mut host);
     keep_way_to_containers(view, ingress.map(|(network, _)| network), &mut host);
     let sets = host_sets(view, &reach.nodes, sandboxes, ingress.is_some());
@@ -58,6 +71,8 @@ pub(super) fn add(view: &View<'_>, reach: &mut Reach, sandboxes: &Sandboxes, des
     uplinks::add(view, &mut host);
     host.tables.insert(names::host_table(), Arc::new(table));
     host.opened.clone_from(&view.facts.foreign_drops);
+    host.opened
+        .retain(|chain| view.assignments.node.has_sites || chain.place != crate::nfnl::foreign::ChainPosition::Input);
     desired.world.namespaces.insert(NamespaceKey::Host, host.into());
 }
 
@@ -110,6 +125,9 @@ fn keep_way_to_containers(view: &View<'_>, ingress: Option<&AssignedNetwork>, ho
         let (version, priority, input) = (Version::of(to.addr()), Priorities::of(view).inside, String::new());
         host.rules.insert(RoutingRule { version, priority, input, from: None, to: Some(to), mark: 0, mask: 0, table });
     };
+    if view.assignments.node.has_sites {
+        look(rswarm_types::site::LINK_SUBNET.into(), TABLE_GATEWAY);
+    }
     let own = view.facts.gateway.nets().map(|net| (net.trunc(), None, names::GATEWAY.to_owned()));
     let bridges = view.bridge_blocks().map(|(block, device)| (block.subnet.trunc(), Some(block.gateway), device));
     for (to, source, device) in own.chain(bridges) {
@@ -164,13 +182,6 @@ fn add_ingress(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own: A
         set(host, "net/ipv6/conf/rswarm_vxi/disable_ipv6", "1");
     }
 
-    host.forwarding.clone_from(&nodes.forwarding);
-    // Extend the larger map, which then shares most of its entries with the last plan.
-    let mut smaller = nodes.neighbours.clone();
-    if smaller.len() > host.neighbours.len() {
-        std::mem::swap(&mut smaller, &mut host.neighbours);
-    }
-    host.neighbours.extend(smaller);
     way_back::add(view, nodes, network, own, host);
 }
 
@@ -180,12 +191,12 @@ pub(super) fn reachable(view: &View<'_>, addresses: Addresses) -> Addresses {
 }
 
 /// Returns the route to an address on the ingress network, which belongs to a node or an endpoint.
-pub(super) fn ingress_route(to: IpAddr, via: Option<IpAddr>) -> Route {
-    route(TABLE_MAIN, IpNet::from(to), via)
+pub(super) fn ingress_route(device: &str, to: IpAddr, via: Option<IpAddr>) -> Route {
+    route(device, TABLE_MAIN, IpNet::from(to), via)
 }
 
-pub(super) fn route(table: u32, to: IpNet, via: Option<IpAddr>) -> Route {
-    Route { table, to, via, device: names::INGRESS.into(), is_onlink: via.is_some(), source: None }
+pub(super) fn route(device: &str, table: u32, to: IpNet, via: Option<IpAddr>) -> Route {
+    Route { table, to, via, device: device.into(), is_onlink: via.is_some(), source: None }
 }
 
 fn host_sets(view: &View<'_>, nodes: &Nodes, sandboxes: &Sandboxes, has_ingress: bool) -> HostSets {
@@ -194,6 +205,7 @@ fn host_sets(view: &View<'_>, nodes: &Nodes, sandboxes: &Sandboxes, has_ingress:
         nodes: nodes.addresses.elements_with(view.facts.data_path),
         zones: nodes.zones.clone(),
         marks: nodes.marks.clone(),
+        narrow_mesh: view.narrow_mesh(),
         ..HostSets::default()
     };
     let overlays = view.assignments.networks.iter().filter(|network| !network.driver.is_local());

@@ -19,6 +19,7 @@ pub mod rules;
 mod sandbox;
 mod sandboxes;
 pub mod self_managed;
+pub mod sites;
 #[cfg(test)]
 mod tests;
 mod tunnels;
@@ -125,6 +126,8 @@ pub struct HostFacts {
     pub earlier: BTreeSet<TaskId>,
     /// Sandboxes that a container with `NET_ADMIN` uses or has used. Its rules and routes stay after it has ended.
     pub self_managed: BTreeSet<TaskId>,
+    /// Paths that the tunnels to other sites should take.
+    pub paths: crate::site_paths::Choices,
 }
 
 /// Ports of a DNS server on 127.0.0.11.
@@ -173,6 +176,7 @@ impl HostFacts {
             fast: FastFacts::default(),
             earlier: BTreeSet::new(),
             self_managed: BTreeSet::new(),
+            paths: BTreeMap::new(),
         }
     }
 
@@ -213,6 +217,8 @@ pub struct Desired {
     /// Objects that cannot be created, and why.
     pub failures: Vec<(Subject, String)>,
     pub fast: FastPlan,
+    /// Keys of nodes at other sites with which the kernel has no session.
+    pub without_session: BTreeSet<TunnelKey>,
 }
 
 impl Desired {
@@ -356,9 +362,11 @@ impl<'a> View<'a> {
         endpoint.state == EndpointState::Ready && self.is_node_up(endpoint.node)
     }
 
-    /// Returns whether this is another node to which frames can be sent. A VXLAN device supports only one IP version.
+    /// Returns whether this is another node that VXLAN packets reach directly. A VXLAN device supports only one IP version.
     fn is_other(&self, peer: &Peer) -> bool {
-        peer.id != self.assignments.node.id && peer.address.is_ipv4() == self.facts.data_path.is_ipv4()
+        peer.id != self.assignments.node.id
+            && !self.assignments.is_far(peer)
+            && peer.address.is_ipv4() == self.facts.data_path.is_ipv4()
     }
 
     /// Returns the MTU of a network's interfaces.
@@ -389,7 +397,9 @@ impl<'a> View<'a> {
             let least = narrow.entry(network).or_insert(carries);
             *least = carries.min(*least);
         };
-        for (node, carries) in &self.facts.narrow_paths {
+        self.paths_to_sites().for_each(|(network, carries)| note(network, carries));
+        for (node, carries) in self.facts.narrow_paths.iter().filter(|(node, _)| !self.assignments.is_far_node(**node))
+        {
             let there = self.assignments.endpoints.iter().filter(|e| e.node == *node && self.is_live(e));
             let networks = there.flat_map(|e| e.addresses.iter().map(|(network, _)| *network));
             // Every node is on the ingress network.
@@ -435,7 +445,7 @@ impl<'a> View<'a> {
     /// Returns whether the node is part of the routing mesh. A VXLAN device supports only one IP version.
     fn is_on_mesh(&self, peer: &Peer) -> bool {
         let is_same_version = peer.address.is_ipv4() == self.facts.data_path.is_ipv4();
-        is_same_version && peer.number > 0 && !peer.ingress.is_empty()
+        (is_same_version || self.assignments.is_far(peer)) && peer.number > 0 && !peer.ingress.is_empty()
     }
 
     /// Returns the task's addresses on the gateway.
@@ -443,12 +453,11 @@ impl<'a> View<'a> {
         self.facts.gateway_addresses.get(&task).map(|address| self.facts.gateway.container(*address))
     }
 
-    /// Returns the endpoints that get new connections from this node: only the local ones if the service prefers them
-    /// and has any, and otherwise all. The order is the same on all nodes.
+    /// Returns the endpoints that get new connections from this node. The order is the same on all nodes.
     fn preferred(&self, service: &AssignedService, endpoints: &[&'a Endpoint]) -> Vec<&'a Endpoint> {
-        let is_near = |e: &&'a Endpoint| service.balance.prefers_local && self.is_local(e);
-        let near: Vec<_> = endpoints.iter().copied().filter(is_near).collect();
-        if near.is_empty() { endpoints.to_vec() } else { near }
+        let rank = |e: &&Endpoint| self.assignments.rank(service.balance, e.node);
+        let lowest = endpoints.iter().map(rank).min();
+        endpoints.iter().copied().filter(|e| Some(rank(e)) == lowest).collect()
     }
 }
 

@@ -68,11 +68,13 @@ fn namespace(
         return Err(format!("invalid VNI {}; must be 1 to {VNI_MAX}", network.vni));
     }
     let mut namespace = bridge(view, network)?;
-    let (name, kind) = carrier(view, network)?;
-    let mut carrier = Link::new(kind, None, view.mtu(network));
-    carrier.master = Some(names::BRIDGE.into());
-    carrier.suppresses_neighbours = true;
-    namespace.links.insert(name.into(), carrier);
+    let far = (view.assignments.node.has_sites && !network.encrypted).then(|| view.far_carrier(network.vni));
+    for (name, kind) in far.into_iter().chain([carrier(view, network)?]) {
+        let mut carrier = Link::new(kind, None, view.mtu(network));
+        carrier.master = Some(names::BRIDGE.into());
+        carrier.suppresses_neighbours = true;
+        namespace.links.insert(name.into(), carrier);
+    }
     if let Some(remotes) = reach.networks.get(&network.id) {
         namespace.forwarding.clone_from(&remotes.forwarding.map);
         namespace.neighbours.clone_from(&remotes.neighbours.map);
@@ -131,10 +133,11 @@ fn add_ports<'a>(
     namespace: &mut Namespace,
     sandboxes: &Sandboxes,
 ) {
-    let carrier = [names::VXLAN, names::TAP].into_iter().find(|name| namespace.links.contains_key(*name));
+    let carriers =
+        [names::VXLAN, names::TAP, names::FAR_VXLAN].into_iter().filter(|name| namespace.links.contains_key(*name));
     let ports = sandboxes.bridges.get(&network.id);
     let senders = ports.map(|ports| ports.senders.elements()).unwrap_or_default();
-    let mut guard = rules::guard(carrier, &senders);
+    let mut guard = rules::guard(carriers, &senders);
     if network.id == EDGE_NETWORK {
         rules::only_with_edges(&mut guard, reach.nodes.edges.clone());
     }

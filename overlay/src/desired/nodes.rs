@@ -8,6 +8,7 @@ use imbl::{OrdMap, OrdSet};
 use rswarm_netd::tunnel::address::inner_address;
 use rswarm_types::assignment::{Endpoint, Peer};
 use rswarm_types::edge::network::edge_of;
+use rswarm_types::site;
 use rswarm_types::{NodeId, Table as Rows};
 
 use super::View;
@@ -103,18 +104,27 @@ impl Nodes {
 
     /// Adds or removes the entries of a node.
     fn set(&mut self, view: &View<'_>, peer: &Peer, edge: Option<Ipv4Addr>, routes: &mut OrdSet<Route>, adds: bool) {
-        peer.addresses.iter().for_each(|address| self.addresses.set(*address, adds));
+        let (is_far, device, mac) = (view.assignments.is_far(peer), view.mesh_device(peer), Mac::of_node(peer.number));
+        // The private addresses of another site may belong to other machines here.
+        let is_seen_here = |address: &&IpAddr| !is_far || site::is_public(**address) || peer.public == Some(**address);
+        peer.addresses.iter().filter(is_seen_here).for_each(|address| self.addresses.set(*address, adds));
         if let Some(edge) = edge {
             put(&mut self.edges, edge.octets().to_vec(), Value::None, adds);
         }
-        if !view.is_other(peer) {
+        if is_far {
+            put(&mut self.neighbours, (device.to_owned(), site::link_address(peer.number)), mac, adds);
+            if let (names::FAR_VXLAN, to) = view.far_hop(peer) {
+                put(&mut self.forwarding, (device.to_owned(), mac), to, adds);
+            }
+        } else if view.is_other(peer) {
+            self.vteps.set(peer.address, adds);
+            self.addresses.set(peer.address, adds);
+        } else {
             return;
         }
-        self.vteps.set(peer.address, adds);
-        self.addresses.set(peer.address, adds);
         let Some(kind) = self.kind.as_ref().filter(|_| peer.number > 0) else { return };
         // When the kernel loads a zone into a register, it extends the zone to 32 bits with zeros.
-        let (mac, zone) = (Mac::of_node(peer.number), u32::from(peer.number).to_le_bytes().to_vec());
+        let zone = u32::from(peer.number).to_le_bytes().to_vec();
         put(&mut self.zones, mac.0.to_vec(), Value::Bytes(zone.clone()), adds);
         put(&mut self.marks, zone, Value::Bytes(mark(peer.number)), adds);
         put(&mut self.macs, mark(peer.number), Value::Bytes(mac.0.to_vec()), adds);
@@ -126,15 +136,15 @@ impl Nodes {
             LinkKind::Tap => None,
             _ => Some(peer.address),
         };
-        if let Some(to) = to {
+        if let Some(to) = to.filter(|_| !is_far) {
             put(&mut self.forwarding, (names::INGRESS.to_owned(), mac), to, adds);
         }
         for address in reachable(view, peer.ingress).iter() {
-            put(&mut self.neighbours, (names::INGRESS.to_owned(), address), mac, adds);
+            put(&mut self.neighbours, (device.to_owned(), address), mac, adds);
             if adds {
-                routes.insert(ingress_route(address, None));
+                routes.insert(ingress_route(device, address, None));
             } else {
-                routes.remove(&ingress_route(address, None));
+                routes.remove(&ingress_route(device, address, None));
             }
         }
     }

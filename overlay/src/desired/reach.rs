@@ -73,6 +73,7 @@ struct Ground {
     data_path: IpAddr,
     gateway: Gateway,
     is_sealed_by_kernel: bool,
+    can_encrypt: bool,
 }
 
 /// Rows that were processed last.
@@ -176,6 +177,7 @@ impl Ground {
             data_path: view.facts.data_path,
             gateway: view.facts.gateway,
             is_sealed_by_kernel: view.facts.is_sealed_by_kernel,
+            can_encrypt: view.facts.tunnel_problem.is_none(),
         }
     }
 }
@@ -336,8 +338,10 @@ impl Reach {
         let here = endpoint.filter(|e| view.is_local(e)).and_then(|e| view.gateway_addresses(e.task));
         self.backends.set(task, ingress.iter().chain(here.unwrap_or_default().iter()));
         let via = peer.filter(|peer| view.ingress().is_some() && view.is_on_mesh(peer));
+        let device = via.map_or(names::INGRESS, |peer| view.mesh_device(peer));
         let via = via.map(|peer| reachable(view, peer.ingress)).unwrap_or_default();
-        let routes = reachable(view, ingress).iter().filter_map(|to| Some(ingress_route(to, Some(via.of_family(to)?))));
+        let routes =
+            reachable(view, ingress).iter().filter_map(|to| Some(ingress_route(device, to, Some(via.of_family(to)?))));
         self.routes.set(task, routes);
     }
 
@@ -488,7 +492,8 @@ fn hop(view: &View<'_>, network: &AssignedNetwork, peer: &Peer) -> Result<(&'sta
             peer.id
         ));
     }
-    if host.is_ipv4() != data_path.is_ipv4() {
+    let is_far = view.assignments.is_far(peer);
+    if !is_far && host.is_ipv4() != data_path.is_ipv4() {
         return Err(format!(
             "node {} has the data path address {host}, and this node has {data_path}; all nodes must use the same IP \
              version",
@@ -496,6 +501,7 @@ fn hop(view: &View<'_>, network: &AssignedNetwork, peer: &Peer) -> Result<(&'sta
         ));
     }
     Ok(match (network.encrypted, view.facts.is_sealed_by_kernel) {
+        (false, _) if is_far => view.far_hop(peer),
         (false, _) => (names::VXLAN, host),
         (true, false) => (names::TAP, BEHIND_TAP),
         (true, true) => (names::VXLAN, inner_address(peer.number).into()),

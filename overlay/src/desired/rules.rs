@@ -40,6 +40,7 @@ pub(super) const PRIORITY_SNAT: i32 = 100;
 pub(super) const TCP: u8 = 6;
 pub(super) const UDP: u8 = 17;
 const SCTP: u8 = 132;
+const ICMP: u8 = 1;
 const DNS_PORT: u16 = 53;
 pub const DNS_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
@@ -118,6 +119,8 @@ pub struct HostSets {
     /// IP versions whose packets the host does not forward between the interfaces in `outside`. The host did not
     /// forward them before rswarm was started either, and no other program has changed this since.
     pub closed: BTreeSet<Version>,
+    /// Devices of the mesh with a narrow path, and the size of the largest packet that passes.
+    pub narrow_mesh: Vec<(&'static str, u32)>,
 }
 
 pub fn number(protocol: Protocol) -> u8 {
@@ -215,8 +218,8 @@ pub fn sender((mac, address): Sender) -> Vec<u8> {
 /// Returns the bridge table of a network. Each container can only send from its own addresses. Containers therefore
 /// cannot advertise themselves as routers or answer for their neighbours.
 ///
-/// `carrier` is the port that leads to other nodes, if there is one. `senders` contains elements from [`port_sender`].
-pub fn guard(carrier: Option<&str>, senders: &BTreeMap<Version, Elements>) -> Table {
+/// `carriers` are the ports that lead to other nodes. `senders` contains elements from [`port_sender`].
+pub fn guard(carriers: impl Iterator<Item = &'static str>, senders: &BTreeMap<Version, Elements>) -> Table {
     let mut table = Table::default();
     for version in Version::BOTH {
         let elements = senders.get(&version).cloned().unwrap_or_default();
@@ -225,7 +228,7 @@ pub fn guard(carrier: Option<&str>, senders: &BTreeMap<Version, Elements>) -> Ta
         table.sets.insert(of(version, "senders"), set);
     }
     let (v4, v6) = (of(Version::V4, "senders"), of(Version::V6, "senders"));
-    let mut rules: Vec<_> = carrier.map(|name| rule().input_is(name).accept().rule()).into_iter().collect();
+    let mut rules: Vec<_> = carriers.map(|name| rule().input_is(name).accept().rule()).collect();
     rules.extend([
         rule().holds(ETHERTYPE_IPV4).port_sender_in_set(Version::V4, &v4).accept().rule(),
         rule().holds(ETHERTYPE_IPV6).port_sender_in_set(Version::V6, &v6).accept().rule(),
@@ -276,9 +279,10 @@ pub fn host(sets: &HostSets, ports: &Table, gateway: Gateway, data_path_port: u1
         ("mangle", base(ChainKind::Filter, HOOK_PREROUTING, PRIORITY_MARKS, from_inside("marks"))),
         ("marks", marks()),
         ("pre", {
-            let inward = |version| rule().input_is(names::INGRESS).dnat_by_destination(version, &of(version, "in"));
+            let inward =
+                |version| rule().input_begins(names::MESH_PREFIX).dnat_by_destination(version, &of(version, "in"));
             let mut rules: Vec<_> = Version::BOTH.map(|version| inward(version).rule()).into();
-            rules.push(rule().input_is(names::INGRESS).accept().rule());
+            rules.push(rule().input_begins(names::MESH_PREFIX).accept().rule());
             rules.extend(published());
             base(ChainKind::Nat, HOOK_PREROUTING, PRIORITY_DNAT, rules)
         }),
@@ -291,7 +295,7 @@ pub fn host(sets: &HostSets, ports: &Table, gateway: Gateway, data_path_port: u1
             base(ChainKind::Nat, HOOK_OUTPUT, PRIORITY_DNAT, rules)
         }),
         ("post", postrouting(gateway, sets)),
-        ("filt", forward(&sets.closed)),
+        ("filt", forward(&sets.closed, &sets.narrow_mesh)),
     ];
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
     table
@@ -380,7 +384,7 @@ fn inside(data_path_port: u16) -> Chain {
         let from_gateway = rule().input_is(names::GATEWAY);
         rules.push(from_gateway.sender_not_in_set(version, &of(version, "senders")).count().drop().rule());
     }
-    rules.push(rule().input_is(names::INGRESS).set_zone_by_source_mac("node_id").rule());
+    rules.push(rule().input_begins(names::MESH_PREFIX).set_zone_by_source_mac("node_id").rule());
     plain(rules)
 }
 
@@ -395,7 +399,7 @@ fn marks() -> Chain {
     let mut rules = vec![
         // For the reverse path check, mark requests from the ingress network, so that their return path is the same
         // network. Replies keep their mark, because another program may use it to route them to the client.
-        rule().input_is(names::INGRESS).is_original().set_mark(MARK).rule(),
+        rule().input_begins(names::MESH_PREFIX).is_original().set_mark(MARK).rule(),
         from_gateway().is_reply().has_zone().set_mark_by_zone("zone_mark").rule(),
     ];
     rules.extend(uplinks::rules());
@@ -430,14 +434,14 @@ fn published() -> Vec<Rule> {
 fn postrouting(gateway: Gateway, sets: &HostSets) -> Chain {
     let mut rules = Vec::new();
     let inside: Vec<IpNet> = gateway.subnets().chain(sets.bridges.iter().copied()).collect();
-    for device in [names::INGRESS, names::GATEWAY] {
+    for device in [names::MESH_PREFIX, names::GATEWAY] {
         for source in std::iter::once(&LOOPBACK_NET).chain(&inside) {
             let matched = rule().output_begins(device).is_dnat().source_in(*source);
             rules.push(matched.masquerade().rule());
         }
     }
     for version in Version::BOTH {
-        let a_node = rule().output_is(names::INGRESS).is_dnat().source_in_set(version, &of(version, "nodes"));
+        let a_node = rule().output_begins(names::MESH_PREFIX).is_dnat().source_in_set(version, &of(version, "nodes"));
         rules.push(a_node.source_is_foreign().masquerade().rule());
     }
     for subnet in sets.shadowed.difference(&sets.bridges) {
@@ -452,11 +456,21 @@ fn postrouting(gateway: Gateway, sets: &HostSets) -> Chain {
 
 /// Returns the filter for forwarded packets. Other nodes and machines can only reach published ports. rswarm enables
 /// forwarding, but does not turn the host into a router for other machines.
-fn forward(closed: &BTreeSet<Version>) -> Chain {
-    let from_mesh = || rule().input_is(names::INGRESS);
-    let to_mesh = || rule().output_is(names::INGRESS);
+fn forward(closed: &BTreeSet<Version>, narrow: &[(&str, u32)]) -> Chain {
+    let from_mesh = || rule().input_begins(names::MESH_PREFIX);
+    let to_mesh = || rule().output_begins(names::MESH_PREFIX);
     let to_gateway = || rule().output_begins(names::GATEWAY);
-    let mut rules = vec![to_mesh().is_tcp_syn().clamp_segment_size().rule(), rule().is_established().accept().rule()];
+    let mut rules = vec![to_mesh().is_tcp_syn().clamp_segment_size().rule()];
+    // IPv6 keeps the MTU of these devices at 1280 or more, even if their paths carry less.
+    for (device, mtu) in narrow {
+        const HEADERS_MAX: u32 = 60;
+        let size = u16::try_from(mtu.saturating_sub(HEADERS_MAX)).unwrap_or(u16::MAX);
+        rules.extend(
+            [rule().input_is(device), rule().output_is(device)]
+                .map(|own| own.is_tcp_syn().limit_segment_size(size).rule()),
+        );
+    }
+    rules.push(rule().is_established().accept().rule());
     for version in Version::BOTH {
         let enclosed = rule().input_begins(names::GATEWAY).source_in_set(version, &of(version, "enclosed"));
         rules.push(enclosed.count().drop().rule());
@@ -478,6 +492,11 @@ fn forward(closed: &BTreeSet<Version>) -> Chain {
 /// Returns the rules that let our packets pass another program's chain. Accepting packets in our own chain does not
 /// have this effect. In the directions of `listed`, the administrator's rules decide alone.
 pub fn accepts(place: ChainPosition, listed: Sides) -> Vec<Rule> {
+    if place == ChainPosition::Input {
+        let with = |protocol| rule().input_is(names::SITE_LINK).protocol_is(protocol);
+        let gossip = [TCP, UDP].map(|protocol| with(protocol).port_is(rswarm_types::limits::GOSSIP_PORT));
+        return gossip.into_iter().chain([with(ICMP)]).map(|matched| matched.count().accept().rule()).collect();
+    }
     let from_us = (!listed.input).then(|| rule().input_begins(names::FORWARD_PREFIX));
     let to_us =
         (place == ChainPosition::Forward && !listed.output).then(|| rule().output_begins(names::FORWARD_PREFIX));

@@ -21,7 +21,8 @@ pub(super) fn add(view: &View<'_>, desired: &mut Desired) {
     if !facts.is_sealed_by_kernel || facts.tunnel_problem.is_some() {
         return;
     }
-    let plan = plan(view.assignments, &view.tasks, facts.data_path, &facts.tunnel_keys, |_| None);
+    let plan = plan(view.assignments, &view.tasks, facts.data_path, &facts.tunnel_keys, |_| None)
+        .map(|plan| crate::site_paths::steer(plan, &facts.paths));
     let (Some(plan), Some(key)) = (plan, own_key(view)) else { return };
     let device = names::WIREGUARD.to_owned();
     let mut namespace = Namespace::new_born();
@@ -50,9 +51,12 @@ pub(super) fn add(view: &View<'_>, desired: &mut Desired) {
         for key in &peer.keys {
             let to = (Some(key) == used).then_some(peer.inner);
             let addresses = to.into_iter().chain([sender_address(peer.inner, *key)]).collect();
-            of_node.set_peer(*key, WireGuardPeer { endpoint: peer.endpoint, addresses });
+            of_node.set_peer(*key, WireGuardPeer { endpoint: peer.endpoint, addresses, attempt: peer.attempt });
         }
         namespace.wireguard.peers.extend(of_node.peers);
+        desired
+            .without_session
+            .extend(peer.keys.iter().filter(|key| peer.attempt > Some(0) && !facts.met.contains_key(*key)));
     }
     desired.tunnel_key = Some(key.clone());
     desired.world.namespaces.insert(NamespaceKey::Tunnels, namespace.into());

@@ -52,7 +52,7 @@ pub(super) fn add(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own
         // This route is also needed for the reverse path check of packets from the mesh, even if each node has a rule.
         if let Some(back) = return_address(network, version) {
             host.neighbours.insert((names::INGRESS.into(), back), Mac::RETURN);
-            lead(host, version, (MARK, MARK_MASK), (priorities.back, TABLE), back);
+            lead(host, names::INGRESS, version, (MARK, MARK_MASK), (priorities.back, TABLE), back);
             // firewalld's own check of IPv6 packets asks for the way back as if this host sent the reply.
             if version == Version::V6 {
                 let (priority, input) = (priorities.back, "lo".into());
@@ -71,19 +71,35 @@ pub(super) fn add(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own
     }
     if view.facts.has_egress_hook {
         host.tables.insert(names::return_table(), Arc::new(egress(nodes.macs.clone())));
-        return;
     }
-    for peer in view.assignments.peers.iter().filter(|peer| view.is_other(peer) && view.is_on_mesh(peer)) {
+    // Nodes at other sites are behind another device, so they always need their own rule.
+    let near =
+        view.assignments.peers.iter().take_while(|_| !view.facts.has_egress_hook).filter(|peer| view.is_other(peer));
+    for peer in near.chain(view.assignments.far_peers()).filter(|peer| view.is_on_mesh(peer)) {
         let mark = MARK | u32::from(peer.number);
         for address in reachable(view, peer.ingress).iter() {
-            lead(host, Version::of(address), (mark, u32::MAX), (priorities.of_node, mark), address);
+            lead(
+                host,
+                view.mesh_device(peer),
+                Version::of(address),
+                (mark, u32::MAX),
+                (priorities.of_node, mark),
+                address,
+            );
         }
     }
 }
 
 /// Sends packets of containers with this mark through the given address.
-fn lead(host: &mut Namespace, version: Version, (mark, mask): (u32, u32), (priority, table): (u32, u32), by: IpAddr) {
-    host.routes.insert(route(table, version.everywhere(), Some(by)));
+fn lead(
+    host: &mut Namespace,
+    device: &str,
+    version: Version,
+    (mark, mask): (u32, u32),
+    (priority, table): (u32, u32),
+    by: IpAddr,
+) {
+    host.routes.insert(route(device, table, version.everywhere(), Some(by)));
     let input = names::GATEWAY.into();
     host.rules.insert(RoutingRule { version, priority, input, from: None, to: None, mark, mask, table });
 }
@@ -100,11 +116,15 @@ fn return_address(network: &AssignedNetwork, version: Version) -> Option<IpAddr>
 /// removes the mark, which could affect the routing of the VXLAN packets that carry the replies.
 pub(super) fn add_to_table(view: &View<'_>, table: &mut Table) {
     let back = rule().output_is(names::INGRESS);
+    let far = view.assignments.node.has_sites.then(|| rule().output_is(names::SITE_LINK).set_mark(0).rule());
     let rule = match view.facts.has_egress_hook {
         true => back.is_reply().has_zone().set_mark_by_zone("zone_mark").rule(),
         false => back.set_mark(0).rule(),
     };
-    table.chains.insert("leave".into(), base(ChainKind::Filter, HOOK_POSTROUTING, PRIORITY_LAST, vec![rule]));
+    table.chains.insert(
+        "leave".into(),
+        base(ChainKind::Filter, HOOK_POSTROUTING, PRIORITY_LAST, far.into_iter().chain([rule]).collect()),
+    );
 }
 
 /// Returns the netdev table that sends the frames of replies to the node through which the connection arrived. `macs` maps

@@ -266,12 +266,17 @@ impl<'a> Plan<'a> {
         peers.order_by_key(|(_, peer)| std::cmp::Reverse(peer.addresses.len()));
         for (of, peer) in peers {
             let is = self.is(key).wireguard.peers.get(of);
-            if is == Some(peer) {
+            // A new daemon starts with attempt 0, and must not undo a path that works.
+            let is_inherited =
+                is.is_some_and(|is| (is.attempt, peer.attempt) == (None, Some(0)) && is.addresses == peer.addresses);
+            if is == Some(peer) || is_inherited {
                 continue;
             }
             // If a peer loses an address, delete the whole peer and add it again. Removing a single address would leave
             // the other ones without a peer for a moment too.
-            if is.is_some_and(|is| !is.addresses.is_subset(&peer.addresses)) {
+            // A new peer also starts its handshake at once, where the old one would wait for 5 s.
+            let starts_anew = |attempt| attempt != peer.attempt && self.desired.without_session.contains(of);
+            if is.is_some_and(|is| !is.addresses.is_subset(&peer.addresses) || starts_anew(is.attempt)) {
                 self.push(key, Change::DeleteTunnelPeer { key: *of });
             }
             self.push(key, Change::SetTunnelPeer { key: *of, peer: peer.clone() });

@@ -19,6 +19,12 @@ pub const GATEWAY: &str = "rswarm_gw";
 pub const GATEWAY_INNER: &str = "rswarm_gwp";
 /// VXLAN device of the ingress network in the host's namespace.
 pub const INGRESS: &str = "rswarm_vxi";
+/// Device in the host's namespace that leads through the tunnels to the hosts of other sites.
+pub const SITE_LINK: &str = "rswarm_vxs";
+/// Prefix of [`INGRESS`] and [`SITE_LINK`], which both carry the routing mesh.
+pub const MESH_PREFIX: &str = "rswarm_vx";
+/// Second VXLAN device of an unencrypted network, which leads through the kernel's tunnels to other sites.
+pub const FAR_VXLAN: &str = "vxlan1";
 /// Bridge of a network in its namespace.
 pub const BRIDGE: &str = "br0";
 /// VXLAN device of an overlay network in its namespace.

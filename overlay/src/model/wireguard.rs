@@ -22,6 +22,8 @@ pub struct WireGuardPeer {
     pub endpoint: SocketAddr,
     /// Addresses behind this peer. Packets from these addresses are only accepted from this peer.
     pub addresses: BTreeSet<Ipv4Addr>,
+    /// See [`rswarm_netd::PlannedPeer::attempt`].
+    pub attempt: Option<u32>,
 }
 
 impl WireGuard {

@@ -187,7 +187,7 @@ impl Kernel {
         for (key, peer) in &mut reading.namespace.wireguard.peers {
             // Ignore the current endpoint, because WireGuard changes it when the peer sends from another address.
             if let Some(known) = known.and_then(|known| known.wireguard.peers.get(key)) {
-                peer.endpoint = known.endpoint;
+                (peer.endpoint, peer.attempt) = (known.endpoint, known.attempt);
             }
         }
         Ok(())
@@ -254,7 +254,7 @@ fn normal(name: &str, link: &Link) -> Link {
     let mut link = link.clone();
     match link.kind {
         LinkKind::Loopback => (link.mac, link.mtu) = (None, 65_536),
-        _ if name == names::INGRESS => {}
+        _ if name.starts_with(names::MESH_PREFIX) => {}
         LinkKind::Vxlan { .. } if name == names::VXLAN => link.mac = None,
         LinkKind::SealedVxlan { .. } | LinkKind::Tap | LinkKind::Vlan { .. } => link.mac = None,
         // The interface has the MAC address of its parent.

@@ -214,7 +214,7 @@ fn read(bodies: &[Vec<u8>], now: SystemTime) -> Reading {
             let Some(key) = attribute(piece, peer::PUBLIC_KEY).and_then(|key| key.try_into().ok()) else { continue };
             let key = TunnelKey(key);
             if let Some(endpoint) = attribute(piece, peer::ENDPOINT).and_then(read_endpoint) {
-                peers.insert(key, WireGuardPeer { endpoint, addresses: BTreeSet::new() });
+                peers.insert(key, WireGuardPeer { endpoint, addresses: BTreeSet::new(), attempt: None });
             }
             let began = attribute(piece, peer::LAST_HANDSHAKE).and_then(time);
             // Ignore times in the future, because the clock may have been set back.
@@ -244,7 +244,7 @@ mod tests {
 
     fn peer(endpoint: &str, addresses: &[[u8; 4]]) -> WireGuardPeer {
         let addresses = addresses.iter().map(|address| (*address).into()).collect();
-        WireGuardPeer { endpoint: endpoint.parse().unwrap(), addresses }
+        WireGuardPeer { endpoint: endpoint.parse().unwrap(), addresses, attempt: None }
     }
 
     #[test]

@@ -523,7 +523,18 @@ impl Expressions {
         .add("byteorder", |a| {
             a.be32(1, register(0)).be32(2, register(0)).be32(3, 1).be32(4, 2).be32(5, 2);
         })
-        .add("exthdr", |a| {
+        .store_segment_size()
+    }
+
+    /// Reduces the segment size in a SYN packet to this number of bytes.
+    #[must_use]
+    pub fn limit_segment_size(self, bytes: u16) -> Self {
+        self.load(&bytes.to_be_bytes(), 0).store_segment_size()
+    }
+
+    /// The kernel only ever lowers the size.
+    fn store_segment_size(self) -> Self {
+        self.add("exthdr", |a| {
             a.be32(7, register(0)).bytes(2, &[2]).be32(3, 2).be32(4, 2).be32(6, 1);
         })
     }

@@ -16,6 +16,7 @@ use crate::model::ruleset::{ChainKind, Family, Hook, TableName};
 use crate::netlink::{Attributes, NetlinkError, Socket, Writer, attribute};
 
 const HOOK_PREROUTING: u32 = 0;
+const HOOK_INPUT: u32 = 1;
 const HOOK_FORWARD: u32 = 2;
 const POLICY_DROP: u32 = 0;
 /// Flag of a table that only the process that created it can change.
@@ -29,6 +30,8 @@ pub enum ChainPosition {
     Arrival,
     /// While forwarding. The chain drops all packets that no rule accepts.
     Forward,
+    /// Like `Forward`, for packets to the host. Gossip from other sites passes it after it has left the tunnel.
+    Input,
 }
 
 impl ChainPosition {
@@ -36,6 +39,7 @@ impl ChainPosition {
         match (hook.kind, hook.number) {
             (ChainKind::Filter, HOOK_PREROUTING) => Some(Self::Arrival),
             (ChainKind::Filter, HOOK_FORWARD) => Some(Self::Forward),
+            (ChainKind::Filter, HOOK_INPUT) => Some(Self::Input),
             _ => None,
         }
     }
@@ -140,6 +144,11 @@ pub fn foreign_chains(socket: &mut Socket, ours: &[TableName], links: &[u32]) ->
                         found.forwarded.accepted.extend(accepted.iter().map(|all| (version, all.clone())));
                     }
                     by_exception || judge(&rules, |next| reader.fate(next))? == Fate::Dropped
+                }
+                ChainPosition::Input => {
+                    family != Family::Ip6
+                        && (number(rest(&body), 5) == Some(POLICY_DROP)
+                            || judge(&rules, |next| reader.fate(next))? == Fate::Dropped)
                 }
                 ChainPosition::Arrival => reader.checks_way_back(&rules, &mut BTreeSet::new())?,
             };

@@ -6,6 +6,7 @@ mod gossip;
 mod paths;
 mod routing;
 mod serving;
+mod sites;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -148,6 +149,8 @@ struct Inner {
     overdue: watch::Sender<BTreeSet<NodeId>>,
     /// MTU of this node's data path interface; 0 if unknown.
     path_mtu: watch::Sender<u32>,
+    has_sites: watch::Sender<bool>,
+    site_probes: watch::Sender<crate::SiteProbes>,
     state: Arc<Mutex<State>>,
     /// Notifications about changes of the host's ruleset.
     changes: Arc<RulesetNews>,
@@ -252,6 +255,8 @@ impl Overlay {
                 is_disturbed: AtomicBool::new(false),
                 overdue: watch::Sender::default(),
                 path_mtu: watch::Sender::new(0),
+                has_sites: watch::Sender::default(),
+                site_probes: watch::Sender::default(),
                 state,
                 changes,
                 routing,
@@ -316,6 +321,7 @@ impl Overlay {
         let mut state = self.lock().await;
         state.ordered = assignments.clone();
         state.shell.haste = haste;
+        self.inner.has_sites.send_if_modified(|known| std::mem::replace(known, assignments.node.has_sites) != *known);
         self.tell_gossip(&mut state).await;
         state.partners.follow(assignments, self.inner.address);
         let places = state.partners.places.clone();

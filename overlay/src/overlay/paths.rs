@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use rswarm_types::NodeId;
+use rswarm_types::site::{is_on_link, link_address};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -18,6 +19,8 @@ use crate::shell::Shell;
 const PATH_PERIOD: Duration = Duration::from_secs(600);
 /// Interval for a path with a reduced MTU, so that the full size is used soon after a repair.
 const NARROW_PERIOD: Duration = Duration::from_secs(60);
+/// Interval for nodes that have not answered, and for those at other sites, whose tunnel can take another path.
+const UNSURE_PERIOD: Duration = Duration::from_secs(5);
 const _: () = assert!(NARROW_PERIOD.as_secs() < PATH_PERIOD.as_secs());
 
 impl Overlay {
@@ -43,6 +46,8 @@ impl Overlay {
         let mut peers = self.inner.peers.subscribe();
         let mut path_mtu = self.path_mtu();
         let (mut measured, mut narrow) = (Places::new(), Vec::<NodeId>::new());
+        let (mut unsure, mut unsure_at) = (Vec::<NodeId>::new(), Instant::now());
+        let mut changed_at = Instant::now();
         let (mut all_at, mut narrow_at) = (Instant::now(), Instant::now());
         loop {
             let (now, began) = (peers.borrow_and_update().clone(), Instant::now());
@@ -55,7 +60,15 @@ impl Overlay {
                 }
                 narrow_at = began + NARROW_PERIOD;
             }
-            match self.measure(entries_beyond(&now, &measured).into_iter().collect()).await {
+            if unsure_at <= began {
+                // A node that stays silent waits for the next measurement of all paths.
+                let is_far = |node: &NodeId| now.get(node).is_some_and(|(address, _)| is_on_link(*address));
+                for node in unsure.drain(..).filter(|node| began < changed_at + NARROW_PERIOD || is_far(node)) {
+                    measured.remove(&node);
+                }
+                unsure_at = began + UNSURE_PERIOD;
+            }
+            match self.measure(entries_beyond(&now, &measured).into_iter().collect(), &mut unsure).await {
                 Ok(found) => (measured, narrow) = (now, found),
                 Err(error) => {
                     tracing::warn!(error = error.report(), "cannot measure the paths to other nodes; retrying");
@@ -63,22 +76,44 @@ impl Overlay {
                 }
             }
             tokio::select! {
-                _ = peers.changed() => {}
+                _ = peers.changed() => changed_at = Instant::now(),
                 // All paths start at this interface, so measure them again.
                 _ = path_mtu.changed() => all_at = Instant::now(),
                 () = tokio::time::sleep_until(all_at.min(narrow_at)) => {}
+                () = tokio::time::sleep_until(unsure_at), if !unsure.is_empty() => {}
             }
         }
     }
 
     /// Measures the paths to these nodes and adjusts the networks. Returns all nodes whose path has a reduced MTU.
-    async fn measure(&self, nodes: BTreeMap<NodeId, (IpAddr, u32)>) -> Result<Vec<NodeId>, OverlayError> {
-        let needed = self.inner.state.lock().await.shell.needed_mtu();
-        let hosts = nodes.values().copied().collect();
-        let own = self.inner.address;
-        let measured = tokio::task::spawn_blocking(move || path_mtu::narrow_paths(own, &hosts, needed)).await;
-        let narrow = measured.map_err(|_| OverlayError::Ended)?.map_err(OverlayError::Paths)?;
-        let found = path_mtu::by_node(&narrow, &nodes);
+    /// Adds those to `unsure` that must be measured again soon.
+    async fn measure(
+        &self,
+        nodes: BTreeMap<NodeId, (IpAddr, u32)>,
+        unsure: &mut Vec<NodeId>,
+    ) -> Result<Vec<NodeId>, OverlayError> {
+        let state = self.inner.state.lock().await;
+        let (needed, node, own) = (state.shell.needed_mtu(), state.ordered.node.clone(), self.inner.address);
+        let (link_mtu, overhead) =
+            state.shell.facts.as_ref().map_or((0, 0), |facts| (facts.link_mtu(), facts.link_overhead()));
+        drop(state);
+        let (far, near) = nodes.values().copied().partition(|(address, _)| is_on_link(*address));
+        let measured = tokio::task::spawn_blocking(move || {
+            let mut all = path_mtu::narrow_paths(node.cluster, own, &near, needed)?;
+            // The link may not exist yet. Its nodes are measured again soon.
+            let inside = path_mtu::narrow_paths(node.cluster, link_address(node.number), &far, link_mtu)
+                .inspect_err(|error| tracing::debug!(%error, "cannot measure the paths to other sites"))
+                .unwrap_or_default();
+            all.narrow.extend(
+                inside.narrow.into_iter().map(|path| path_mtu::Narrow { carries: path.carries + overhead, ..path }),
+            );
+            Ok(all)
+        });
+        let measured = measured.await.map_err(|_| OverlayError::Ended)?.map_err(OverlayError::Paths)?;
+        let found = path_mtu::by_node(&measured.narrow, &nodes);
+        let is_unsure = |address: &IpAddr| is_on_link(*address) || measured.silent.contains(address);
+        let again = nodes.iter().filter(|(node, (address, _))| is_unsure(address) && !found.contains_key(*node));
+        unsure.extend(again.map(|(node, _)| *node).take(crate::partners::SMALL_CLUSTER_MAX));
         let mut state = self.lock().await;
         let peers = self.inner.peers.borrow().clone();
         let Some(facts) = &mut state.shell.facts else { return Ok(Vec::new()) };

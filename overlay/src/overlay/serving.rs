@@ -122,6 +122,7 @@ impl Overlay {
         let (netns, number) = (|task| shell.pin(task), |task| shell.number(task));
         let mut table = names.follow(&shell.assignments, shell.planner.names(), &made, published, netns, number);
         table.tunnels = shell.tunnels();
+        table.relay = crate::tunnel_plan::relay(&shell.assignments, &shell.tunnel_keys);
         if let Some((served, reply)) = &state.served {
             table.version = served.version;
             let is_whole = reply.failures.is_empty()

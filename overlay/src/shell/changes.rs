@@ -30,7 +30,9 @@ pub struct Round {
 impl Shell {
     pub(super) fn desired(&mut self) -> Desired {
         // Do not change a host that has no containers and is not on the ingress network.
-        let is_needed = !self.sandboxes.is_empty() || self.assignments.networks.iter().any(|network| network.ingress);
+        let is_needed = !self.sandboxes.is_empty()
+            || self.assignments.node.has_sites
+            || self.assignments.networks.iter().any(|network| network.ingress);
         if !is_needed && !self.mirror.host().links.contains_key(names::GATEWAY) {
             return Desired::default();
         }

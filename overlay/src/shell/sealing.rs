@@ -22,12 +22,13 @@ const NETDS_NAMESPACE: &str = "/proc/self/ns/net";
 impl Shell {
     /// Returns the tunnels that the tasks need, for either implementation.
     fn tunnel_plan(&self) -> Option<TunnelPlan> {
-        if !self.assignments.networks.iter().any(|network| network.encrypted) {
+        if !self.assignments.node.has_sites && !self.assignments.networks.iter().any(|network| network.encrypted) {
             return None;
         }
         let made = |network| {
-            if self.assignments.networks.get(network).is_some_and(|network| network.ingress) {
-                let device = self.mirror.host().links.get(names::INGRESS);
+            let is_link = network == crate::desired::sites::LINK_NETWORK;
+            if is_link || self.assignments.networks.get(network).is_some_and(|network| network.ingress) {
+                let device = self.mirror.host().links.get(if is_link { names::SITE_LINK } else { names::INGRESS });
                 return device.filter(|link| link.kind == LinkKind::Tap).map(|_| NETDS_NAMESPACE.into());
             }
             let key = NamespaceKey::Network(network);
@@ -39,8 +40,8 @@ impl Shell {
 
     /// Returns the tunnels for netd.
     pub fn tunnels(&self) -> Option<TunnelPlan> {
-        let is_sealed_by_kernel = self.facts.as_ref().is_some_and(|facts| facts.is_sealed_by_kernel);
-        self.tunnel_plan().filter(|_| !is_sealed_by_kernel)
+        let facts = self.facts.as_ref().filter(|facts| !facts.is_sealed_by_kernel)?;
+        self.tunnel_plan().map(|plan| crate::site_paths::steer(plan, &facts.paths))
     }
 
     /// Selects the implementation when the first encrypted network is needed. It stays until there is none left,

@@ -27,10 +27,16 @@ impl Agent {
             self.ledger.flush().await;
         }
         if !orders.managers.is_empty() {
+            // Keep a working address that managers do not advertise, such as a router's. It may be the only one.
+            let is_listed = |address: &std::net::SocketAddr| {
+                self.orders.as_deref().into_iter().chain([&orders]).any(|own| own.managers.contains(address))
+            };
+            let working = self.shared.news.borrow().connected.filter(|address| !is_listed(address));
             self.shared.managers.send_if_modified(|known| {
-                let changed = *known != orders.managers;
-                known.clone_from(&orders.managers);
-                changed
+                let earlier = known.iter().copied().find(|address| self.orders.is_some() && !is_listed(address));
+                let kept = working.filter(|address| known.contains(address)).or(earlier);
+                let all: Vec<_> = orders.managers.iter().copied().chain(kept).collect();
+                std::mem::replace(known, all) != *known
             });
         }
         self.shared.seen.send_replace(orders.log_id);

@@ -47,6 +47,10 @@ impl RealHost {
         sandboxes: &BTreeSet<TaskId>,
     ) -> Result<Networks, String> {
         *lock(&self.standalone) = assignments.tasks.iter().filter(|t| t.is_standalone()).map(|t| t.id).collect();
+        if let Some(credentials) = &self.credentials {
+            let managers: Vec<_> = assignments.peers.iter().filter(|peer| peer.control.is_some()).cloned().collect();
+            credentials.set_aliases(&rswarm_types::site::manager_aliases(&assignments.node.site, &managers));
+        }
         self.edge.yield_ports(assignments).await;
         let with_edge = edge::with_sandbox(assignments, sandboxes);
         let (orders, all) = with_edge.as_ref().map_or((assignments, sandboxes), |(orders, all)| (orders, all));

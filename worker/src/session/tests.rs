@@ -143,6 +143,9 @@ fn restarted_managers_and_owners_of_leases_do_not_take_the_long_pauses_of_a_larg
         ingress: Default::default(),
         tunnel_keys: Vec::new(),
         path_mtu: 0,
+        control: None,
+        public: None,
+        site: String::new(),
     };
     let group = VolumeGroup { owner: Some(NodeId(5)), needs_lease: true, ..VolumeGroup::default() };
     let volumes = [VolumeOrders { group, ..VolumeOrders::default() }].into();

@@ -33,6 +33,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("samples", &[]),
     ("dns", &["dnsmasq"]),
     ("edge", &["nginx", "haproxy", "traefik"]),
+    ("sites", &[]),
     ("wake", &[]),
     ("dashboard", &[]),
     // rsync and restic need the same data as rswarm, so one program measures all three.

@@ -82,7 +82,7 @@ pub fn run_long() -> Result<ExitCode> {
     images::build()?;
     images::build_postgres()?;
     sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
-    let args = ["test", "--workspace", "--no-fail-fast", "--test", "netns", "--", "volumes::", "node_add::"];
+    let args = ["test", "--workspace", "--no-fail-fast", "--test", "netns", "--", "volumes::", "node_add::", "sites::"];
     let args = [&args[..], &["--ignored", "--nocapture", "--test-threads=1"]].concat();
     let (Counts { passed, failed }, is_good) = counted(&mut cargo("cargo", &args))?;
     println!("{passed} passed, {failed} failed");

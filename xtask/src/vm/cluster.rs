@@ -62,7 +62,10 @@ pub fn run(lan: &mut Lan, emulator: &Emulator) -> Result<()> {
     })?;
     cluster.worker_without_power()?;
     cluster.manager_without_power()?;
-    step("both nodes replace their keys for the encrypted network without packet loss", || cluster.new_keys())
+    step("both nodes replace their keys for the encrypted network without packet loss", || cluster.new_keys())?;
+    step("at two sites, the machines reach each other directly, through the relay, and directly again", || {
+        cluster.sites()
+    })
 }
 
 impl<'a> Cluster<'a> {
@@ -296,6 +299,38 @@ impl<'a> Cluster<'a> {
         ensure(pings.contains(" 0% packet loss"), || pings)?;
         let after = keys()?;
         ensure(before.len() >= 2 && before.is_disjoint(&after), || format!("the keys were {before:?}, are {after:?}"))
+    }
+
+    fn sites(&self) -> Result<()> {
+        self.manager.ask(&["rswarm", "node", "update", "--site", "far", "w1"])?;
+        let firewall = |rule: &str| {
+            let table = format!(
+                "table inet wan; delete table inet wan; table inet wan {{ chain in {{ type filter hook input priority 0; {rule} }}; }}"
+            );
+            self.worker.ask(&["nft", &table])
+        };
+        for (rule, path) in [("", "direct"), ("iif != lo udp dport 51820 drop;", "relayed"), ("", "direct")] {
+            firewall(rule)?;
+            until(|| {
+                Ok(self.manager.ask(&["rswarm", "node", "ls", "--format", "{{.Paths}}"])?.matches(path).count() == 2)
+            })?;
+            self.manager.ask(&[
+                "rswarm",
+                "service",
+                "update",
+                "--detach",
+                "--no-resolve-image",
+                "--endpoint-prefer",
+                "any",
+                "web",
+            ])?;
+            let seen = self.on_the_wire(|| self.names())?;
+            ensure(!seen.windows(b"cgi-bin".len()).any(|window| window == b"cgi-bin"), || {
+                format!("a {path} request was readable")
+            })?;
+            self.port()?;
+        }
+        Ok(())
     }
 
     fn worker_without_power(&mut self) -> Result<()> {

@@ -38,6 +38,7 @@ mod scripts;
 mod secrets;
 mod services;
 mod sign_in;
+mod sites;
 mod slow_links;
 mod tasks;
 mod teams;

@@ -22,6 +22,7 @@ mod lists;
 mod rswarm;
 mod samples;
 mod scale;
+mod sites;
 mod stack;
 mod swarm;
 mod update;
@@ -48,7 +49,7 @@ const OURS: &str = "rswarm";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, wake, dashboard, volumes, scale or disk
+    /// Group: create, update, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, sites, wake, dashboard, volumes, scale or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -112,6 +113,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("dns", "rswarm") => dns::ours(),
         ("dns", "dnsmasq") => dns::dnsmasq(),
         ("edge", _) => edge::run(who),
+        ("sites", "rswarm") => sites::run(),
         ("wake", "rswarm") => wake::run(),
         ("dashboard", "rswarm") => {
             rswarm_lab::browser::run("bench.js", &std::env::current_exe()?.with_file_name("lab"))

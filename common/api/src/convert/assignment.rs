@@ -19,9 +19,10 @@ wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, v
 wire_struct!(Endpoint => pb::Endpoint {
     task, service, node, node_number, spec_version, state, addresses, ingress, hostname; slot
 });
-wire_struct!(Peer => pb::Peer { id, number, address, addresses, is_up, ingress, tunnel_keys, path_mtu });
+wire_struct!(Peer => pb::Peer { id, number, address, addresses, is_up, ingress, tunnel_keys, path_mtu, site, public, control });
 wire_struct!(NodeOrders => pb::NodeOrders {
-    id, number, ingress, role, member, control, data_path_port, encrypted_port, cluster, level, deployer_folders
+    id, number, ingress, role, member, control, data_path_port, encrypted_port, cluster, level, deployer_folders,
+    site, has_sites
 });
 wire_struct!(Assignments => pb::Assignments {
     tasks, payloads, networks, services, endpoints, peers, edge, volumes, managers, now; log_id, node

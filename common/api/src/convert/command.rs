@@ -113,6 +113,7 @@ impl Wire for Body {
             Self::DescribeNode { node, description } => {
                 Pb::DescribeNode(m::DescribeNode { node: node.to_pb(), description: Some(description.to_pb()) })
             }
+            Self::SetSite(change) => Pb::SetSite(change.to_pb()),
             Self::SetEdgeVersion { node, version } => {
                 Pb::SetEdgeVersion(m::SetEdgeVersion { node: node.to_pb(), version: *version })
             }
@@ -233,6 +234,7 @@ impl Wire for Body {
                 node: Wire::from_pb(m.node)?,
                 description: required(m.description, "DescribeNode.description")?,
             },
+            Pb::SetSite(change) => Self::SetSite(Wire::from_pb(change)?),
             Pb::SetEdgeVersion(m) => Self::SetEdgeVersion { node: Wire::from_pb(m.node)?, version: m.version },
             Pb::SetNodeState(m) => Self::SetNodeState {
                 node: Wire::from_pb(m.node)?,

@@ -11,6 +11,7 @@ use rswarm_types::service::{
     KeptAddresses, Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, Tally, Trial, UpdateState,
     UpdateStatus, VirtualIp,
 };
+use rswarm_types::site::{PathState, SiteChange, SitePath, SiteProbe};
 use rswarm_types::task::{Attachment, EndpointState, Slot, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -46,9 +47,14 @@ wire_struct!(GenericResource => pb::GenericResource { kind, count, names });
 wire_struct!(HeldImage => pb::HeldImage { names, digest, is_local, namings; platform });
 wire_struct!(Naming => pb::Naming { name, at, is_local, is_untrusted });
 wire_struct!(NodeStatus => pb::NodeStatus { state, message, address, since, grace_until, grace_at });
+wire_enum!(PathState { Direct = 0, Relayed = 1, Unreachable = 2 });
+wire_struct!(SitePath => pb::SitePath { site, state });
+wire_struct!(SiteProbe => pb::SiteProbe { state, round_trip_us, mtu });
+wire_struct!(SiteChange => pb::SiteChange { node, site, public_address, seen_address });
 wire_struct!(Membership => pb::Membership { role, member, is_voter, raft_lost });
 wire_struct!(Node => pb::Node {
-    id, number, session_epoch, boot_id, key_hash, ingress, admitted; meta, spec, description, status, membership
+    id, number, session_epoch, boot_id, key_hash, ingress, admitted, site, public_address, seen_address;
+    meta, spec, description, status, membership
 });
 wire_struct!(SubnetBlock => pb::SubnetBlock { subnet, gateway, range });
 wire_struct!(Network => pb::Network { id, vni, blocks, removing; meta, spec });
@@ -193,6 +199,7 @@ impl Wire for NodeDescription {
             path_mtu: self.path_mtu,
             ports_max: self.ports_max,
             symptoms: self.symptoms.to_pb(),
+            site_paths: self.site_paths.to_pb(),
             former: self.former.to_pb(),
             network: self.network.to_pb(),
             edge: self.edge.to_pb(),
@@ -223,6 +230,7 @@ impl Wire for NodeDescription {
             path_mtu: pb.path_mtu,
             ports_max: pb.ports_max,
             symptoms: Wire::from_pb(pb.symptoms)?,
+            site_paths: Wire::from_pb(pb.site_paths)?,
             former: Wire::from_pb(pb.former)?,
             edge: Wire::from_pb(pb.edge)?,
             network: Wire::from_pb(pb.network)?,

@@ -113,12 +113,12 @@ impl Wire for Canary {
 impl Wire for Balance {
     type Pb = Option<pb::Balance>;
     fn to_pb(&self) -> Self::Pb {
-        let Self { by_client, prefers_local } = *self;
-        (*self != Self::default()).then_some(pb::Balance { by_client, prefers_local })
+        let Self { by_client, prefers_local, ignores_sites } = *self;
+        (*self != Self::default()).then_some(pb::Balance { by_client, prefers_local, ignores_sites })
     }
     fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
-        let pb::Balance { by_client, prefers_local } = pb.unwrap_or_default();
-        Ok(Self { by_client, prefers_local })
+        let pb::Balance { by_client, prefers_local, ignores_sites } = pb.unwrap_or_default();
+        Ok(Self { by_client, prefers_local, ignores_sites })
     }
 }
 

@@ -27,7 +27,7 @@ impl Ca for Flaky {
         ids.push(request.metadata().get("id").map_or("none", |id| id.to_str().unwrap()).to_owned());
         match ids.len() {
             1 | 2 => Err(Status::unavailable(format!("attempt {}", ids.len()))),
-            _ => Ok(Response::new(GetRootCaReply { certificate: ids.join(" ") })),
+            _ => Ok(Response::new(GetRootCaReply { certificate: ids.join(" "), source: Default::default() })),
         }
     }
 
@@ -37,6 +37,13 @@ impl Ca for Flaky {
     ) -> Result<Response<IssueCertificateReply>, Status> {
         assert!(matches!(Peer::of(&request)?, Peer::Local));
         Ok(Response::new(IssueCertificateReply { chain: request.into_inner().token, ..Default::default() }))
+    }
+
+    async fn enter_site(
+        &self,
+        _: tonic::Request<pb::EnterSiteRequest>,
+    ) -> Result<tonic::Response<pb::EnterSiteReply>, Status> {
+        Err(Status::unimplemented("no sites"))
     }
 
     async fn certificate_status(

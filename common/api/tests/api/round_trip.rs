@@ -155,7 +155,7 @@ fn full_spec() -> ServiceSpec {
         canary: rswarm_types::parse::parse_canary("tasks=all,traffic=0%,for=1m,header=a:b,cookie=c:d").unwrap(),
         endpoint: EndpointSpec {
             mode: EndpointMode::DnsRr,
-            balance: Balance { by_client: true, prefers_local: false },
+            balance: Balance { by_client: true, prefers_local: false, ignores_sites: false },
             ports: vec![
                 PortConfig {
                     protocol: Protocol::Udp,
@@ -206,7 +206,7 @@ fn a_spec_with_every_field_set_survives() {
     check(&ServiceSpec { endpoint: EndpointSpec::default(), ..full_spec() });
     check(&ServiceSpec {
         endpoint: EndpointSpec {
-            balance: Balance { by_client: false, prefers_local: true },
+            balance: Balance { by_client: false, prefers_local: true, ignores_sites: false },
             ..EndpointSpec::default()
         },
         ..full_spec()
@@ -299,7 +299,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
         }]
         .into(),
         services: [AssignedService {
-            balance: Balance { by_client: true, prefers_local: true },
+            balance: Balance { by_client: true, prefers_local: true, ignores_sites: false },
             vips: vec![(NetworkId(1), both(6))],
             is_stateful: true,
             ..AssignedService::default()
@@ -327,6 +327,9 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             ingress: both(3),
             tunnel_keys: vec![TunnelKey([7; 32])],
             path_mtu: 1_400,
+            control: None,
+            public: None,
+            site: String::new(),
         }]
         .into(),
         managers: vec!["[fd00::2]:2377".parse().unwrap()],

@@ -202,7 +202,7 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
             }
             "affinity" => own.balance.by_client = report.choice(&path, value) == Some(AffinityWord::ClientIp),
             "autoscale" => own.autoscale = autoscale::autoscale(&path, value, report),
-            "prefer" => own.balance.prefers_local = report.choice(&path, value) == Some(PreferWord::Local),
+            "prefer" => own.balance.set_prefer(report.choice(&path, value).unwrap_or(PreferWord::Site)),
             "progress_deadline" => own.progress_deadline = report.duration(&path, value),
             "canary" => own.canary = canary::canary(&path, value, report),
             "schedule" => schedule.cron = report.text(&path, value).unwrap_or_default(),

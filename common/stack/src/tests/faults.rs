@@ -84,7 +84,7 @@ fn errors_are_reported_with_their_line_and_column() {
         (
             "ports: [\"1:1\", \"2377:80\"]",
             "4:20",
-            "services.web.ports: 2377:80/tcp: the ports 2377, 7946, 4789, 51820 are reserved for the cluster",
+            "services.web.ports: 2377:80/tcp: the ports 2377, 7946, 4789 are reserved for the cluster",
         ),
         (
             "ports: [\"1:1\", \"1:2\"]",

@@ -195,11 +195,11 @@ fn settings_that_compose_lacks_are_read_from_our_extension_key() {
     assert_eq!(balance("tty: true"), Balance::default());
     assert_eq!(
         balance("x-rswarm: {affinity: client-ip, prefer: local}"),
-        Balance { by_client: true, prefers_local: true }
+        Balance { by_client: true, prefers_local: true, ignores_sites: false }
     );
     assert_eq!(
         balance("x-rswarm: {prefer: any, affinity: client-ip}"),
-        Balance { by_client: true, prefers_local: false }
+        Balance { by_client: true, prefers_local: false, ignores_sites: true }
     );
     assert_eq!(balance("x-other: {affinity: client-ip}"), Balance::default());
     let wait = |lines: &str| service(lines).task.placement.volume_wait;

@@ -102,14 +102,21 @@ impl Fields {
         fields
     }
 
-    pub fn of_node(spec: &NodeSpec) -> Self {
-        let NodeSpec { name, labels, role, availability, control } = spec;
+    pub fn of_node(node: &crate::node::Node) -> Self {
+        let NodeSpec { name, labels, role, availability, control } = &node.spec;
         let mut fields = Self::default();
         fields.show("Name", name);
         fields.labels("Label", labels, labels);
         fields.show("Role", role);
         fields.show("Availability", availability);
         fields.show("Control", control);
+        // Audit entries of clusters without sites must stay the same as those of older managers.
+        if !node.site.is_empty() {
+            fields.show("Site", &node.site);
+        }
+        if let Some(address) = &node.public_address {
+            fields.show("Public address", address);
+        }
         fields
     }
 

@@ -246,6 +246,8 @@ pub struct Backend {
     pub socket: String,
     /// The service scales to zero. Without a task, the edge holds requests and asks for one (feature level 4).
     pub can_sleep: bool,
+    /// The service's preference for near tasks. The default below feature level 5.
+    pub balance: crate::spec::Balance,
 }
 
 /// Protocol between the edge and a task.

@@ -107,10 +107,11 @@ choice!(AffinityWord, "endpoint affinity", { "none" => Self::None, "client-ip" =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PreferWord {
     Any,
+    Site,
     Local,
 }
 
-choice!(PreferWord, "endpoint preference", { "any" => Self::Any, "local" => Self::Local });
+choice!(PreferWord, "endpoint preference", { "any" => Self::Any, "site" => Self::Site, "local" => Self::Local });
 
 #[cfg(test)]
 mod tests {

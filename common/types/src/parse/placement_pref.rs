@@ -5,7 +5,7 @@ use crate::constraint::Spread;
 use crate::spec::SpreadPreference;
 
 const ALLOWED: &str = "spread=KEY with KEY one of node.id, node.hostname, node.ip, node.role, node.platform.os, \
-                       node.platform.arch, node.labels.NAME, engine.labels.NAME";
+                       node.platform.arch, node.site, node.labels.NAME, engine.labels.NAME";
 
 /// Parses `spread=DESCRIPTOR`.
 ///

@@ -128,6 +128,20 @@ impl Default for ClusterSpec {
     }
 }
 
+/// Returns the reason why a UDP port cannot be published while the tunnels have it.
+#[must_use]
+pub fn port_of_tunnels(port: u16) -> String {
+    format!(
+        "port {port}/udp is reserved for the cluster's tunnels\n       publish another port, or move the tunnels: rswarm swarm update --encrypted-port PORT"
+    )
+}
+
+/// Returns whether the port of the tunnels may not be published. Version 0.4.0 reserved only the default one.
+#[must_use]
+pub fn is_reserved(encrypted_port: u16, has_sites: bool) -> bool {
+    encrypted_port == limits::ENCRYPTED_PORT || has_sites
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

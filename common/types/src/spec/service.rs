@@ -421,6 +421,8 @@ pub struct Balance {
     pub by_client: bool,
     /// Tasks on the node that receives the connection are preferred. Other tasks are used only if this node has none.
     pub prefers_local: bool,
+    /// Tasks at other sites get as many connections as those at the receiving site.
+    pub ignores_sites: bool,
 }
 
 impl Balance {
@@ -431,7 +433,17 @@ impl Balance {
 
     /// Returns the value of `--endpoint-prefer`.
     pub fn prefer(self) -> &'static str {
-        if self.prefers_local { "local" } else { "any" }
+        match (self.prefers_local, self.ignores_sites) {
+            (true, _) => "local",
+            (false, true) => "any",
+            (false, false) => "site",
+        }
+    }
+
+    /// Sets the value of `--endpoint-prefer`.
+    pub fn set_prefer(&mut self, word: crate::parse::choice::PreferWord) {
+        use crate::parse::choice::PreferWord::{Any, Local};
+        (self.prefers_local, self.ignores_sites) = (word == Local, word == Any);
     }
 }
 

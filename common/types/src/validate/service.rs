@@ -287,7 +287,7 @@ mod tests {
             ),
             (
                 |s| s.endpoint.ports = parse_publish("2377:80").unwrap(),
-                "invalid publish 2377:80/tcp: the ports 2377, 7946, 4789, 51820 are reserved for the cluster",
+                "invalid publish 2377:80/tcp: the ports 2377, 7946, 4789 are reserved for the cluster",
             ),
             (
                 |s| s.endpoint.ports.extend(parse_publish("8080:81").unwrap()),
@@ -525,7 +525,7 @@ mod tests {
             ["53:53", "53:53/udp", "53:53/sctp", "80-82", "127.0.0.1:81:80", "[::1]:81:80", "10.0.0.1::80"]
                 .map(|text| parse_publish(text).unwrap())
                 .concat();
-        spec.endpoint.balance = Balance { by_client: true, prefers_local: true };
+        spec.endpoint.balance = Balance { by_client: true, prefers_local: true, ignores_sites: false };
         spec.task.container.mounts =
             vec![parse_mount("target=/cache").unwrap(), parse_mount("type=tmpfs,target=/run,tmpfs-size=1m").unwrap()];
         spec.task.container.cap_drop = vec!["ALL".into()];

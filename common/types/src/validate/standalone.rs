@@ -187,7 +187,7 @@ mod tests {
                 },
                 "a container with --network container:db cannot publish ports",
             ),
-            (|s| publish(s, "2377:80"), "51820 are reserved for the cluster"),
+            (|s| publish(s, "2377:80"), "4789 are reserved for the cluster"),
         ];
         for (change, expected) in cases {
             let said = said(change);

@@ -237,7 +237,9 @@ impl Context<'_> {
         }
         let port = if port == 0 { self.default_port(service) } else { port };
         let (name, can_sleep) = (service.spec.name.clone(), service.spec.can_sleep());
-        Ok(Backend { service: service.id, name, port, can_sleep, ..Backend::default() })
+        let is_known = self.state.level() >= rswarm_types::level::SITES_LEVEL;
+        let balance = if is_known { service.spec.endpoint.balance } else { Default::default() };
+        Ok(Backend { service: service.id, name, port, can_sleep, balance, ..Backend::default() })
     }
 
     /// Returns the target of the only published TCP port, else the only TCP port that the image exposes, else 80.

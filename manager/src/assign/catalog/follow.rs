@@ -45,6 +45,9 @@ impl Catalog {
         let (old, new) = (&previous.state, &self.snapshot.state.clone());
         let managers = self.managers.clone();
         self.follow_peers(new, &changed.nodes);
+        if (old.has_sites(), old.level()) != (new.has_sites(), new.level()) {
+            self.follow_peers(new, &new.nodes().map(|node| node.id).collect());
+        }
         self.follow_views((old, new), changed, before);
         self.follow_own((old, new), changed, before);
         for id in take(&mut self.journal.outdated) {
@@ -102,7 +105,7 @@ impl Catalog {
             let node = state.node(*id);
             self.managers.remove(id);
             self.managers.extend(node.and_then(|node| rows::manager(node)).map(|address| (*id, address)));
-            let row = node.and_then(|node| rows::peer(node));
+            let row = node.and_then(|node| rows::peer(state, node));
             self.peers.set(RowId::Peer(*id), row.as_ref().map(peer_row), &mut self.journal);
         }
         if self.peers.version != version {

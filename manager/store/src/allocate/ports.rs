@@ -49,6 +49,12 @@ impl Draft {
                 ));
             }
             self.check_port(service, port)?;
+            let of_tunnels =
+                self.state.cluster().map(|cluster| (cluster.spec.encrypted_port, rswarm_types::spec::Protocol::Udp));
+            let is_reserved = rswarm_types::spec::cluster::is_reserved(port.published, self.state.has_sites());
+            if is_reserved && of_tunnels == Some((port.published, port.protocol)) {
+                return Err(Refusal::Conflict(rswarm_types::spec::cluster::port_of_tunnels(port.published)));
+            }
         }
         for at in 0..ports.len() {
             if ports[at].published == 0 && ports[at].mode == PublishMode::Ingress {
@@ -76,8 +82,10 @@ impl Draft {
     }
 
     fn free_port(&self, own: &[PortConfig], port: PortConfig) -> Result<u16, Refusal> {
+        let cluster = self.state.cluster().filter(|_| self.state.level() >= rswarm_types::level::SITES_LEVEL);
         let is_free = |number: &u16| {
             self.state.services_of_port(*number, port.protocol).next().is_none()
+                && cluster.is_none_or(|cluster| cluster.spec.encrypted_port != *number)
                 && !own.iter().any(|p| (p.published, p.protocol) == (*number, port.protocol))
         };
         DYNAMIC_PORTS.clone().find(is_free).ok_or_else(|| {

@@ -76,6 +76,7 @@ impl<'a> Compared<'a> {
             }
             Body::ChangeRoot { .. } => of_cluster("cluster.rotate-ca", Vec::new()),
             Body::UpdateNode { node, .. } => self.node("node.update", *node),
+            Body::SetSite(change) => self.node("node.update", change.node),
             Body::RemoveNode { node, .. } => self.node("node.remove", *node),
             Body::CreateNetwork { id, spec } => self.network("network.create", *id, &spec.name),
             Body::RemoveNetwork { id } => self.network("network.remove", *id, &id.to_string()),
@@ -144,7 +145,7 @@ impl<'a> Compared<'a> {
     }
 
     fn node(self, action: &str, id: NodeId) -> AuditEntry {
-        let changes = self.changes("", &|state| state.node(id).map(|node| Fields::of_node(&node.spec)));
+        let changes = self.changes("", &|state| state.node(id).map(|node| Fields::of_node(node)));
         changed(action, &self.before.node_name(id), None, changes)
     }
 

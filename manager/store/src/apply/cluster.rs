@@ -7,6 +7,7 @@ use rswarm_types::host_network::HostNetwork;
 use rswarm_types::limits::{FEATURE_LEVEL, GOSSIP_KEYS_MAX};
 use rswarm_types::node::Node;
 use rswarm_types::spec::ClusterSpec;
+use rswarm_types::spec::Protocol;
 use rswarm_types::{Refusal, TimestampMs, level};
 
 use super::{Draft, check_version};
@@ -62,13 +63,23 @@ impl Draft {
         let mut cluster = self.cluster()?;
         check_version("cluster", &cluster.spec.name, cluster.meta.version, version)?;
         let fixed = |spec: &ClusterSpec| {
-            let ports = (spec.data_path_port, spec.encrypted_port);
+            let ports = (spec.data_path_port, (self.state.level() < level::SITES_LEVEL).then_some(spec.encrypted_port));
             (spec.name.clone(), spec.address_pools.clone(), spec.subnet_bits, ports)
         };
         if fixed(&cluster.spec) != fixed(spec) {
             return Err(Refusal::Conflict(
                 "the cluster's name, address pools, subnet size and ports are fixed at init".into(),
             ));
+        }
+        let port = spec.encrypted_port;
+        if port != cluster.spec.encrypted_port
+            && let Some(service) =
+                self.state.services_of_port(port, Protocol::Udp).find_map(|id| self.state.service(id))
+        {
+            return Err(Refusal::Conflict(format!(
+                "service {} publishes port {port}/udp; choose another port",
+                service.spec.name
+            )));
         }
         let unlock_key = unlock_key.copied().or(cluster.unlock_key).filter(|_| spec.autolock);
         if spec.autolock && unlock_key.is_none() {

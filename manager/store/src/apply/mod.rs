@@ -240,6 +240,7 @@ impl Draft {
                 self.open_session(*node, session, sandboxes)
             }
             Body::DescribeNode { node, description } => self.describe_node(*node, description),
+            Body::SetSite(change) => self.set_site(change),
             Body::SetEdgeVersion { node, version } => self.set_edge_version(*node, *version),
             Body::SetNodeState { node, epoch, state, message, grace_until } => {
                 self.set_node_state(*node, *epoch, *state, message, *grace_until)

@@ -13,6 +13,7 @@ use rswarm_types::host_network::HostNetwork;
 use rswarm_types::limits::NODE_NUMBER_REST_MS;
 use rswarm_types::node::SYMPTOMS_MAX;
 use rswarm_types::node::{Membership, Node, NodeDescription, NodeState, NodeStatus};
+use rswarm_types::site::SiteChange;
 use rswarm_types::spec::{Availability, NodeSpec, Role};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -93,6 +94,19 @@ impl Draft {
             self.touch(&mut node.meta);
             self.put_node(node);
         }
+        Ok(Answer::Done)
+    }
+
+    pub(super) fn set_site(&mut self, change: &SiteChange) -> Result<Answer, Refusal> {
+        let mut node = self.node(change.node)?;
+        if let Some(site) = &change.site {
+            node.site.clone_from(site);
+        }
+        if let Some(address) = change.public_address {
+            node.public_address = Some(address).filter(|address| !address.is_unspecified());
+        }
+        node.seen_address = change.seen_address.or(node.seen_address);
+        self.put_node(node);
         Ok(Answer::Done)
     }
 
@@ -181,6 +195,15 @@ impl Draft {
         node.status.message.clear();
         node.status.grace_until = TimestampMs(0);
         node.status.address = session.address;
+        // A manager with a new address, such as a restored one, is no longer where other sites saw it.
+        if node
+            .description
+            .control_address
+            .zip(session.description.control_address)
+            .is_some_and(|(old, new)| old != new)
+        {
+            node.seen_address = None;
+        }
         node.description = self.understood(session.description);
         session.boot_id.clone_into(&mut node.boot_id);
         // Only a Raft member can lose its Raft data. Below feature level 2, managers from older releases set the flag
@@ -228,6 +251,7 @@ impl Draft {
     fn understood(&self, description: &NodeDescription) -> NodeDescription {
         let mut known = NodeDescription { volumes: None, ..description.clone() };
         known.symptoms.truncate(if self.state.level() < level::SYMPTOMS_LEVEL { 0 } else { SYMPTOMS_MAX });
+        known.site_paths.truncate(if self.state.has_sites() { self.state.nodes().count() } else { 0 });
         if self.state.level() < 4 {
             known.ports_max = 0;
         }

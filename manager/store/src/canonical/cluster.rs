@@ -8,6 +8,7 @@ use rswarm_types::node::Symptom;
 use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
+use rswarm_types::site::{PathState, SitePath};
 use rswarm_types::spec::{Availability, ClusterSpec, Control, NodeSpec, Platform, Role};
 use rswarm_types::volume::{HeldVolume, VolumeLocation};
 
@@ -17,6 +18,7 @@ unit_enums! {
     Role { Worker = 0, Manager = 1 }
     Availability { Active = 0, Pause = 1, Drain = 2 }
     Control { None = 0, Read = 1, Full = 2 }
+    PathState { Direct = 0, Relayed = 1, Unreachable = 2 }
     NodeState { Unknown = 0, Down = 1, Ready = 2, Disconnected = 3 }
 }
 
@@ -39,9 +41,10 @@ records! {
         hostname, platform, cpus, memory, engine_version, engine_labels, data_path_address, control_address,
         addresses, port_problems, feature_range, tunnel_keys, is_leaving, manager_trouble,
         volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max;
-        volumes;; symptoms
+        volumes;; symptoms, site_paths
     }
     Symptom { service, task, port }
+    SitePath { site, state }
     HeldVolume { name, stack, storage, containers, covered }
     VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered;;; stack, storage }
     HostNetwork { routes, resolvers, gateways }
@@ -52,7 +55,8 @@ records! {
     NodeStatus { state, message, address, since, grace_until, grace_at }
     Membership { role, member, is_voter, raft_lost }
     Node {
-        id, meta, spec, description, status, membership, number, ingress, admitted, session_epoch, boot_id, key_hash,
+        id, meta, spec, description, status, membership, number, ingress, admitted, session_epoch, boot_id, key_hash;
+        public_address, seen_address;; site
     }
     RetiredNumber { number, until }
 }

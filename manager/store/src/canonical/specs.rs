@@ -60,7 +60,7 @@ records! {
     UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, progress_deadline }
     PortRange { first, last }
     PortConfig { protocol, target, published, mode, address, range }
-    Balance { by_client, prefers_local }
+    Balance { by_client, prefers_local;; ignores_sites }
     EndpointSpec { mode, balance, ports }
     Dependency { service, condition }
     Schedule { cron, time_zone, overlap }

@@ -185,6 +185,7 @@ impl Deployer<'_> {
             | Body::OpenSession { .. }
             | Body::DescribeNode { .. }
             | Body::SetEdgeVersion { .. }
+            | Body::SetSite(_)
             | Body::SetNodeState { .. }
             | Body::SetMembership { .. }
             | Body::Reconcile(_)

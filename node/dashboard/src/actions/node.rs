@@ -88,7 +88,8 @@ async fn update(daemon: Daemon, id: NodeId, edit: Edit) -> Result<(), Status> {
         let view = daemon.read(reference(&name), |mut c, r| async move { c.get_node(r).await }).await?;
         let mut node = NodeView::read(view).map_err(status::from_wire)?.node;
         edit.apply(&mut node.spec);
-        let request = pb::UpdateNodeRequest { name, version: node.meta.version, spec: Some(node.spec.to_pb()) };
+        let request =
+            pb::UpdateNodeRequest { name, version: node.meta.version, spec: Some(node.spec.to_pb()), site: None };
         match daemon.change(request, |mut c, r| async move { c.update_node(r).await }).await {
             Err(status) if status.code() == Code::Aborted && tries < STALE_TRIES => tries += 1,
             answer => return answer.map(drop),

@@ -263,7 +263,7 @@ pub fn head(mirror: &Mirror, row: &NodeRow, load: Option<&pb::NodeLoad>) -> Head
         name: node.display_name(),
         href: href("nodes", &reference),
         reference,
-        address: node.status.address.map(|address| address.to_string()).unwrap_or_default(),
+        address: address(node),
         role: role(row),
         state: state(row),
         gauges: gauges(row, load),
@@ -273,6 +273,16 @@ pub fn head(mirror: &Mirror, row: &NodeRow, load: Option<&pb::NodeLoad>) -> Head
             Availability::Pause | Availability::Drain => "activate",
         },
     }
+}
+
+/// Returns a node's address, and its site if the cluster has several.
+pub fn address(node: &rswarm_types::node::Node) -> String {
+    let paths = node.site_paths();
+    let site =
+        (!node.site.is_empty() || !paths.is_empty()).then(|| format!("site {}", rswarm_types::site::shown(&node.site)));
+    let parts =
+        [node.status.address.map(|address| address.to_string()), site, Some(paths).filter(|text| !text.is_empty())];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
 }
 
 pub fn role(row: &NodeRow) -> Badge {

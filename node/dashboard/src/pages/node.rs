@@ -92,7 +92,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
 fn facts(row: &NodeRow) -> Vec<Fact> {
     let (node, description) = (&row.view.node, &row.view.node.description);
     let mut facts = vec![Fact { icon: "node", text: text(map::role(row).text) }];
-    facts.extend(node.status.address.map(|address| Fact { icon: "network", text: text(address.to_string()) }));
+    facts.extend(node.status.address.map(|_| Fact { icon: "network", text: text(map::address(node)) }));
     let mut version = format!("rswarm {}", description.engine_version);
     if !description.platform.os.is_empty() {
         version += &format!(" on {}/{}", description.platform.os, description.platform.architecture);

@@ -63,7 +63,7 @@ fn is_found(scene: &Scene<'_>, row: &NodeRow) -> bool {
     }
     let node = &row.view.node;
     let mut texts = vec![node.display_name(), node.spec.role.to_string(), map::role(row).text, map::state(row).text];
-    texts.extend(node.status.address.map(|address| address.to_string()));
+    texts.push(map::address(node));
     texts.extend(node.spec.labels.iter().map(|(key, value)| format!("{key}={value}")));
     scene.matches(&texts.iter().map(String::as_str).collect::<Vec<&str>>())
 }

@@ -56,6 +56,8 @@ pub fn node(view: &NodeView, trusts: Option<&Trusts>) -> Json {
     let status = Object::new()
         .with("State", node.status.state.to_string())
         .with_some("Message", &node.status.message)
+        .with_some("Site", &node.site)
+        .with_some("PublicAddr", node.public_address.or(node.seen_address).map(|a| a.to_string()))
         .with("Addr", node.status.address.map(|a| a.to_string()).unwrap_or_default());
     let manager = (node.membership.role == Role::Manager).then(|| {
         Object::new()

@@ -275,7 +275,7 @@ fn endpoint_spec(spec: &ServiceSpec) -> Object {
     Object::new()
         .with("Mode", mode.to_string())
         .with_some("Affinity", balance.by_client.then(|| balance.affinity()))
-        .with_some("Prefer", balance.prefers_local.then(|| balance.prefer()))
+        .with_some("Prefer", (balance.prefers_local || balance.ignores_sites).then(|| balance.prefer()))
         .with_some("Ports", ports(published, &PortNames::of(spec)))
 }
 

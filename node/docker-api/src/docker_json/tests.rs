@@ -146,7 +146,7 @@ fn a_network_has_dockers_shape() {
 fn settings_that_docker_lacks_appear_in_extra_fields() {
     let mut view = golden_service();
     let spec = std::sync::Arc::make_mut(&mut view.service.spec);
-    spec.endpoint.balance = Balance { by_client: true, prefers_local: true };
+    spec.endpoint.balance = Balance { by_client: true, prefers_local: true, ignores_sites: false };
     spec.endpoint.ports[0].address = Some([127, 0, 0, 1].into());
     let json = service(&view.service, &Networks::new());
     let text = |template| text(&json, template);

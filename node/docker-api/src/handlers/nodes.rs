@@ -88,7 +88,8 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
     let view = named(engine, name).await?;
     let spec = node_spec(given, &view.node.spec)?;
     let is_demotion = view.node.spec.role == Role::Manager && spec.role == Role::Worker;
-    let request = pb::UpdateNodeRequest { name: view.node.id.to_string(), version, spec: Some(spec.to_pb()) };
+    let request =
+        pb::UpdateNodeRequest { name: view.node.id.to_string(), version, spec: Some(spec.to_pb()), site: None };
     let changed = engine.daemon.change(request, |mut c, r| async move { c.update_node(r).await }).await;
     changed.map_err(|status| {
         let mut refused = ApiError::from(status);

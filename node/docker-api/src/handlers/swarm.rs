@@ -114,6 +114,7 @@ pub async fn init(engine: &Engine, mut asked: Request) -> Result<Response, ApiEr
         force_new_cluster: is_forced,
         given: given_flags,
         spec: Some(first_cluster_spec(given, is_locked)?.to_pb()),
+        site: None,
     };
     let made = engine.daemon.node(request, |mut c, r| async move { c.init(r).await }).await;
     let reply = made.map_err(|status| match status.code() {
@@ -157,6 +158,8 @@ pub async fn join(engine: &Engine, mut asked: Request) -> Result<Response, ApiEr
             listen_address: given.listen_addr.clone().unwrap_or_default(),
             data_path_address: given.data_path_addr.clone().unwrap_or_default(),
             availability: availability.to_pb(),
+            other_remotes: Vec::new(),
+            site: None,
         };
         match engine.daemon.node(request, |mut c, r| async move { c.join(r).await }).await {
             Ok(_) => return Ok(empty(StatusCode::OK)),

@@ -627,7 +627,7 @@ mod tests {
     fn an_update_keeps_fields_that_docker_lacks() {
         let mut spec = docker_spec();
         spec.depends_on = vec![Dependency { service: "db".into(), ..Dependency::default() }];
-        spec.endpoint.balance = Balance { by_client: true, prefers_local: true };
+        spec.endpoint.balance = Balance { by_client: true, prefers_local: true, ignores_sites: false };
         spec.endpoint.ports[0].address = Some([127, 0, 0, 1].into());
         spec.task.placement.volume_wait = Some(Duration::from_secs(60));
         spec.task.resources.limit_swap = Some(0);

@@ -235,6 +235,7 @@ impl Upstream {
             let known = left.remove(&*endpoint.task).cloned();
             let target = known.unwrap_or_else(|| Arc::new(Target::new(&endpoint.task, location, scheme)));
             target.set_canary_version(endpoint.canary_version);
+            target.rank.store(endpoint.rank, Ordering::Relaxed);
             target.set_state(endpoint.state);
             targets.push(target);
         }
@@ -286,7 +287,11 @@ impl Upstream {
         }
         let turn = self.turns[usize::from(canaries == Some(true))].fetch_add(1, Ordering::Relaxed);
         let good = || usable().filter(|target| !target.has_failed_lately());
-        let next = turn.checked_rem(good().count()).and_then(|position| good().nth(position));
+        // Canaries without a fixed share get theirs by number, wherever they run.
+        let rank = |target: &Arc<Target>| canaries.map(|_| target.rank.load(Ordering::Relaxed));
+        let lowest = good().map(rank).min();
+        let near = || good().filter(|target| Some(rank(target)) == lowest);
+        let next = turn.checked_rem(near().count()).and_then(|position| near().nth(position));
         next.or_else(|| usable().next()).cloned()
     }
 

@@ -64,6 +64,8 @@ pub struct Target {
     scheme: Scheme,
     is_ready: AtomicBool,
     canary_version: AtomicU64,
+    /// See [`crate::endpoints::Endpoint::rank`].
+    pub rank: std::sync::atomic::AtomicU8,
     pool: Mutex<Pool>,
     draining: CancellationToken,
     removed: CancellationToken,
@@ -131,6 +133,7 @@ impl Target {
             counters: TaskCounters::default(),
             is_ready: AtomicBool::new(!matches!(location, Location::Task(_))),
             canary_version: AtomicU64::new(0),
+            rank: 0.into(),
             location,
             scheme,
             pool: Mutex::default(),

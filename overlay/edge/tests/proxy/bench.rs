@@ -143,8 +143,10 @@ impl Bench {
         let mut endpoints = Endpoints::default();
         for (tasks, canary_version) in [(old, 0), (canaries, version)] {
             for &(task, state) in tasks {
-                endpoints
-                    .add(SERVICE, Endpoint { task: task.to_string(), address: address(task), state, canary_version });
+                endpoints.add(
+                    SERVICE,
+                    Endpoint { task: task.to_string(), address: address(task), state, canary_version, rank: 0 },
+                );
             }
         }
         self.proxy.set_endpoints(endpoints);

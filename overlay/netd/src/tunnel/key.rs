@@ -75,7 +75,7 @@ impl SecretKey {
         Zeroizing::new(self.secret.to_bytes())
     }
 
-    pub(super) fn secret(&self) -> StaticSecret {
+    pub(crate) fn secret(&self) -> StaticSecret {
         self.secret.clone()
     }
 }

@@ -22,6 +22,8 @@ pub const HANDSHAKE_BYTES_MAX: usize = 148;
 /// First byte of WireGuard's handshake messages (§5.4).
 const HANDSHAKE_INITIATION: u8 = 1;
 const HANDSHAKE_RESPONSE: u8 = 2;
+/// First byte of all later messages.
+const DATA: u8 = 4;
 /// The rate limiter counts each handshake message twice: when netd looks for its peer, and when the session handles it.
 const CHECKS_PER_MESSAGE: u64 = 2;
 
@@ -80,11 +82,35 @@ pub struct Peer {
     /// Address of the node inside the tunnels.
     pub inner: Ipv4Addr,
     /// Address to which datagrams for the node are sent.
-    pub endpoint: SocketAddr,
+    pub endpoint: Arc<Endpoint>,
     /// Links in the order of preference. The first one uses the current keys of both nodes.
     pub links: Vec<Arc<Link>>,
     pub waiting: Arc<Waiting>,
     pub contact: Arc<Contacts>,
+}
+
+/// Address of a peer.
+pub struct Endpoint {
+    /// The values from the table.
+    pub planned: (SocketAddr, Option<u32>),
+    current: arc_swap::ArcSwap<SocketAddr>,
+}
+
+impl Endpoint {
+    pub fn new(planned: (SocketAddr, Option<u32>), current: SocketAddr) -> Self {
+        Self { planned, current: Arc::new(current).into() }
+    }
+
+    pub fn get(&self) -> SocketAddr {
+        **self.current.load()
+    }
+
+    /// Follows a peer at another site to the source of a datagram that its session has accepted.
+    pub fn follow(&self, from: SocketAddr, datagram: &[u8]) {
+        if self.planned.1.is_some() && datagram.first() == Some(&DATA) && self.get() != from {
+            self.current.store(Arc::new(from));
+        }
+    }
 }
 
 /// Last successful handshake messages of a peer.
@@ -182,7 +208,7 @@ impl Peer {
             match tunn.update_timers(&mut message) {
                 TunnResult::WriteToNetwork(message) => send(message),
                 TunnResult::Err(WireGuardError::ConnectionExpired) => {
-                    tracing::warn!(peer = %self.endpoint, key = %link.peer, "a peer does not answer");
+                    tracing::warn!(peer = %self.endpoint.get(), key = %link.peer, "a peer does not answer");
                     // An expired `Tunn` no longer handles its sessions, so replace it.
                     *tunn = new_tunn(link.index, &link.identity, link.peer);
                     drop(self.waiting.take());
@@ -256,7 +282,7 @@ impl View {
     pub fn tick(&self, mut send: impl FnMut(SocketAddr, &[u8])) {
         self.identities.iter().for_each(|identity| identity.limiter.reset_count());
         for peer in self.peers.values() {
-            peer.tick(|message| send(peer.endpoint, message));
+            peer.tick(|message| send(peer.endpoint.get(), message));
         }
     }
 }

@@ -60,10 +60,11 @@ pub fn open_tap(name: &str) -> io::Result<(File, bool)> {
 /// # Errors
 /// Returns an error if the socket uses neither IPv4 nor IPv6.
 pub fn allow_fragments(socket: impl AsFd, is_v6: bool) -> io::Result<()> {
-    match is_v6 {
-        false => set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT),
-        true => set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_DONT),
+    if is_v6 {
+        set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_DONT)?;
     }
+    // An IPv6 socket may send IPv4 packets too.
+    set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT)
 }
 
 fn set_option(socket: impl AsFd, level: c_int, name: c_int, value: c_int) -> io::Result<()> {

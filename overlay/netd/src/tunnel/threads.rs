@@ -132,17 +132,18 @@ fn forward(shared: &Shared, view: &View, vni: u32, buffer: &mut [u8], outbox: &m
         count(&shared.counts.unroutable);
         return;
     };
-    let mut session = peer.session(|message| send_alone(&shared.socket, peer.endpoint, message));
+    let mut session = peer.session(|message| send_alone(&shared.socket, peer.endpoint.get(), message));
     // The source address depends on the key of the session. If there is no session yet, `release` sets the address
     // later.
     let from = session.as_ref().map_or(inner, |(key, _)| sender_address(inner, *key));
     let envelope = Envelope { from, to: peer.inner, vni };
+    let endpoint = peer.endpoint.get();
     let cut = split(buffer, ENVELOPE_BYTES, &vnet, |buffer, frame| {
         let start = frame.start - ENVELOPE_BYTES;
         buffer[start..frame.start].copy_from_slice(&envelope.bytes(frame.len()));
         let packet = &buffer[start..frame.end];
         match &mut session {
-            Some((_, session)) => outbox.seal(peer.endpoint, session, packet),
+            Some((_, session)) => outbox.seal(endpoint, session, packet),
             None => peer.waiting.push(packet),
         }
     });
@@ -242,6 +243,7 @@ impl Inbox<'_> {
         let taken = session.decapsulate(Some(from.ip()), datagram, room);
         if !matches!(taken, TunnResult::Err(_)) {
             peer.contact.note(datagram);
+            peer.endpoint.follow(from, datagram);
         }
         match taken {
             TunnResult::WriteToTunnelV4(packet, _) => match frame_in(view, peer, packet) {
@@ -268,11 +270,11 @@ impl Inbox<'_> {
             return;
         }
         let socket = &self.shared.socket;
-        match peer.session(|message| send_alone(socket, peer.endpoint, message)).zip(view.inner) {
+        match peer.session(|message| send_alone(socket, peer.endpoint.get(), message)).zip(view.inner) {
             Some(((key, mut session), inner)) => {
                 for packet in &mut waiting {
                     Envelope::set_sender(packet, sender_address(inner, key));
-                    self.outbox.seal(peer.endpoint, &mut session, packet);
+                    self.outbox.seal(peer.endpoint.get(), &mut session, packet);
                 }
                 self.outbox.flush();
             }

@@ -47,6 +47,8 @@ pub struct TunnelPeer {
     pub endpoint: SocketAddr,
     /// Keys of the node. The current key is the first one. Only the first [`KEYS_MAX`] are used.
     pub keys: Vec<TunnelKey>,
+    /// See [`crate::PlannedPeer::attempt`].
+    pub attempt: Option<u32>,
 }
 
 /// Carries frames between this node's encrypted networks and its peers, until dropped.
@@ -141,7 +143,16 @@ impl Tunnels {
             }
             let waiting = old.peers.get(&peer.inner).map(|p| p.waiting.clone()).unwrap_or_default();
             let contact = old.peers.get(&peer.inner).map(|p| p.contact.clone()).unwrap_or_default();
-            let peer = Arc::new(Peer { inner: peer.inner, endpoint: peer.endpoint, links, waiting, contact });
+            let (planned, last) = ((peer.endpoint, peer.attempt), old.peers.get(&peer.inner).map(|p| &p.endpoint));
+            // A new daemon starts with attempt 0, and must not undo a path that works.
+            let kept =
+                last.filter(|last| last.planned == planned || peer.attempt == Some(0) && last.planned.1 > Some(0));
+            let endpoint = Arc::new(super::peer::Endpoint::new(planned, kept.map_or(planned.0, |last| last.get())));
+            let peer = Arc::new(Peer { inner: peer.inner, endpoint, links, waiting, contact });
+            if last.is_some() && kept.is_none() {
+                // A handshake that was lost on the former path would be repeated only after 5 s.
+                peer.call(|message| send_alone(&self.shared.socket, planned.0, message));
+            }
             view.links.extend(peer.links.iter().map(|link| (link.index, (peer.clone(), link.clone()))));
             view.peers.insert(peer.inner, peer);
         }
@@ -162,7 +173,7 @@ impl Tunnels {
     fn greet(&self) {
         let view = self.shared.view.load();
         for peer in view.peers.values() {
-            let session = peer.session(|message| send_alone(&self.shared.socket, peer.endpoint, message));
+            let session = peer.session(|message| send_alone(&self.shared.socket, peer.endpoint.get(), message));
             drop(session);
         }
     }
@@ -175,7 +186,7 @@ impl Tunnels {
         for peer in view.peers.values() {
             let contact = peer.contact.get();
             if contact.answered_at.is_none_or(|at| at < since) {
-                peer.call(|message| send_alone(&self.shared.socket, peer.endpoint, message));
+                peer.call(|message| send_alone(&self.shared.socket, peer.endpoint.get(), message));
             }
             known.push((peer.inner, contact));
         }

@@ -321,7 +321,7 @@ pub fn table(sandboxes: Vec<SandboxDns>) -> NetdTable {
         services: [web, rr].into(),
     };
     let sandboxes = sandboxes.into_iter().collect();
-    NetdTable { version: 1, sandboxes, networks: [front].into(), published: OrdSet::new(), tunnels: None }
+    NetdTable { version: 1, sandboxes, networks: [front].into(), published: OrdSet::new(), tunnels: None, relay: None }
 }
 
 /// Turns the table into the next version, with a changed service `web`.

@@ -111,7 +111,7 @@ impl Node {
 
     pub fn as_peer(&self) -> TunnelPeer {
         let keys = self.keys.iter().map(SecretKey::public).collect();
-        TunnelPeer { inner: self.inner(), endpoint: self.endpoint(), keys }
+        TunnelPeer { inner: self.inner(), endpoint: self.endpoint(), keys, attempt: None }
     }
 
     /// Returns the table that managers would send if each of the other nodes has one container.

@@ -287,6 +287,13 @@ impl Frames {
         let (none, was_full) = (Forwarding::new(), !self.waiting.is_empty());
         for vni in self.remotes.keys().chain(wanted.keys()).collect_tree::<BTreeSet<_>>() {
             for change in self.remotes.get(vni).unwrap_or(&none).diff(wanted.get(vni).unwrap_or(&none)) {
+                let (DiffItem::Add((device, _), _)
+                | DiffItem::Remove((device, _), _)
+                | DiffItem::Update { new: ((device, _), _), .. }) = change;
+                // Frames to other sites must take the tunnels.
+                if device != names::VXLAN && device != names::INGRESS {
+                    continue;
+                }
                 // A moved endpoint is removed too, so that its old node does not stay in a full map.
                 if let DiffItem::Remove((_, mac), _) | DiffItem::Update { old: ((_, mac), _), .. } = change {
                     self.maps.remotes.remove(&station(*vni, *mac))?;

@@ -32,7 +32,7 @@ fn node(own: u8) -> (Frames, Program) {
         (station(VNI, BRIDGE), local(0, None, &Station::default())),
     ];
     frames.maps.locals.replace(&[], locals.into()).unwrap();
-    frames.set_remotes([(VNI, Forwarding::unit((String::new(), there.mac), other))].into()).unwrap();
+    frames.set_remotes([(VNI, Forwarding::unit((names::VXLAN.to_owned(), there.mac), other))].into()).unwrap();
     let port = frames.maps.load("port", VNI).unwrap();
     (frames, port)
 }
@@ -165,7 +165,7 @@ fn an_endpoint_beyond_the_limit_uses_the_bridge_until_there_is_room() {
     let other = IpAddr::from(NODES[1]);
     let filler = |number: u32| {
         let [a, b, c, d] = number.to_be_bytes();
-        (String::new(), Mac([2, 0, a, b, c, d]))
+        (names::VXLAN.to_owned(), Mac([2, 0, a, b, c, d]))
     };
     let mut remotes: Forwarding = (0..REMOTES.entries_max).map(|number| (filler(number), other)).collect();
     let mut verdict = |remotes: &Forwarding| {
@@ -173,7 +173,7 @@ fn an_endpoint_beyond_the_limit_uses_the_bridge_until_there_is_room() {
         port.run(&datagram(false, 100)).unwrap().0
     };
     assert_eq!(verdict(&remotes), PASS);
-    remotes.insert((String::new(), container(2).mac), other);
+    remotes.insert((names::VXLAN.to_owned(), container(2).mac), other);
     assert_eq!(verdict(&remotes), PASS);
     remotes.remove(&filler(0));
     assert_eq!(verdict(&remotes), REDIRECT);

@@ -1,0 +1,153 @@
+//! Puts joining nodes into sites, and learns the addresses under which the sites see each other.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use rswarm_api::{Wire, pb, status};
+use rswarm_store::State;
+use rswarm_types::NodeId;
+use rswarm_types::Refusal;
+use rswarm_types::assignment::Peer;
+use rswarm_types::command::Body;
+use rswarm_types::level::SITES_LEVEL;
+use rswarm_types::node::{Node, NodeState};
+use rswarm_types::site::{self, PathState, SiteChange};
+use rswarm_types::spec::Protocol;
+use rswarm_types::spec::cluster::port_of_tunnels;
+use tonic::Status;
+
+use crate::assign::peer;
+use crate::consensus::Consensus;
+use crate::diagnose::{Check, Finding};
+
+/// Number of nodes of each site that a joining node probes.
+const PROBED_PER_SITE: usize = 3;
+
+fn own_node(consensus: &Consensus) -> Option<Arc<Node>> {
+    let member = consensus.engine().status().member.0;
+    consensus.peek(|now| now.state.manager_nodes().find(|node| node.membership.member.0 == member).cloned())
+}
+
+fn is_ready(node: &Node) -> bool {
+    node.status.state == NodeState::Ready
+}
+
+/// Returns the nodes that a joining node probes, starting with this manager. Empty if the cluster cannot have sites.
+pub fn neighbours(consensus: &Consensus) -> Vec<Peer> {
+    let state = consensus.local().state;
+    let Some(own) = own_node(consensus).filter(|_| state.level() >= SITES_LEVEL) else { return Vec::new() };
+    let some = |site| state.nodes_at(site).filter(|node| is_ready(node) && node.id != own.id).take(PROBED_PER_SITE);
+    [&own].into_iter().chain(state.sites().flat_map(some)).filter_map(|node| peer(&state, node)).collect()
+}
+
+/// Returns the change that records the source of a session from another site, if it is new.
+pub fn sighting(consensus: &Consensus, node: &Node, source: Option<IpAddr>) -> Option<SiteChange> {
+    let seen_address = Some(source?.to_canonical());
+    // A private source, such as a VPN's, leads nowhere from a third site.
+    let is_usable = seen_address.is_some_and(site::is_public) || !node.seen_address.is_some_and(site::is_public);
+    let is_new = node.seen_address != seen_address && is_usable && own_node(consensus)?.site != node.site;
+    is_new.then(|| SiteChange { node: node.id, seen_address, ..SiteChange::default() })
+}
+
+/// Checks a site's name, and that a node with this address could exchange VXLAN packets there. Returns the stored name.
+/// `ids` are the node and its predecessors.
+pub fn check_site(state: &State, name: &str, ids: &[NodeId], data_path: Option<IpAddr>) -> Result<String, Refusal> {
+    let stored = site::parse_name(name).map_err(|why| Refusal::invalid("site", why))?;
+    let port = state.cluster().map_or(0, |cluster| cluster.spec.encrypted_port);
+    if state.sites().any(|other| other != stored) && state.services_of_port(port, Protocol::Udp).next().is_some() {
+        return Err(Refusal::Conflict(format!(
+            "sites need a port that a service publishes: {}",
+            port_of_tunnels(port)
+        )));
+    }
+    let mut others = state.nodes_at(&stored).filter(|other| !ids.contains(&other.id) && !other.is_lost());
+    let clash = others.find_map(|other| {
+        let (own, theirs) = data_path.zip(other.description.data_path_address)?;
+        (own == theirs || own.is_ipv4() != theirs.is_ipv4()).then(|| {
+            format!(
+                "a node with the address {own} cannot reach {} at {theirs}, so it cannot be at site {name}",
+                other.display_name()
+            )
+        })
+    });
+    clash.map_or(Ok(stored), |text| Err(Refusal::Conflict(text)))
+}
+
+/// Returns a name that only former nodes of the same host have.
+fn free_name(state: &State, hostname: &str, former: &[NodeId]) -> String {
+    const SUFFIX_BYTES: usize = 6;
+    let short = hostname.split('.').next().unwrap_or_default().to_ascii_lowercase();
+    let is_usable = |name: &String| (1..=site::NAME_BYTES_MAX - SUFFIX_BYTES).contains(&name.len());
+    let base = site::parse_name(&short).ok().filter(is_usable).unwrap_or_else(|| "site".into());
+    let mut names = [base.clone()].into_iter().chain((2..=u16::MAX).map(|number| format!("{base}-{number}")));
+    names.find(|name| state.nodes_at(name).all(|node| former.contains(&node.id))).unwrap_or_default()
+}
+
+/// Returns whether a manager takes the address that a joining node has dialled as its public one. No worker can
+/// replace a public address that is known.
+fn learns(manager: &Node, dialled: IpAddr) -> bool {
+    let own = &manager.description.addresses;
+    let mut known = own.iter().filter(|own| own.is_ipv4() == dialled.is_ipv4()).chain(&manager.seen_address);
+    !(dialled.is_loopback()
+        || site::is_on_link(dialled)
+        || own.contains(&dialled)
+        || known.any(|own| site::is_public(*own)))
+}
+
+/// Stores the site of a node that has no session yet. `source` is the address from which it calls.
+pub async fn enter(
+    consensus: &Consensus,
+    id: NodeId,
+    source: Option<IpAddr>,
+    request: pb::EnterSiteRequest,
+) -> Result<pb::EnterSiteReply, Status> {
+    // Two hosts with the same name must not both find that name free.
+    static NAMING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _turn = if request.site.is_none() { Some(NAMING.lock().await) } else { None };
+    let (state, source) = (consensus.read().await?.state, source.map(|address| address.to_canonical()));
+    let node = state.node(id).filter(|node| node.session_epoch == 0);
+    let node = node.ok_or_else(|| Status::permission_denied("only an administrator can change a node's site"))?;
+    let former: Vec<NodeId> = Wire::from_pb(request.former).map_err(status::from_wire)?;
+    let name = request.site.unwrap_or_else(|| free_name(&state, &request.hostname, &former));
+    let site = check_site(&state, &name, &[&former[..], &[id]].concat(), request.data_path.parse().ok())
+        .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+    let mut changes = Vec::new();
+    changes.extend((site != node.site).then(|| SiteChange {
+        node: id,
+        site: Some(site.clone()),
+        ..SiteChange::default()
+    }));
+    // A manager has no session with another site, so only this call shows its public address.
+    if let Some((own, dialled)) = own_node(consensus).zip(request.dialled.parse().ok())
+        && own.site != site
+        && learns(&own, dialled)
+    {
+        changes.push(SiteChange { node: own.id, seen_address: Some(dialled), ..SiteChange::default() });
+    }
+    for change in changes {
+        consensus.propose_own(Body::SetSite(change)).await.map_err(|error| Status::unavailable(error.to_string()))?;
+    }
+    let has_others = state.sites().any(|other| other != site && state.nodes_at(other).any(|node| is_ready(node)));
+    let is_new = state.nodes_at(&site).all(|other| other.id == id || former.contains(&other.id));
+    let encrypted_port = state.cluster().map_or(0, |cluster| cluster.spec.encrypted_port.into());
+    Ok(pb::EnterSiteReply { site, is_new, has_others, source: source.to_pb(), encrypted_port })
+}
+
+/// Returns a fault for each ready node that reports that it does not reach another site.
+pub fn troubles(state: &State) -> Vec<Finding> {
+    let Some(cluster) = state.cluster().filter(|_| state.has_sites()) else { return Vec::new() };
+    let of_node = |node: &Arc<Node>| {
+        let broken = node.description.site_paths.iter().filter(|path| path.state == PathState::Unreachable);
+        let (name, sites): (_, Vec<&str>) = (node.display_name(), broken.map(|path| site::shown(&path.site)).collect());
+        (is_ready(node) && !sites.is_empty()).then(|| Finding {
+            code: "site-unreachable",
+            check: Check::Tunnels,
+            object: format!("node {name}"),
+            is_fault: true,
+            problem: format!("containers on {name} do not reach all nodes of site {}", sites.join(", ")),
+            advice: site::ports_to_open(cluster.spec.encrypted_port),
+            nodes: vec![name],
+        })
+    };
+    state.nodes().filter_map(of_node).collect()
+}

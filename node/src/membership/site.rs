@@ -1,0 +1,185 @@
+//! Finds the site of a node that joins.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::select_ok;
+use rswarm_api::pb::ca_client::CaClient;
+use rswarm_api::tls::Credentials;
+use rswarm_api::{Wire, pb};
+use rswarm_netd::ping::{self, Pong};
+use rswarm_types::assignment::Peer;
+use rswarm_types::level::{SITES_LEVEL, version_of};
+use rswarm_types::limits::GOSSIP_PORT;
+use rswarm_types::site;
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::MembershipError;
+use crate::address::{self, Local};
+use crate::admission::{Admitted, within};
+use crate::daemon::Daemon;
+use crate::describe;
+use crate::files::NodeFile;
+
+/// Time in which a node of the same site must answer, and the interval between pings.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PING_PERIOD: Duration = Duration::from_millis(200);
+
+/// The result of a join, for the user.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    pub note: String,
+    pub warnings: Vec<String>,
+    /// The port of the tunnels, if a node at another site is ready.
+    pub encrypted_port: Option<u16>,
+}
+
+/// Returns the stored form of `--site`.
+pub fn checked(name: Option<&str>, level: u32) -> Result<Option<String>, MembershipError> {
+    let name = name
+        .map(site::parse_name)
+        .transpose()
+        .map_err(|why| MembershipError::Invalid(format!("invalid --site {why}")))?;
+    match name {
+        Some(_) if level < SITES_LEVEL => {
+            Err(MembershipError::Refused(format!("--site needs version {} on every node", version_of(SITES_LEVEL))))
+        }
+        name => Ok(name),
+    }
+}
+
+/// Gives a host with both IP versions the one of its manager, unless the user has chosen addresses.
+fn follow_version(file: &mut NodeFile, manager: &Peer, there: &[Local]) {
+    let Some(given) = file
+        .given
+        .as_mut()
+        .filter(|given| [&given.advertise, &given.data_path, &given.listen].iter().all(|text| text.is_empty()))
+    else {
+        return;
+    };
+    let own = address::toward(&[(manager.address, GOSSIP_PORT).into()], there);
+    if let Some(own) = own.filter(|own| own.is_ipv4() != file.data_path.is_ipv4()) {
+        file.advertise.set_ip(own);
+        file.data_path = own;
+        given.note(own, there);
+    }
+}
+
+/// Returns the first of these nodes that answers at its own address, and sees this host at `own`.
+async fn answering<'a>(admitted: &Admitted, own: IpAddr, nodes: &[&'a Peer]) -> std::io::Result<Option<&'a Peer>> {
+    let (socket, mut buffer) = (UdpSocket::bind((own, 0)).await?, [0; ping::BYTES]);
+    let (end, mut best) = (Instant::now() + PROBE_TIMEOUT, None);
+    while best.is_none() && !nodes.is_empty() && Instant::now() < end {
+        for node in nodes {
+            // A node without a route does not answer.
+            let _ = socket.send_to(&ping::request(admitted.cluster, 0, 0), (node.address, GOSSIP_PORT)).await;
+        }
+        let next = Instant::now() + PING_PERIOD;
+        while best != Some(0)
+            && Instant::now() < next
+            && let Ok(length) = timeout_at(next, socket.recv(&mut buffer)).await
+        {
+            let pong = Pong::read(&buffer[..length?]).filter(|pong| pong.source == own);
+            best =
+                best.into_iter().chain(pong.and_then(|pong| nodes.iter().position(|node| node.id == pong.node))).min();
+        }
+    }
+    Ok(best.map(|at| nodes[at]))
+}
+
+/// Returns whether no router translates the addresses between this host and its manager.
+async fn is_untranslated(credentials: &Credentials, manager: &Peer, dialled: SocketAddr, there: &[Local]) -> bool {
+    let ask = |address: IpAddr| {
+        let mut client = CaClient::new(credentials.channel((address, dialled.port()).into()));
+        async move {
+            let source = client.get_root_ca(pb::GetRootCaRequest {}).await.map_err(drop)?.into_inner().source;
+            there.iter().any(|own| Some(own.address.to_string()) == source).then_some(()).ok_or(())
+        }
+        .boxed()
+    };
+    let own = Some(dialled.ip()).filter(|address| manager.addresses.contains(address));
+    let calls: Vec<_> = own.into_iter().chain([manager.address]).map(ask).collect();
+    matches!(timeout(PROBE_TIMEOUT, select_ok(calls)).await, Ok(Ok(_)))
+}
+
+/// Puts an admitted node into the site `wanted`, or else into the one that it reaches, or else into a new one.
+pub async fn enter(
+    daemon: &Daemon,
+    file: &mut NodeFile,
+    (admitted, credentials): (&Admitted, &Credentials),
+    wanted: Option<&str>,
+) -> Result<Findings, MembershipError> {
+    let Some(manager) = admitted.neighbours.first() else { return checked(wanted, 0).map(|_| Findings::default()) };
+    let there = address::local_addresses();
+    let mut nodes: Vec<&Peer> =
+        admitted.neighbours.iter().filter(|node| wanted.is_none_or(|name| name == site::shown(&node.site))).collect();
+    let first = nodes.first().copied();
+    first.inspect(|node| follow_version(file, node, &there));
+    let own = file.data_path;
+    nodes.retain(|node| node.address.is_ipv4() == own.is_ipv4() && node.address != own);
+    if let Some((name, node)) = wanted.zip(first).filter(|_| nodes.is_empty()) {
+        return Err(MembershipError::Refused(format!(
+            "this host has the address {own}, and cannot reach {} at site {name}; choose another site",
+            node.address
+        )));
+    }
+    let answered = answering(admitted, own, &nodes)
+        .await
+        .map_err(|error| MembershipError::Refused(format!("cannot probe other nodes: {error}")))?;
+    let neighbour = match answered {
+        None if wanted.is_some() => nodes.first().copied(),
+        // Only a firewall is in the way, which is no reason for another site.
+        None if nodes.contains(&manager) && is_untranslated(credentials, manager, admitted.dialled, &there).await => {
+            Some(manager)
+        }
+        found => found,
+    };
+    let request = pb::EnterSiteRequest {
+        site: wanted.or(neighbour.map(|node| site::shown(&node.site))).map(str::to_owned),
+        hostname: describe::hostname(),
+        former: daemon.data.former_nodes().to_pb(),
+        dialled: admitted.dialled.ip().to_string(),
+        // A probe has checked a site that the user did not choose.
+        data_path: wanted.map(|_| own.to_string()).unwrap_or_default(),
+    };
+    let reply =
+        within(admitted.dialled, CaClient::new(credentials.channel(admitted.dialled)).enter_site(request)).await?;
+    let router = reply
+        .source
+        .as_deref()
+        .and_then(|text| text.parse().ok())
+        .filter(|source| there.iter().all(|own| own.address != *source));
+    // Raft tells managers apart by their advertised addresses.
+    if let Some((router, given)) = router.zip(file.given.as_mut())
+        && admitted.role == rswarm_types::spec::Role::Manager
+        && admitted.managers.contains(&file.advertise)
+    {
+        file.advertise.set_ip(router);
+        given.note(router, &there);
+    }
+    let mut warnings = Vec::new();
+    if let Some(other) = neighbour.map(|node| node.address) {
+        // A node that was upgraded from 0.4.0 answers no pings until its netd restarts.
+        if answered.is_none()
+            && !matches!(timeout(PROBE_TIMEOUT, TcpStream::connect((other, GOSSIP_PORT))).await, Ok(Ok(_)))
+        {
+            warnings.push(format!("{other} does not answer on port {GOSSIP_PORT}, so container traffic may not pass\n         open {GOSSIP_PORT}/tcp and {GOSSIP_PORT}/udp between the nodes; rswarm doctor checks the other ports"));
+        }
+        if site::is_public(other) {
+            warnings.push(format!("container traffic to {other} uses public addresses, and is not encrypted\n         to encrypt it, give this node its own site: rswarm node update --site NAME {}", describe::hostname()));
+        }
+    }
+    let encrypted_port = u16::try_from(reply.encrypted_port).ok().filter(|_| reply.has_others);
+    Ok(Findings { note: note(&reply, router), warnings, encrypted_port })
+}
+
+fn note(reply: &pb::EnterSiteReply, router: Option<IpAddr>) -> String {
+    let rest = format!("{} the site \"{}\".", if reply.is_new { "forms" } else { "is at" }, site::shown(&reply.site));
+    match router {
+        _ if !reply.has_others && reply.site.is_empty() => String::new(),
+        Some(router) => format!("This node is behind a router ({router}). It {rest}"),
+        None => format!("This node {rest}"),
+    }
+}
