@@ -31,7 +31,7 @@ pub struct Project {
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
     /// Remove services that are not in the files; down always does
-    #[arg(long, alias = "prune")]
+    #[arg(long, visible_alias = "prune")]
     pub remove_orphans: bool,
 }
 

@@ -146,7 +146,7 @@ async fn with_unknown_networks(client: &Client, error: Error, networks: &[String
 }
 
 /// Sends a spec that replaces the version in `view`. Returns the new version of the service.
-async fn send(client: &Client, view: &ServiceView, spec: &ServiceSpec, auth: Option<String>) -> Result<u64> {
+pub(super) async fn send(client: &Client, view: &ServiceView, spec: &ServiceSpec, auth: Option<String>) -> Result<u64> {
     check_level(client, std::iter::once(spec)).await?;
     confirm_writers(client, std::slice::from_ref(spec), &[]).await?;
     let request = pb::UpdateServiceRequest {

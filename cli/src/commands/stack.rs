@@ -157,8 +157,8 @@ async fn change_of(
     let mut loaded = with_files(&args.stack, &args.files, files, home, rswarm_stack::load)?;
     loaded.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     let present: Vec<ServiceView> = present?;
-    if is_compose && !args.prune {
-        stack_home::warn_of_orphans(&loaded, &present);
+    if is_compose {
+        stack_home::check_others(&loaded, &present, args.prune)?;
     }
     if let Some(word) = args.project.pull.as_deref().filter(|word| *word != "missing") {
         let pull = if word == "always" { Pull::Always } else { Pull::Never };

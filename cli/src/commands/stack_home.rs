@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::{Wire, pb};
 use rswarm_stack::{ComposeFile, Home, Stack};
 use rswarm_types::level::COMPOSE_LEVEL;
-use rswarm_types::spec::{STACK_LABEL, ServiceSpec, folder_volume};
+use rswarm_types::spec::{Mount, STACK_LABEL, ServiceMode, ServiceSpec, folder_volume};
+use rswarm_types::task::Task;
 
 use super::{check_nodes, cluster_volume, services_of_stack, stack};
 use crate::args::cluster_volume::{SettingFlags, Update};
@@ -22,6 +22,8 @@ use crate::view::ServiceView;
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Label of a volume that is a copy of this folder.
 const COPY_LABEL: &str = "rswarm.stack.copy-of";
+
+const LOOK_PERIOD: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// One `--to-volume`.
 pub struct ToVolume {
@@ -72,6 +74,7 @@ pub async fn find(
         node: Wire::from_pb(known.node)?,
         node_name: known.node_name,
         folders: known.folders,
+        written: known.written.into_iter().collect(),
         is_limited: client.daemon().is_limited(),
         volumes: known.volumes.into_iter().collect(),
         secrets: known.secrets.into_iter().collect(),
@@ -96,11 +99,21 @@ pub async fn find(
                 node_name: info.hostname,
                 is_here: true,
                 folders: Default::default(),
+                written: Default::default(),
                 ..home
             }
         }
     }
     let project = files.first().map_or(Path::new("/"), |file| &file.dir);
+    // Each release of a project may have its own link to the same data.
+    for (path, old) in home.folders.iter_mut().filter(|_| home.is_here) {
+        let own: PathBuf = project.join(path).components().collect();
+        if own.is_symlink()
+            && own.canonicalize().is_ok_and(|own| Path::new(old).canonicalize().is_ok_and(|old| old == own))
+        {
+            *old = own.display().to_string();
+        }
+    }
     let moves = flags
         .to_volume
         .iter()
@@ -136,15 +149,52 @@ async fn running(client: &Client) -> Result<Vec<pb::Container>> {
     Ok(client.node(pb::ContainersRequest::default(), async |mut c, r| c.containers(r).await).await?.containers)
 }
 
-pub fn warn_of_orphans(stack: &Stack, present: &[ServiceView]) {
-    for spec in present.iter().map(|view| &view.service.spec).filter(|spec| spec.stack() == Some(&stack.name)) {
-        if stack.services.iter().all(|listed| listed.name != spec.name) {
+/// Looks at the services that are not in this deploy: those of the same stack, and those that may be this project under
+/// another name.
+pub fn check_others(stack: &Stack, present: &[ServiceView], prunes: bool) -> Result<()> {
+    let is_new = present.iter().all(|view| view.service.spec.stack() != Some(&stack.name));
+    for spec in present
+        .iter()
+        .map(|view| &view.service.spec)
+        .filter(|spec| stack.services.iter().all(|listed| listed.name != spec.name))
+    {
+        let (name, of) = (&spec.name, spec.stack().unwrap_or_default());
+        if let Some(path) = stack.services.iter().filter(|_| is_new).find_map(|new| common_folder(spec, new)) {
+            return Err(Error::Conflict(format!(
+                "service {name} already runs this image on {path}, perhaps from before the project's folder was renamed\n       update it with -p {of}, or first: rswarm down -p {of}"
+            )));
+        } else if prunes && stack.skipped.contains(name) {
+            return Err(Error::Conflict(format!(
+                "service {name} would be removed, although it is in the files; enable its profile, or first: rswarm service rm {name}"
+            )));
+        } else if !prunes && of == stack.name && !stack.skipped.contains(name) {
             note(&format!(
-                "warning: service {} is not in this deploy, and keeps running; to remove it, add --prune\n",
-                spec.name
+                "warning: service {name} is not in this deploy, and keeps running; to remove it, add --prune\n"
             ));
         }
     }
+    Ok(())
+}
+
+/// Returns a project's folder that two services with the same image would write. A running task follows a renamed folder.
+fn common_folder<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a str> {
+    let [was, is] = [old, new].map(|spec| {
+        (
+            spec.home_constraint(),
+            spec.task.container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next()),
+        )
+    });
+    let is_same = |own: &Mount, other: &Mount| {
+        let has_moved =
+            || Path::new(&other.source).try_exists().is_ok_and(|exists| !exists) && Path::new(&own.source).exists();
+        !other.read_only
+            && own.bind.project_path == other.bind.project_path
+            && (own.source == other.source || has_moved())
+    };
+    let mut own =
+        new.task.container.mounts.iter().filter(|own| was == is && !own.read_only && !own.bind.project_path.is_empty());
+    own.find(|own| old.task.container.mounts.iter().any(|other| is_same(own, other)))
+        .map(|own| own.bind.project_path.as_str())
 }
 
 /// Carries out `--to-volume`. A volume replaces its folder at the moment when it becomes managed, so after an
@@ -182,7 +232,7 @@ pub async fn move_folders(
     Ok(())
 }
 
-/// Removes the stack's services that mount a folder, and waits for their tasks.
+/// Stops the stack's services that mount a folder, and waits for their tasks.
 async fn stop_users(client: &Client, stack: &str, folder: &str, specs: &[ServiceSpec]) -> Result<()> {
     let mut users = services_of_stack(client, stack).await?;
     users.retain(|view| {
@@ -195,14 +245,28 @@ async fn stop_users(client: &Client, stack: &str, folder: &str, specs: &[Service
             "service {other} uses {folder}, but is not in this deploy; enable its profile, or remove it"
         )));
     }
-    let mut removed = Vec::new();
-    for ServiceView { service, .. } in users {
-        note(&format!("Stopping service {}\n", service.spec.name));
-        client.change(reference(&service.spec.name), async |mut c, r| c.remove_service(r).await).await?;
-        let named = Named { name: service.spec.name.clone(), id: service.id.to_pb(), ..Default::default() };
-        removed.push(pb::StackOutcome { outcome: Some(Outcome::ServiceRemoved(named)) });
+    for view in &users {
+        let (spec, name) = (&*view.service.spec, &view.service.spec.name);
+        note(&format!("Stopping service {name}\n"));
+        if matches!(spec.mode, ServiceMode::Replicated { .. }) {
+            let stopped =
+                ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, autoscale: None, ..spec.clone() };
+            super::service_change::send(client, view, &stopped, None).await?;
+        } else if !spec.mode.is_job() || spec.schedule.is_some() {
+            // Global services and scheduled jobs have no number that stops them.
+            client.change(reference(name), async |mut c, r| c.remove_service(r).await).await?;
+        }
     }
-    stack::gone(client, &removed).await
+    waits_for(format!("the tasks that use {folder} stop"));
+    let uses_it = |task: &Task| {
+        task.node.is_some()
+            && !task.status.state.is_terminal()
+            && users.iter().any(|view| view.service.id == task.service)
+    };
+    while stack::tasks_of(client, stack).await?.iter().any(uses_it) {
+        tokio::time::sleep(LOOK_PERIOD).await;
+    }
+    Ok(())
 }
 
 async fn copy(client: &Client, stack: &str, folder: &str, name: &str) -> Result<()> {

@@ -72,7 +72,10 @@ fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
     let absolute = |path: &Path| {
         path.canonicalize().map_err(|error| Error::Failed(format!("cannot open {}: {error}", path.display())))
     };
-    let (env_file, profile) = (args.env_file.clone(), args.profile.clone());
+    let (mut env_file, profile) = (args.env_file.clone(), args.profile.clone());
+    if let Some(list) = std::env::var("COMPOSE_ENV_FILES").ok().filter(|list| env_file.is_empty() && !list.is_empty()) {
+        env_file = list.split(',').map(PathBuf::from).collect();
+    }
     let mut flags = Files { compose_file: args.file.clone(), env_file, profile, strict: false, compose: true };
     let (here, given) = (absolute(Path::new("."))?, args.project_directory.as_deref().map(absolute).transpose()?);
     if flags.compose_file.is_empty() {
@@ -150,7 +153,11 @@ async fn addresses(client: &Client, name: &str) -> Result<()> {
             all.insert(format!("{}://{one}", if one.tls == Tls::Off { "http" } else { "https" }));
         }
         let [names, all] = [names, all].map(|texts| Vec::from_iter(texts).join(", "));
-        let state = if names.is_empty() { "has no running task".to_owned() } else { format!("runs on {names}") };
+        let state = if names.is_empty() {
+            if service.spec.mode.is_job() { "is a job" } else { "has no running task" }.to_owned()
+        } else {
+            format!("runs on {names}")
+        };
         line(&format!("{} {state}{}{all}", service.spec.name, if all.is_empty() { "" } else { ": " }))?;
     }
     Ok(())

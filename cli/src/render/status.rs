@@ -38,7 +38,10 @@ pub fn text(
     let ready = nodes.iter().filter(|view| view.node.status.state == NodeState::Ready).count();
     part("Nodes", format!("{ready} of {} ready", nodes.len()), nodes.iter().flat_map(of_node).collect());
 
-    let go_on = services.iter().filter(|view| !view.service.spec.runs_to_an_end());
+    let go_on = services.iter().filter(|view| {
+        !view.service.spec.runs_to_an_end()
+            || view.service.spec.is_compose() && !view.service.spec.mode.is_job() && view.completed == 0
+    });
     // Additional tasks, such as canaries, must not hide those that another service lacks.
     let (running, desired) = go_on.fold((0, 0), |(r, d), view| (r + view.running.min(view.desired), d + view.desired));
     let summary = format!("{}, {running} of {desired} tasks run", services.len());

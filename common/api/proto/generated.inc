@@ -10154,6 +10154,9 @@ pub struct StackHome {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
     pub secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// written: the values of folders that a task has had for writing.
+    #[prost(string, repeated, tag = "7")]
+    pub written: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {

@@ -35,6 +35,8 @@ pub struct Home {
     pub secrets: BTreeSet<String>,
     /// The client is a deployer.
     pub is_limited: bool,
+    /// Paths on that node that a task has had for writing.
+    pub written: BTreeSet<String>,
 }
 
 /// The kind of a path on the client's machine.

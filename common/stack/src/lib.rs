@@ -96,6 +96,8 @@ pub struct Stack {
     pub pulls: BTreeMap<String, Pull>,
     /// Warnings for the user, for example about ignored keys. Where Docker has the same warning, its text is used.
     pub warnings: Vec<String>,
+    /// Full names of the services whose profiles are not enabled.
+    pub skipped: Vec<String>,
 }
 
 /// A network that the stack's services use.
@@ -157,9 +159,12 @@ pub fn load(input: &Input<'_>) -> Result<Stack, Vec<StackError>> {
         // The stack's name is part of all other names, so further errors would be confusing.
         return Err(report.into_errors());
     }
-    let Some(project) = prepare(input, true, &mut report) else { return Err(report.into_errors()) };
+    let Some((project, skipped)) = prepare(input, true, &mut report) else { return Err(report.into_errors()) };
     let stack = convert::stack(&project.context(input), &project.tree, &mut report);
-    report.finish(stack)
+    report.finish(Stack {
+        skipped: skipped.iter().map(|key| project.context(input).service_name(key)).collect(),
+        ..stack
+    })
 }
 
 /// The files of a stack, merged into one compose file.
@@ -179,18 +184,22 @@ pub struct Config {
 /// Returns the same errors as [`load`].
 pub fn config(input: &Input<'_>, is_interpolated: bool) -> Result<Config, Vec<StackError>> {
     let mut report = Report::new(input.read, input.is_strict);
-    let Some(project) = prepare(input, is_interpolated, &mut report) else { return Err(report.into_errors()) };
+    let Some((project, _)) = prepare(input, is_interpolated, &mut report) else { return Err(report.into_errors()) };
     let text = config::text(&project, input, is_interpolated, &mut report);
     report.into_warnings().map(|warnings| Config { text, warnings })
 }
 
-fn prepare(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> Option<project::Project> {
+fn prepare(
+    input: &Input<'_>,
+    is_interpolated: bool,
+    report: &mut Report<'_>,
+) -> Option<(project::Project, Vec<String>)> {
     if input.files.is_empty() {
         report.error_anywhere("no compose file; specify one with -c FILE");
     }
     let mut project = project::load(input, is_interpolated, report)?;
-    project::choose_profiles(&mut project, input.profiles, report);
-    Some(project)
+    let skipped = project::choose_profiles(&mut project, input.profiles, report);
+    Some((project, skipped))
 }
 
 #[cfg(test)]

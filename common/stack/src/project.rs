@@ -444,12 +444,14 @@ fn adopt(section: &mut Entry, folder: &Folder, into: &Folder, own: &Env, env: &E
     }
 }
 
-/// Removes the services whose profiles are not enabled, with a warning.
-pub fn choose_profiles(project: &mut Project, profiles: &[String], report: &mut Report<'_>) {
+/// Removes the services whose profiles are not enabled, with a warning. Returns their keys.
+pub fn choose_profiles(project: &mut Project, profiles: &[String], report: &mut Report<'_>) -> Vec<String> {
     let from_env = project.env.get("COMPOSE_PROFILES").map(|list| list.split(',').map(str::trim)).into_iter().flatten();
     let enabled: Vec<&str> = profiles.iter().map(String::as_str).chain(from_env).filter(|p| !p.is_empty()).collect();
-    let Some(Value::Map(services)) = project.tree.get_mut("services").map(|node| &mut node.value) else { return };
-    let mut dropped = Vec::new();
+    let Some(Value::Map(services)) = project.tree.get_mut("services").map(|node| &mut node.value) else {
+        return Vec::new();
+    };
+    let (mut dropped, mut keys) = (Vec::new(), Vec::new());
     services.retain_mut(|service| {
         let Some(wanted) = service.value.take("profiles").filter(|entry| entry.value.value != Value::Null) else {
             return true;
@@ -458,6 +460,7 @@ pub fn choose_profiles(project: &mut Project, profiles: &[String], report: &mut 
         let is_enabled = |name: &str| enabled.iter().any(|enabled| *enabled == "*" || *enabled == name);
         let is_kept = wanted.is_empty() || wanted.iter().any(|(_, name)| is_enabled(name));
         if !is_kept {
+            keys.push(service.key.clone());
             let names: Vec<&str> = wanted.iter().map(|(_, name)| name.as_str()).collect();
             dropped.push(format!("{} ({})", service.key, names.join(", ")));
         }
@@ -466,4 +469,5 @@ pub fn choose_profiles(project: &mut Project, profiles: &[String], report: &mut 
     if !dropped.is_empty() {
         report.warn(format!("Skipping services whose profiles are not enabled: {}", dropped.join(", ")));
     }
+    keys
 }

@@ -64,6 +64,13 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
     }
     let service = state.service(task.service);
     let (mut spec, mut host) = (state.running_spec(task), Arc::clone(&task.spec.task.container.host));
+    // A folder with data may have moved, or its disk may not be mounted. A new folder would hide that.
+    for (at, mount) in task.spec.task.container.mounts.iter().enumerate().filter(|(_, mount)| mount.bind.create_source)
+    {
+        if task.spec.is_compose() && state.locations_of(&mount.source).any(|one| one.has_run && one.node == node) {
+            Arc::make_mut(&mut spec).task.container.mounts[at].bind.create_source = false;
+        }
+    }
     if let Some(leader) = task.leader {
         let (target, host) = (format!("{CONTAINER_PREFIX}{leader}"), Arc::make_mut(&mut host));
         [&mut host.ipc, &mut host.pid]

@@ -69,6 +69,7 @@ fn home(state: &State, stack: &str, first: NodeId) -> pb::StackHome {
         node: node.to_pb(),
         node_name: state.node_name(node),
         is_removed: present.is_none() && is_needed,
+        written: used.iter().filter(|one| one.has_run).map(|one| one.volume.clone()).collect(),
         folders,
         volumes: known.filter(is_of_project).cloned().collect::<BTreeSet<_>>().into_iter().collect(),
         secrets: secrets.map(|one| one.spec.name.clone()).collect(),
@@ -141,8 +142,15 @@ pub(super) fn check(state: &State, old: Option<&Service>, spec: &ServiceSpec) ->
         return refuse(format!("mounts a folder whose data is now in {volume}; use a path that starts with ./"));
     }
     let waits = placement.volume_wait.is_none_or(|wait| wait == FOREVER);
-    if let Some(kept) = old.and_then(|old| state.unnamed_volume(first, &old.spec)).filter(|_| waits)
-        && (spec.has_overlapping_tasks() || state.home(id, first, spec).is_some_and(|node| node != kept.node))
+    // After `down`, the volume is still there.
+    let before = old.map_or_else(
+        || Arc::new(ServiceSpec { canary: None, update: None, rollback: None, ..spec.clone() }),
+        |old| Arc::clone(&old.spec),
+    );
+    if let Some(kept) = state.unnamed_volume(first, &before).filter(|_| waits)
+        && (spec.has_overlapping_tasks()
+            || before.task.container.mounts != spec.task.container.mounts
+                && state.home(id, first, spec).is_some_and(|node| node != kept.node))
     {
         return refuse(format!(
             "would lose its unnamed volume {} on node {}, because of start-first, canaries, or a volume on another node\n       \

@@ -88,10 +88,23 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
             continue;
         }
         let old = before.service(service.id);
+        for mount in &service.spec.task.container.mounts {
+            let volume = service.spec.stack().and_then(|stack| after.volume_of_folder(stack, mount));
+            all.extend(volume.map(|volume| {
+                format!(
+                    "service {}: {} is an old copy; its data is now in volume {volume}",
+                    service.spec.name, mount.source
+                )
+            }));
+        }
         if let Some(old) = old.filter(|old| old.spec.task != service.spec.task) {
             all.extend(dropped_volumes(before, old, &service.spec));
         }
-        if old.is_none() && (service.spec.writes_data() || service.spec.written_folders().next().is_some()) {
+        if old.is_none()
+            && (service.spec.writes_data()
+                || service.spec.is_compose()
+                || service.spec.written_folders().next().is_some())
+        {
             all.extend(of_namesake(before, after, service));
             all.extend(of_predecessors(before, after, service));
         }
@@ -239,7 +252,8 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
         if mount.kind == MountKind::Bind {
             let path = &mount.source;
             let node = state.node_name(state.location(path, &old.spec.name, first).filter(|one| one.has_run)?.node);
-            let is_dropped = new.task.container.mounts.iter().all(|next| next.source != *path);
+            let is_dropped = new.task.container.mounts.iter().all(|next| next.source != *path)
+                && new.stack().and_then(|stack| state.volume_of_folder(stack, mount)).is_none();
             return is_dropped
                 .then(|| format!("service {service}: {target} changes; its data stays in {path} on node {node}"));
         }
@@ -247,7 +261,16 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
             let runs = state.tasks_of_service(id).any(|task| task.is_live() && task.has_run());
             let is_kept = old.spec.unnamed_prefix(first).is_some_and(|was| new.unnamed_prefix(first) == Some(was));
             return (runs && !(is_kept && next.is_some_and(Mount::is_anonymous))).then(|| {
-                format!("service {service}: the volume at {target} has no name, so its data ends with the old task")
+                match state.unnamed_volume(first, &old.spec) {
+                    Some(kept) => format!(
+                        "service {service}: {target} starts empty; its data stays in a volume such as {} on node {}",
+                        kept.volume,
+                        state.node_name(kept.node)
+                    ),
+                    None => format!(
+                        "service {service}: the volume at {target} has no name, so its data ends with the old task"
+                    ),
+                }
             });
         }
         let name = old.spec.volume_name(mount, id, first)?;

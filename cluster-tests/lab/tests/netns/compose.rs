@@ -86,7 +86,15 @@ fn folders_keep_data(cluster: &Cluster) {
     add(2);
     assert_eq!(fs::read_to_string(project.folder.join("data/rows")).unwrap(), "12");
 
+    refused(cluster.manager(), &project.line("up -p twin")).says(4, &["shop_db already runs this image"]);
+    let (data, away) = (project.folder.join("data"), project.folder.join("away"));
+    fs::rename(&data, &away).unwrap();
+    refused(cluster.manager(), &project.line("up")).says(2, &["./data had data, and is gone"]);
+    assert!(!rswarm(cluster.manager(), "service update --quiet --force shop_db").is_success() && !data.exists());
+    fs::rename(&away, &data).unwrap();
+
     project.run("up --to-volume ./data");
+    refused(cluster.manager(), "stack rollback shop").says(4, &["that data is now in shop_folder.data"]);
     assert_eq!(add(3), "123");
     cluster.run("volume move shop_folder.data w1");
     project.run("down");

@@ -49,7 +49,7 @@ impl Context<'_> {
     }
 
     /// Returns the full name of a service. Compose has no limit, so a long name ends with a hash.
-    fn service_name(&self, key: &str) -> String {
+    pub fn service_name(&self, key: &str) -> String {
         const NAME_MAX: usize = 63;
         let name = self.without_dots(self.scoped(key));
         let hash = rswarm_types::spec::short_hash(&name);
@@ -118,7 +118,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     }
     let volumes = volume_settings::policies(context, tree, &volumes, &services, report);
     let (name, networks) = (context.name.into(), networks.used());
-    Stack { name, networks, payloads, services, volumes, builds, pulls, warnings: Vec::new() }
+    Stack { name, networks, payloads, services, volumes, builds, pulls, warnings: Vec::new(), skipped: Vec::new() }
 }
 
 /// Checks the version. The Compose Specification ignores it, but a version that never existed is probably a mistake.

@@ -134,6 +134,21 @@ impl Paths<'_> {
                     format!("{key}: {source} is outside the project, so it does not travel; {advice}"),
                 );
             }
+            let (full, end) = (text(&self.context.file(source).full), source.trim_start_matches("../"));
+            let is_other_copy = |old: &&String| home.folders.contains_key(*old) && Path::new(old).ends_with(end);
+            if let Some(old) = home
+                .written
+                .iter()
+                .find(is_other_copy)
+                .filter(|_| home.is_here && !source.starts_with('/') && !home.folders.contains_key(&full))
+            {
+                report.error(
+                    item.place,
+                    format!(
+                        "{key}: {source} is {full} from here, but the stack has written {old}; use an absolute path"
+                    ),
+                );
+            }
             return;
         };
         let found = match (self.compose.look)(&self.root, &self.full(&path)) {
@@ -195,24 +210,38 @@ impl Paths<'_> {
         let shows_data =
             self.uses.iter().any(|(other, used)| used.is_data && (path.starts_with(other) || other.starts_with(path)));
         let outer = self.uses.keys().find(|outer| shows_data && path.starts_with(outer)).cloned();
+        let has_data = |old: &Path| {
+            home.written
+                .iter()
+                .any(|written| Path::new(written).starts_with(old) || old.starts_with(written) && written != "/")
+        };
+        let is_plain = |old: &Path| !shows_data && !used.is_writable && !has_data(old);
         match self.known(path) {
-            Some(Source::Folder(old)) if home.is_here && old == full && !shows_data && !used.is_writable => {}
-            Some(Source::Folder(_)) if !shows_data && !used.is_writable && home.secrets.contains(&secret) => {}
+            Some(Source::Folder(old))
+                if home.is_here
+                    && old == full
+                    && used.found == Found::Nothing
+                    && home.written.contains(&text(&old)) =>
+            {
+                return Err(format!(
+                    "had data, and is gone; restore it, or start without it: mkdir -p {}",
+                    old.display()
+                ));
+            }
+            Some(Source::Folder(old)) if home.is_here && old == full && is_plain(&old) => {}
+            Some(Source::Folder(old)) if is_plain(&old) && home.secrets.contains(&secret) => {}
             Some(Source::Folder(old))
                 if home.is_here
                     && old != full
                     && (self.compose.look)(Path::new("/"), &old).is_ok_and(|it| it == Found::Nothing) =>
             {
-                return match used.found {
-                    Found::Nothing => Err(format!(
-                        "was {}, which is gone; move that data here, or start without it: rswarm down, rswarm up --here",
+                if has_data(&old) || used.found == Found::Nothing {
+                    return Err(format!(
+                        "was {}, which is gone; make sure that its data is here, and then: rswarm down, rswarm up --here",
                         old.display()
-                    )),
-                    _ => {
-                        warn(format!("was {}, which is gone; this copy is used from now on", old.display()));
-                        Ok(Source::Folder(full))
-                    }
-                };
+                    ));
+                }
+                return Ok(Source::Folder(full));
             }
             Some(source) => {
                 match &source {
@@ -220,7 +249,7 @@ impl Paths<'_> {
                         warn(format!("stays {} on {node}; this copy is not used", old.display()))
                     }
                     Source::Volume { name, .. } if used.found != Found::Nothing => {
-                        warn(format!("stays volume {name}; this copy is not used"))
+                        warn(format!("is volume {name}; later changes here do not reach it"))
                     }
                     _ => {}
                 }
