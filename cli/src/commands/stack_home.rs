@@ -23,6 +23,9 @@ const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Label of a volume that is a copy of this folder.
 const COPY_LABEL: &str = "rswarm.stack.copy-of";
 
+/// File in a folder whose data has moved to a volume.
+const MOVED: &str = ".rswarm-moved";
+
 const LOOK_PERIOD: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// One `--to-volume`.
@@ -47,6 +50,7 @@ pub async fn find(
     }
     check_nodes(client, COMPOSE_LEVEL).await?;
     let known = client.read(reference(stack), async |mut c, r| c.get_stack_home(r).await).await?;
+    let project = files.first().map_or(Path::new("/"), |file| &file.dir);
     let mut local = None;
     if let Host::Socket(socket) = client.host()
         && !client.daemon().is_limited()
@@ -94,6 +98,7 @@ pub async fn find(
             )));
         }
         Some(info) => {
+            check_copy(stack, project, &home)?;
             home = Home {
                 node: Wire::from_pb(info.node)?,
                 node_name: info.hostname,
@@ -104,7 +109,7 @@ pub async fn find(
             }
         }
     }
-    let project = files.first().map_or(Path::new("/"), |file| &file.dir);
+
     // Each release of a project may have its own link to the same data.
     for (path, old) in home.folders.iter_mut().filter(|_| home.is_here) {
         let own: PathBuf = project.join(path).components().collect();
@@ -114,12 +119,27 @@ pub async fn find(
             *old = own.display().to_string();
         }
     }
-    let moves = flags
-        .to_volume
-        .iter()
-        .map(|path| planned(stack, path.strip_prefix(project).unwrap_or(path), &mut home))
-        .collect::<Result<_>>()?;
+    let moves = flags.to_volume.iter().map(|path| planned(stack, project, path, &mut home)).collect::<Result<_>>()?;
     Ok((Some(home), moves))
+}
+
+/// For `--here`: refuses a copy of the project that lacks a folder with data, and says where the newest data is.
+fn check_copy(stack: &str, project: &Path, home: &Home) -> Result<()> {
+    for (path, old) in home.folders.iter().filter(|(path, old)| path.starts_with('.') && home.written.contains(*old)) {
+        let (own, was) = (project.join(path), format!("{old} on node {}", home.node_name));
+        if home.volumes.contains(&folder_volume(stack, Path::new(path))) || home.is_here && own == Path::new(old) {
+            continue;
+        }
+        if own.try_exists().is_ok_and(|exists| !exists) {
+            return Err(Error::Conflict(format!(
+                "{path} is missing here; copy it from {was}, or start without its data: mkdir -p {path}"
+            )));
+        }
+        note(&format!(
+            "warning: {path} was last written in {was}; whatever you have not copied from there is missing\n"
+        ));
+    }
+    Ok(())
 }
 
 async fn is_served_by_rswarm(socket: &Path) -> bool {
@@ -127,12 +147,14 @@ async fn is_served_by_rswarm(socket: &Path) -> bool {
     pid.is_some_and(|pid| std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with(b"rswarm")))
 }
 
-fn planned(stack: &str, path: &Path, home: &mut Home) -> Result<ToVolume> {
-    let path: PathBuf = Path::new(".").join(path).components().collect();
+fn planned(stack: &str, project: &Path, path: &Path, home: &mut Home) -> Result<ToVolume> {
+    let path: PathBuf = Path::new(".").join(path.strip_prefix(project).unwrap_or(path)).components().collect();
+    // A deploy without `--compose` records the absolute path.
+    let full = project.join(&path).components().collect::<PathBuf>().display().to_string();
     let (volume, shown) = (folder_volume(stack, &path), path.display().to_string());
     let wrong = |problem: String| Err(Error::Usage(format!("invalid --to-volume \"{shown}\": {problem}")));
     let outer = home.folders.keys().find(|outer| path.starts_with(outer) && **outer != shown);
-    match (home.folders.get(&shown), outer) {
+    match (home.folders.get(&shown).or(home.folders.get(&full)), outer) {
         _ if !home.volumes.insert(volume.clone()) => Ok(ToVolume { volume, folder: None }),
         (_, Some(outer)) => wrong(format!("it is inside {outer}; name that folder")),
         (None, _) => wrong("no deploy of this stack has used such a folder; name it as the file does".into()),
@@ -152,6 +174,20 @@ async fn running(client: &Client) -> Result<Vec<pb::Container>> {
 /// Looks at the services that are not in this deploy: those of the same stack, and those that may be this project under
 /// another name.
 pub fn check_others(stack: &Stack, present: &[ServiceView], prunes: bool) -> Result<()> {
+    for mount in stack
+        .services
+        .iter()
+        .flat_map(|spec| &spec.task.container.mounts)
+        .filter(|mount| !mount.bind.project_path.is_empty())
+    {
+        let (folder, mark) = (&mount.source, Path::new(&mount.source).join(MOVED));
+        if mark.is_file() {
+            return Err(Error::Conflict(format!(
+                "{folder} is outdated, because --to-volume has moved its data\n       use the project's earlier name with -p, or go back to the old data: rm {}",
+                mark.display()
+            )));
+        }
+    }
     let is_new = present.iter().all(|view| view.service.spec.stack() != Some(&stack.name));
     for spec in present
         .iter()
@@ -225,6 +261,9 @@ pub async fn move_folders(
                 return Err(Error::Failed(format!(
                     "the managers have not confirmed volume {volume}; repeat this command"
                 )));
+            }
+            if let Err(error) = std::fs::File::create_new(Path::new(folder).join(MOVED)) {
+                note(&format!("warning: cannot mark {folder} as outdated: {error}\n"));
             }
             note(&format!("volume {volume} has the data now; you can delete {folder}\n"));
         }

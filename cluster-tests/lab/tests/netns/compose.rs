@@ -96,6 +96,7 @@ fn folders_keep_data(cluster: &Cluster) {
     project.run("up --to-volume ./data");
     refused(cluster.manager(), "stack rollback shop").says(4, &["that data is now in shop_folder.data"]);
     assert_eq!(add(3), "123");
+    refused(cluster.manager(), &project.line("up -p twin")).says(4, &["data is outdated"]);
     cluster.run("volume move shop_folder.data w1");
     project.run("down");
     assert!(project.run("up").contains("shop_db runs on w1"));

@@ -180,9 +180,17 @@ fn place(entries: &[&Entry], specs: &mut [ServiceSpec]) {
         let uses_host = |spec: &ServiceSpec| {
             spec.host_need("host").is_some() || spec.has_fixed_address() && !spec.endpoint.ports.is_empty()
         };
+        // The tasks of a global service would otherwise each have their own copy of a project's folder.
+        let shares_folder = |spec: &ServiceSpec| {
+            spec.mode.is_global()
+                && spec
+                    .named_volumes()
+                    .any(|mount| mount.source.starts_with(&format!("{}_folder.", spec.stack().unwrap_or_default())))
+        };
         // A task follows only one leader, so several leaders need a common node.
         let needs_home =
             all().flat_map(|spec| &spec.task.container.mounts).any(|mount| !mount.bind.project_path.is_empty())
+                || all().any(shares_folder)
                 || !members.iter().any(has_placement)
                     && (all().any(uses_host)
                         || all().filter(|spec| spec.task.container.host.leader.is_empty()).count() > 1);
