@@ -2313,8 +2313,8 @@ pub struct ContainerSpec {
     pub files: ::prost::alloc::vec::Vec<FileRef>,
     #[prost(string, repeated, tag = "600")]
     pub devices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(message, optional, tag = "2600")]
-    pub host: ::core::option::Option<HostAccess>,
+    #[prost(message, optional, boxed, tag = "2600")]
+    pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
 }
 /// on_update: what happens to containers when the payload changes: restart, exchange (the file), a signal, or keep.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4427,8 +4427,8 @@ pub struct AssignedTask {
     #[prost(message, optional, tag = "12")]
     pub ingress: ::core::option::Option<Addresses>,
     /// Only stored on the node itself, never sent to another node.
-    #[prost(message, optional, tag = "690")]
-    pub host: ::core::option::Option<HostAccess>,
+    #[prost(message, optional, boxed, tag = "690")]
+    pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignedPayload {
@@ -4732,8 +4732,8 @@ pub struct Standalone {
     pub streak: u32,
     #[prost(message, optional, tag = "12")]
     pub last: ::core::option::Option<RunEnd>,
-    #[prost(message, optional, tag = "690")]
-    pub host: ::core::option::Option<HostAccess>,
+    #[prost(message, optional, boxed, tag = "690")]
+    pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HostAccess {
@@ -10539,8 +10539,8 @@ pub struct RunContainerRequest {
     pub is_attached: bool,
     #[prost(bool, tag = "550")]
     pub is_only_made: bool,
-    #[prost(message, optional, tag = "690")]
-    pub host: ::core::option::Option<HostAccess>,
+    #[prost(message, optional, boxed, tag = "690")]
+    pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
 }
 /// is_attached: as in RunContainerRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

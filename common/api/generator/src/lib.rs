@@ -18,6 +18,11 @@ pub fn generate(proto: &Path) -> Result<String, Box<dyn Error>> {
     prost_build::Config::new()
         .btree_map(["."])
         .bytes(["."])
+        // This large message is usually absent.
+        .boxed("RunContainerRequest.host")
+        .boxed("ContainerSpec.host")
+        .boxed("AssignedTask.host")
+        .boxed("Standalone.host")
         .service_generator(Box::new(services::Generator::default()))
         .out_dir(folder.path())
         .compile_fds(protox::compile(FILES, [proto])?)?;

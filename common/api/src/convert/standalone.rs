@@ -45,41 +45,43 @@ impl Wire for RestartRule {
 
 /// The default value is omitted from the message.
 impl Wire for HostAccess {
-    type Pb = Option<pb::HostAccess>;
+    type Pb = Option<Box<pb::HostAccess>>;
 
     fn to_pb(&self) -> Self::Pb {
-        (!self.is_empty()).then(|| pb::HostAccess {
-            privileged: self.privileged,
-            device_rules: self.device_rules.clone(),
-            shares_pid: self.shares_pid,
-            shares_ipc: self.shares_ipc,
-            shares_uts: self.shares_uts,
-            shares_cgroups: self.shares_cgroups,
-            shared_memory: self.shared_memory.to_pb(),
-            domain: self.domain.clone(),
-            cpu_shares: self.cpu_shares,
-            cpu_period_us: self.cpu_period_us,
-            cpu_quota_us: self.cpu_quota_us,
-            cpus: self.cpus.clone(),
-            memory_nodes: self.memory_nodes.clone(),
-            volumes_from: self.volumes_from.clone(),
-            volume_driver: self.volume_driver.clone(),
-            exposed: self.exposed.clone(),
-            links: self.links.clone(),
-            disk_limits: self.disk_limits.to_pb(),
-            masked_paths: self.masked_paths.clone().map(|paths| pb::Paths { paths }),
-            read_only_paths: self.read_only_paths.clone().map(|paths| pb::Paths { paths }),
-            annotations: self.annotations.clone(),
-            window_rows: self.window.0,
-            window_columns: self.window.1,
-            cgroup_parent: self.cgroup_parent.clone(),
-            keeps_out_of_memory: self.keeps_out_of_memory,
-            disk_size: self.disk_size.to_pb(),
-            ipc: self.ipc.clone(),
-            pid: self.pid.clone(),
-            seccomp_profile: self.seccomp_profile.clone(),
-            leader: self.leader.clone(),
-            joins_network: self.joins_network,
+        (!self.is_empty()).then(|| {
+            Box::new(pb::HostAccess {
+                privileged: self.privileged,
+                device_rules: self.device_rules.clone(),
+                shares_pid: self.shares_pid,
+                shares_ipc: self.shares_ipc,
+                shares_uts: self.shares_uts,
+                shares_cgroups: self.shares_cgroups,
+                shared_memory: self.shared_memory.to_pb(),
+                domain: self.domain.clone(),
+                cpu_shares: self.cpu_shares,
+                cpu_period_us: self.cpu_period_us,
+                cpu_quota_us: self.cpu_quota_us,
+                cpus: self.cpus.clone(),
+                memory_nodes: self.memory_nodes.clone(),
+                volumes_from: self.volumes_from.clone(),
+                volume_driver: self.volume_driver.clone(),
+                exposed: self.exposed.clone(),
+                links: self.links.clone(),
+                disk_limits: self.disk_limits.to_pb(),
+                masked_paths: self.masked_paths.clone().map(|paths| pb::Paths { paths }),
+                read_only_paths: self.read_only_paths.clone().map(|paths| pb::Paths { paths }),
+                annotations: self.annotations.clone(),
+                window_rows: self.window.0,
+                window_columns: self.window.1,
+                cgroup_parent: self.cgroup_parent.clone(),
+                keeps_out_of_memory: self.keeps_out_of_memory,
+                disk_size: self.disk_size.to_pb(),
+                ipc: self.ipc.clone(),
+                pid: self.pid.clone(),
+                seccomp_profile: self.seccomp_profile.clone(),
+                leader: self.leader.clone(),
+                joins_network: self.joins_network,
+            })
         })
     }
 
