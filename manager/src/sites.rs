@@ -40,12 +40,16 @@ pub fn neighbours(consensus: &Consensus) -> Vec<Peer> {
     [&own].into_iter().chain(state.sites().flat_map(some)).filter_map(|node| peer(&state, node)).collect()
 }
 
-/// Returns the change that records the source of a session from another site, if it is new.
-pub fn sighting(consensus: &Consensus, node: &Node, source: Option<IpAddr>) -> Option<SiteChange> {
+/// Returns the change that records the source of a session from another site or through a router, if it is new.
+pub fn sighting(consensus: &Consensus, node: &Node, own: &[IpAddr], source: Option<IpAddr>) -> Option<SiteChange> {
     let seen_address = Some(source?.to_canonical());
     // A private source, such as a VPN's, leads nowhere from a third site.
     let is_usable = seen_address.is_some_and(site::is_public) || !node.seen_address.is_some_and(site::is_public);
-    let is_new = node.seen_address != seen_address && is_usable && own_node(consensus)?.site != node.site;
+    let is_first_router = node.seen_address.is_none()
+        && is_translated(seen_address?, own)
+        && consensus.peek(|now| now.state.level()) >= SITES_LEVEL;
+    let is_new =
+        node.seen_address != seen_address && is_usable && (is_first_router || own_node(consensus)?.site != node.site);
     is_new.then(|| SiteChange { node: node.id, seen_address, ..SiteChange::default() })
 }
 
@@ -71,6 +75,27 @@ pub fn check_site(state: &State, name: &str, ids: &[NodeId], data_path: Option<I
         })
     });
     clash.map_or(Ok(stored), |text| Err(Refusal::Conflict(text)))
+}
+
+/// Returns the address that a router puts in the place of a node's own.
+pub fn router_of(node: &Node) -> Option<IpAddr> {
+    node.seen_address.filter(|source| is_translated(*source, &node.description.addresses))
+}
+
+fn is_translated(source: IpAddr, own: &[IpAddr]) -> bool {
+    !(own.is_empty() || own.contains(&source) || source.is_loopback())
+}
+
+/// Refuses to move a node behind a router to nodes with public addresses, which would get its frames in clear text.
+pub fn check_move(state: &State, node: &Node, name: &str) -> Result<String, Refusal> {
+    let stored = check_site(state, name, &[node.id], node.data_path())?;
+    let is_public = |node: &Node| node.data_path().is_some_and(site::is_public);
+    match router_of(node).filter(|_| !is_public(node) && state.nodes_at(&stored).any(|other| is_public(other))) {
+        Some(router) => {
+            Err(Refusal::Conflict(format!("a router ({router}) is between {} and site {name}", node.display_name())))
+        }
+        None => Ok(stored),
+    }
 }
 
 /// Returns a name that only former nodes of the same host have.

@@ -145,7 +145,18 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
         (false, Some(manager)) => manager.clone(),
         _ => info.advertise_address,
     };
-    out(&format!("To add a {role} to this swarm, run on it:\n\n    rswarm join --token {token} {address}\n\n"))
+    out(&format!("To add a {role} to this swarm, run on it:\n\n    rswarm join --token {token} {address}\n\n"))?;
+    if let Ok(own) = super::node::node_named(client, "self").await.map(|view| view.node)
+        && let Some((public, control)) = own.public().zip(own.description.control_address)
+        && info.is_manager
+        && public != control.ip()
+    {
+        note(&format!(
+            "At other sites, use the address {} instead.\n",
+            std::net::SocketAddr::new(public, control.port())
+        ));
+    }
+    Ok(())
 }
 
 pub async fn update(client: &Client, args: Update) -> Result<()> {

@@ -124,6 +124,16 @@ async fn change_site(client: &Client, args: &Update) -> Result<()> {
     let request = pb::UpdateNodeRequest { name: args.node.clone(), site, ..Default::default() };
     client.change(request, async |mut c, r| c.update_node(r).await).await?;
     let Some(site) = args.site.as_deref().filter(|name| *name != shown(&node.site)) else { return Ok(()) };
+    let moved = node_named(client, &args.node).await?.node;
+    for spec in super::services(client).await?.iter().map(|view| &view.service.spec) {
+        let is_lost = |text: &&String| {
+            rswarm_types::constraint::Constraint::parse(text)
+                .is_ok_and(|own| text.contains("node.site") && own.matches(&node) && !own.matches(&moved))
+        };
+        if let Some(text) = spec.task.placement.constraints.iter().find(is_lost) {
+            note(&format!("warning: service {} has the constraint {text}, so its tasks leave this node\n", spec.name));
+        }
+    }
     if nodes(client).await?.iter().any(|other| other.node.id != node.id && shown(&other.node.site) == site) {
         note(&format!(
             "Nodes of site {site} use each other's own addresses, without encryption. Check that they can: rswarm doctor\n"

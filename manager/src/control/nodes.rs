@@ -92,7 +92,7 @@ impl ControlService {
             let change = SiteChange::from_pb(change).map_err(status::from_wire)?;
             let decide = |state: &State| {
                 let node = node_named(state, &message.name, this)?;
-                let site = change.site.map(|name| crate::sites::check_site(state, &name, &[node.id], node.data_path()));
+                let site = change.site.map(|name| crate::sites::check_move(state, node, &name));
                 Ok(Body::SetSite(SiteChange {
                     node: node.id,
                     site: site.transpose().map_err(refuse)?,

@@ -46,6 +46,19 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             is_far: observed.node(*one).map(|node| &node.site) != observed.node(*other).map(|node| &node.site),
         };
         let mut findings = pair.judge();
+        let routed = [one, other]
+            .into_iter()
+            .find_map(|id| Some((observed.name(*id), crate::sites::router_of(observed.node(*id)?)?)));
+        for finding in
+            findings.iter_mut().filter(|finding| finding.is_fault && finding.check == Check::DataPath && !pair.is_far)
+        {
+            if let Some((name, router)) = &routed {
+                finding.advice = format!(
+                    "{name} is behind a router ({router}); give it its own site: rswarm node update --site NAME {name}; or else {}",
+                    finding.advice
+                );
+            }
+        }
         let lacks_port = |e: &Examination| e.kernel.iter().any(|difference| lacks_vxlan_port(&difference.refused));
         if lacks_port(found) || lacks_port(there) {
             // Another program uses the VXLAN port on one of the nodes. Do not blame a firewall for this.

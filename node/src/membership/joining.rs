@@ -125,7 +125,7 @@ pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipE
     let data_path = address::data_path(&given.data_path, advertise.ip(), &there)?;
     let mut remotes = find_manager(daemon, &join.remote).await?;
     for other in &join.other_remotes {
-        // These are guesses, such as a name from the client's SSH settings.
+        // The addresses are guesses, such as a name from the client's SSH settings.
         let found = address::remote(other).await.unwrap_or_default();
         remotes.extend(found.into_iter().filter(|address| !remotes.contains(address)).collect::<Vec<_>>());
     }

@@ -67,8 +67,14 @@ fn follow_version(file: &mut NodeFile, manager: &Peer, there: &[Local]) {
     }
 }
 
-/// Returns the first of these nodes that answers at its own address, and sees this host at `own`.
-async fn answering<'a>(admitted: &Admitted, own: IpAddr, nodes: &[&'a Peer]) -> std::io::Result<Option<&'a Peer>> {
+/// Returns the first of these nodes that answers at its own address, and sees this host at `own`. Sets `seen`
+/// to another address at which one of them sees it.
+async fn answering<'a>(
+    admitted: &Admitted,
+    own: IpAddr,
+    nodes: &[&'a Peer],
+    seen: &mut Option<IpAddr>,
+) -> std::io::Result<Option<&'a Peer>> {
     let (socket, mut buffer) = (UdpSocket::bind((own, 0)).await?, [0; ping::BYTES]);
     let (end, mut best) = (Instant::now() + PROBE_TIMEOUT, None);
     while best.is_none() && !nodes.is_empty() && Instant::now() < end {
@@ -81,7 +87,9 @@ async fn answering<'a>(admitted: &Admitted, own: IpAddr, nodes: &[&'a Peer]) -> 
             && Instant::now() < next
             && let Ok(length) = timeout_at(next, socket.recv(&mut buffer)).await
         {
-            let pong = Pong::read(&buffer[..length?]).filter(|pong| pong.source == own);
+            let pong = Pong::read(&buffer[..length?]);
+            *seen = pong.as_ref().map(|pong| pong.source).filter(|source| *source != own).or(*seen);
+            let pong = pong.filter(|pong| pong.source == own);
             best =
                 best.into_iter().chain(pong.and_then(|pong| nodes.iter().position(|node| node.id == pong.node))).min();
         }
@@ -111,8 +119,29 @@ pub async fn enter(
     (admitted, credentials): (&Admitted, &Credentials),
     wanted: Option<&str>,
 ) -> Result<Findings, MembershipError> {
-    let Some(manager) = admitted.neighbours.first() else { return checked(wanted, 0).map(|_| Findings::default()) };
     let there = address::local_addresses();
+    let router_of = |source: Option<String>| {
+        source
+            .and_then(|text| text.parse().ok())
+            .filter(|source: &IpAddr| there.iter().all(|own| own.address != *source))
+    };
+    let Some(manager) = admitted.neighbours.first() else {
+        checked(wanted, 0)?;
+        let asked = timeout(
+            PROBE_TIMEOUT,
+            CaClient::new(credentials.channel(admitted.dialled)).get_root_ca(pb::GetRootCaRequest {}),
+        )
+        .await;
+        let warning = router_of(asked.ok().and_then(|reply| reply.ok()?.into_inner().source)).map(|router| {
+            format!(
+                "this node is behind a router ({router}), so container traffic may not pass\n         \
+                 after all nodes have version {}: rswarm node update --site NAME {}",
+                version_of(SITES_LEVEL),
+                describe::hostname()
+            )
+        });
+        return Ok(Findings { warnings: warning.into_iter().collect(), ..Findings::default() });
+    };
     let mut nodes: Vec<&Peer> =
         admitted.neighbours.iter().filter(|node| wanted.is_none_or(|name| name == site::shown(&node.site))).collect();
     let first = nodes.first().copied();
@@ -125,9 +154,15 @@ pub async fn enter(
             node.address
         )));
     }
-    let answered = answering(admitted, own, &nodes)
+    let mut seen = None;
+    let answered = answering(admitted, own, &nodes, &mut seen)
         .await
         .map_err(|error| MembershipError::Refused(format!("cannot probe other nodes: {error}")))?;
+    if let Some((name, router)) = wanted.zip(seen).filter(|_| answered.is_none()) {
+        return Err(MembershipError::Refused(format!(
+            "a router ({router}) is between this host and site {name}; choose another site, or leave out --site"
+        )));
+    }
     let neighbour = match answered {
         None if wanted.is_some() => nodes.first().copied(),
         // Only a firewall is in the way, which is no reason for another site.
@@ -146,11 +181,7 @@ pub async fn enter(
     };
     let reply =
         within(admitted.dialled, CaClient::new(credentials.channel(admitted.dialled)).enter_site(request)).await?;
-    let router = reply
-        .source
-        .as_deref()
-        .and_then(|text| text.parse().ok())
-        .filter(|source| there.iter().all(|own| own.address != *source));
+    let router = router_of(reply.source.clone());
     // Raft tells managers apart by their advertised addresses.
     if let Some((router, given)) = router.zip(file.given.as_mut())
         && admitted.role == rswarm_types::spec::Role::Manager

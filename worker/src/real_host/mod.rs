@@ -117,7 +117,7 @@ pub struct RealHost {
     /// Containers of services that will run again after their next exit.
     pub restarting: Arc<Mutex<BTreeSet<TaskId>>>,
     pub payloads: PayloadFiles,
-    /// This daemon's socket for Docker's clients.
+    /// The daemon's socket for Docker's clients.
     pub docker_socket: PathBuf,
     pub facts: NodeFacts,
     pub builds: mpsc::Sender<BuildOrder>,

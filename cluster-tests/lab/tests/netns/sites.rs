@@ -141,6 +141,9 @@ fn six_sites(bytes: usize, daemon_args: &[&str]) {
     ] {
         assert_eq!(sites.sh(host, script), "");
     }
+    let token = sites.run("join-token -q worker");
+    let said = rswarm(sites.lab.host("w1"), &format!("join --site main --token {} 10.99.0.1", token.trim())).stderr;
+    assert!(said.contains("a router (10.99.0.103) is between this host and site main"), "{said}");
     for (node, manager, note) in [
         ("m2", "10.99.0.1", "behind a router (10.99.0.101). It forms the site \"m2\""),
         ("m3", "10.99.0.101", "It forms the site \"m3\""),
@@ -215,6 +218,10 @@ fn paths_change(sites: &Sites) {
     sites.shows("the return", "sites m2 and m3: direct", || sites.doctor());
     sites.survives("a lost relay", ("w3", "m2"), || {
         on("r4", "nft add rule ip router passing ip daddr 10.99.0.101 tcp dport 7946 drop")
+    });
+    sites.survives("a deleted link", ("m1", "w1"), || {
+        on("w1", "ip link delete rswarm_vxs");
+        sites.shows("the link is back", "LOWER_UP", || sites.doctor() + &sites.sh("w1", "ip link show rswarm_vxs"));
     });
     sites.survives("another port", ("w1", "m2"), || drop(sites.run("swarm update --encrypted-port 51821")));
     sites.run(&format!("service create -d --no-resolve-image --replicas 0 -p 51820:51820/udp {BUSYBOX}"));

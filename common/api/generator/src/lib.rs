@@ -18,7 +18,7 @@ pub fn generate(proto: &Path) -> Result<String, Box<dyn Error>> {
     prost_build::Config::new()
         .btree_map(["."])
         .bytes(["."])
-        // This large message is usually absent.
+        // `HostAccess` is large, and usually absent.
         .boxed("RunContainerRequest.host")
         .boxed("ContainerSpec.host")
         .boxed("AssignedTask.host")

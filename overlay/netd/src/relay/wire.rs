@@ -46,7 +46,7 @@ pub(super) async fn exchange(
     take: impl Fn(u16, &[u8]),
 ) -> io::Result<Infallible> {
     stream.set_nodelay(true)?;
-    // Otherwise, megabytes could wait in the socket, and delay heartbeats and pings for seconds.
+    // Without a limit, megabytes could wait in the socket, and delay heartbeats and pings for seconds.
     socket2::SockRef::from(&stream).set_tcp_notsent_lowat(READ_BYTES as u32)?;
     let (from, mut to) = stream.split();
     let reading = async {

@@ -89,9 +89,9 @@ impl Tunnels {
         Ok(Self { shared, networks: BTreeMap::new(), next_index: 0, _inwards: inwards })
     }
 
-    /// Returns whether a network has a TAP device.
+    /// Returns whether a network has a TAP device that nobody has deleted.
     pub fn is_attached(&self, vni: u32) -> bool {
-        self.networks.contains_key(&vni)
+        self.networks.get(&vni).is_some_and(|(tap, _)| tap.read(&mut []).is_ok())
     }
 
     /// Attaches a network's TAP device, and replaces an existing one. The network carries frames as soon as a table

@@ -16,7 +16,7 @@ use crate::report::Report;
 use crate::tree::{Entry, Node, Position};
 use crate::{Compose, Found};
 
-/// What the services do with one path.
+/// The services' use of one path.
 #[derive(Clone, Copy)]
 struct Use {
     place: Position,
@@ -39,9 +39,9 @@ struct Paths<'a> {
     context: &'a Context<'a>,
     compose: &'a Compose<'a>,
     root: PathBuf,
-    /// By paths such as `./data`.
+    /// The uses by paths such as `./data`.
     uses: BTreeMap<PathBuf, Use>,
-    /// By the names of their secrets.
+    /// The archives by the names of their secrets.
     archives: BTreeMap<String, Vec<u8>>,
 }
 
