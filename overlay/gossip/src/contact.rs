@@ -34,8 +34,11 @@ impl Gossip {
 
     /// Returns the members that keep missing this node's pings, although other members may reach them.
     pub fn unreachable(&self) -> impl Iterator<Item = NodeId> {
+        // If nobody answers, this node's gossip port is blocked, which says nothing about the tasks.
+        let is_heard = self.contacts.iter().any(|contact| contact.misses == 0 && contact.answered_at.is_some());
         let all = self.roster.members().iter().zip(&self.contacts);
-        all.filter(|(_, contact)| contact.misses >= crate::limits::MISSES_MAX).map(|(member, _)| member.id)
+        all.filter(move |(_, contact)| is_heard && contact.misses >= crate::limits::MISSES_MAX)
+            .map(|(member, _)| member.id)
     }
 
     pub(super) fn note_contact(&mut self, place: usize, kind: Kind, now: Duration) {
