@@ -11,7 +11,7 @@ use rswarm_types::assignment::Peer;
 use rswarm_types::command::Body;
 use rswarm_types::level::SITES_LEVEL;
 use rswarm_types::node::{Node, NodeState};
-use rswarm_types::site::{self, PathState, SiteChange};
+use rswarm_types::site::{self, PathState, SiteChange, is_translated};
 use rswarm_types::spec::Protocol;
 use rswarm_types::spec::cluster::port_of_tunnels;
 use tonic::Status;
@@ -82,19 +82,20 @@ pub fn router_of(node: &Node) -> Option<IpAddr> {
     node.seen_address.filter(|source| is_translated(*source, &node.description.addresses))
 }
 
-fn is_translated(source: IpAddr, own: &[IpAddr]) -> bool {
-    !(own.is_empty() || own.contains(&source) || source.is_loopback())
-}
-
-/// Refuses to move a node behind a router to nodes with public addresses, which would get its frames in clear text.
+/// Refuses a move that puts public and private addresses into one site. A router is usually between them, so their
+/// frames would cross the internet in clear text. Only `join` can prove that there is none.
 pub fn check_move(state: &State, node: &Node, name: &str) -> Result<String, Refusal> {
     let stored = check_site(state, name, &[node.id], node.data_path())?;
     let is_public = |node: &Node| node.data_path().is_some_and(site::is_public);
-    match router_of(node).filter(|_| !is_public(node) && state.nodes_at(&stored).any(|other| is_public(other))) {
-        Some(router) => {
-            Err(Refusal::Conflict(format!("a router ({router}) is between {} and site {name}", node.display_name())))
-        }
-        None => Ok(stored),
+    let mut others = state.nodes_at(&stored).filter(|other| node.site != stored && !other.is_lost());
+    match others.find(|other| is_public(other) != is_public(node)) {
+        Some(other) => Err(Refusal::Conflict(format!(
+            "a router may be between {} and {} at site {name}, because only one has a public address\n       \
+             to test the path, let the node leave and join with --site {name}",
+            node.display_name(),
+            other.display_name()
+        ))),
+        None => Ok(stored.clone()),
     }
 }
 

@@ -83,7 +83,7 @@ pub struct Installation {
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm node ls --filter role=manager")]
 pub struct Ls {
-    /// Filter by id, label, node.label, membership, name or role
+    /// Filter by id, label, node.label, membership, name, role or site
     #[arg(long, short, value_name = "KEY=VALUE")]
     pub filter: Vec<String>,
     #[command(flatten)]

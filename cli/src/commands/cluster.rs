@@ -146,7 +146,8 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
         _ => info.advertise_address,
     };
     out(&format!("To add a {role} to this swarm, run on it:\n\n    rswarm join --token {token} {address}\n\n"))?;
-    if let Ok(own) = super::node::node_named(client, "self").await.map(|view| view.node)
+    let own = super::node::node_named(client, "self").await.map(|view| view.node);
+    if let Ok(own) = own.inspect_err(|error| note(&format!("warning: cannot look up the public address: {error}\n")))
         && let Some((public, control)) = own.public().zip(own.description.control_address)
         && info.is_manager
         && public != control.ip()

@@ -125,6 +125,9 @@ async fn change_site(client: &Client, args: &Update) -> Result<()> {
     client.change(request, async |mut c, r| c.update_node(r).await).await?;
     let Some(site) = args.site.as_deref().filter(|name| *name != shown(&node.site)) else { return Ok(()) };
     let moved = node_named(client, &args.node).await?.node;
+    if nodes(client).await?.iter().any(|other| other.node.site == moved.site && other.node.id != moved.id) {
+        note(&format!("warning: traffic within site {site} is not encrypted; to check its paths: rswarm doctor\n"));
+    }
     for spec in super::services(client).await?.iter().map(|view| &view.service.spec) {
         let is_lost = |text: &&String| {
             rswarm_types::constraint::Constraint::parse(text)

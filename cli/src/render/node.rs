@@ -15,7 +15,7 @@ use crate::view::NodeView;
 macro_rules! columns { () => { "{{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}{{if .ManagerNote}} ({{.ManagerNote}}){{end}}\t{{.EngineVersion}}" }; }
 
 /// Keys of `--filter`.
-pub const FILTERS: [&str; 6] = ["id", "label", "node.label", "membership", "name", "role"];
+pub const FILTERS: [&str; 7] = ["id", "label", "node.label", "membership", "name", "role", "site"];
 
 /// Returns the nodes that pass the filters, sorted by hostname.
 ///
@@ -34,6 +34,7 @@ pub fn listing(mut nodes: Vec<NodeView>, filters: &Filters) -> Result<Listing> {
             && filters.equals("role", &node.membership.role.to_string())
             // All known nodes have been accepted, because nodes are accepted when they join.
             && filters.equals("membership", "accepted")
+            && filters.equals("site", rswarm_types::site::shown(&node.site))
     });
     nodes.order_by_key(|view| (view.node.display_name(), view.node.id));
     Ok(Listing {

@@ -41,6 +41,12 @@ pub fn is_public(address: IpAddr) -> bool {
     }
 }
 
+/// Returns whether a router has put `source` in the place of one of a host's `own` addresses.
+#[must_use]
+pub fn is_translated(source: IpAddr, own: &[IpAddr]) -> bool {
+    !(own.is_empty() || own.contains(&source) || source.is_loopback())
+}
+
 /// Returns a site's name for users.
 #[must_use]
 pub fn shown(name: &str) -> &str {

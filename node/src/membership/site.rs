@@ -120,11 +120,8 @@ pub async fn enter(
     wanted: Option<&str>,
 ) -> Result<Findings, MembershipError> {
     let there = address::local_addresses();
-    let router_of = |source: Option<String>| {
-        source
-            .and_then(|text| text.parse().ok())
-            .filter(|source: &IpAddr| there.iter().all(|own| own.address != *source))
-    };
+    let addresses: Vec<IpAddr> = there.iter().map(|own| own.address).collect();
+    let router_of = |source: Option<String>| source?.parse().ok().filter(|one| site::is_translated(*one, &addresses));
     let Some(manager) = admitted.neighbours.first() else {
         checked(wanted, 0)?;
         let asked = timeout(
@@ -164,13 +161,18 @@ pub async fn enter(
         )));
     }
     let neighbour = match answered {
-        None if wanted.is_some() => nodes.first().copied(),
         // Only a firewall is in the way, which is no reason for another site.
         None if nodes.contains(&manager) && is_untranslated(credentials, manager, admitted.dialled, &there).await => {
             Some(manager)
         }
         found => found,
     };
+    if let Some((name, node)) = wanted.zip(nodes.first()).filter(|_| neighbour.is_none()) {
+        return Err(MembershipError::Refused(format!(
+            "{} at site {name} does not answer; open {GOSSIP_PORT}/udp between the nodes, or choose another site",
+            node.address
+        )));
+    }
     let request = pb::EnterSiteRequest {
         site: wanted.or(neighbour.map(|node| site::shown(&node.site))).map(str::to_owned),
         hostname: describe::hostname(),

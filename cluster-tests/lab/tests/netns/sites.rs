@@ -152,9 +152,15 @@ fn six_sites(bytes: usize, daemon_args: &[&str]) {
         ("w3", "10.99.0.1", "It forms the site \"w3\""),
         ("w4", "fd99::1", "This node forms the site \"w4\""),
     ] {
+        if node == "w3" {
+            let join = format!("join --site m2 --token {} {manager}", token.trim());
+            let said = rswarm(sites.lab.host(node), &join).stderr;
+            assert!(said.contains("at site m2") && said.contains("choose another site"), "{said}");
+        }
         let said = sites.join(node, manager);
         assert!(said.contains(note), "{said}");
     }
+    assert_eq!(sites.run("node ls -f site=w1 --format '{{.Hostname}}'"), "w1\nw2\n");
     sites.serve(&nodes);
     nothing_is_readable(&sites);
     for node in nodes {
