@@ -74,7 +74,7 @@ pub async fn find(
         }
     }
     let mut home = Home {
-        is_here: local.as_ref().is_some_and(|info| info.node == known.node),
+        is_here: !known.is_removed && local.as_ref().is_some_and(|info| info.node == known.node),
         node: Wire::from_pb(known.node)?,
         node_name: known.node_name,
         folders: known.folders,
@@ -130,7 +130,7 @@ fn check_copy(stack: &str, project: &Path, home: &Home) -> Result<()> {
         if home.volumes.contains(&folder_volume(stack, Path::new(path))) || home.is_here && own == Path::new(old) {
             continue;
         }
-        if own.try_exists().is_ok_and(|exists| !exists) {
+        if !own.try_exists().map_err(|error| Error::Failed(format!("cannot open {path}: {error}")))? {
             return Err(Error::Conflict(format!(
                 "{path} is missing here; copy it from {was}, or start without its data: mkdir -p {path}"
             )));
@@ -245,6 +245,7 @@ pub async fn move_folders(
         if let Some(folder) = folder {
             // Nothing stops for a deploy that would be refused.
             client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
+            make_room(client, folder, volume).await?;
             stop_users(client, &change.name, folder, specs).await?;
             let again = |error| {
                 Error::Failed(format!("{error}\n       {folder} is unchanged; to start its services again: rswarm up"))
@@ -284,6 +285,7 @@ async fn stop_users(client: &Client, stack: &str, folder: &str, specs: &[Service
             "service {other} uses {folder}, but is not in this deploy; enable its profile, or remove it"
         )));
     }
+    check_writers(client, folder, &users).await?;
     for view in &users {
         let (spec, name) = (&*view.service.spec, &view.service.spec.name);
         note(&format!("Stopping service {name}\n"));
@@ -308,14 +310,21 @@ async fn stop_users(client: &Client, stack: &str, folder: &str, specs: &[Service
     Ok(())
 }
 
-async fn copy(client: &Client, stack: &str, folder: &str, name: &str) -> Result<()> {
+/// Refuses a folder that a container writes, unless that container belongs to one of `stopping`.
+async fn check_writers(client: &Client, folder: &str, stopping: &[ServiceView]) -> Result<()> {
+    let stays = |one: &&pb::Container| stopping.iter().all(|view| view.service.spec.name != one.service);
     let overlaps =
         |path: &Path| path.starts_with(folder) || path.parent().is_some() && Path::new(folder).starts_with(path);
     let writes =
         |one: &&pb::Container| one.mounts.iter().any(|mount| !mount.read_only && overlaps(Path::new(&mount.source)));
-    if let Some(other) = running(client).await?.iter().find(writes) {
+    if let Some(other) = running(client).await?.iter().filter(stays).find(writes) {
         return Err(Error::Conflict(format!("container {} still writes {folder}; stop it first", other.name)));
     }
+    Ok(())
+}
+
+/// Makes sure that no volume has this name.
+async fn make_room(client: &Client, folder: &str, name: &str) -> Result<()> {
     match client.node(reference(name), async |mut c, r| c.get_volume(r).await).await {
         Err(Error::NotFound(_)) => {}
         // An interrupted attempt has left this volume.
@@ -325,6 +334,11 @@ async fn copy(client: &Client, stack: &str, folder: &str, name: &str) -> Result<
         }
         found => return found.and(Err(Error::Conflict(format!("volume {name} exists already; remove it first")))),
     }
+    Ok(())
+}
+
+async fn copy(client: &Client, stack: &str, folder: &str, name: &str) -> Result<()> {
+    check_writers(client, folder, &[]).await?;
     let labels =
         [(STACK_LABEL, stack), (COPY_LABEL, folder)].map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let volume = client

@@ -50,7 +50,9 @@ fn home(state: &State, stack: &str, first: NodeId) -> pb::StackHome {
     let present = recorded.and_then(|id| state.host_of(id));
     let is_needed = specs.iter().any(|spec| spec.is_at_home()) || used.iter().any(|one| one.stack == stack);
     let node = present.unwrap_or(first);
-    used.retain(|one| state.host_of(one.node) == Some(node));
+    // `up --here` compares a copy of the project with the folders of the lost home.
+    let lost = recorded.filter(|_| present.is_none() && is_needed);
+    used.retain(|one| lost.map_or(state.host_of(one.node) == Some(node), |lost| one.node == lost));
     let key = |one: &VolumeLocation| if one.storage.is_empty() { one.volume.clone() } else { one.storage.clone() };
     let mut folders: BTreeMap<String, String> = used.iter().map(|one| (key(one), one.volume.clone())).collect();
     let mounts = || specs.iter().flat_map(|spec| &spec.task.container.mounts);
@@ -67,7 +69,7 @@ fn home(state: &State, stack: &str, first: NodeId) -> pb::StackHome {
         .filter(|one| one.spec.kind == PayloadKind::Secret && rules::stack_of_payload(one) == Some(stack));
     pb::StackHome {
         node: node.to_pb(),
-        node_name: state.node_name(node),
+        node_name: state.node_name(lost.unwrap_or(node)),
         is_removed: present.is_none() && is_needed,
         written: used.iter().filter(|one| one.has_run).map(|one| one.volume.clone()).collect(),
         folders,

@@ -51,6 +51,22 @@ fn compose_projects_run_unchanged() {
             scope.spawn(move || part(cluster));
         }
     });
+    a_new_home_needs_the_folders_of_the_lost_one(&cluster);
+}
+
+fn a_new_home_needs_the_folders_of_the_lost_one(cluster: &Cluster) {
+    let services = [("db", "volumes: ['./data:/data']")];
+    let (old, new) = (Project::new(cluster, "wiki", &services, ""), Project::new(cluster, "new/wiki", &services, ""));
+    cluster.run("node promote w1");
+    assert!(must(cluster.host("w1"), &old.line("up")).contains("wiki_db runs on w1"));
+    old.run("down");
+    cluster.run("node demote w1");
+    cluster.run("node rm --force w1");
+    refused(cluster.manager(), &new.line("up")).says(4, &["a node that was removed"]);
+    refused(cluster.manager(), &new.line("up --here")).says(4, &["./data is missing here"]);
+    new.write("data/rows", "copied");
+    new.run("up --here");
+    assert_eq!(cluster.run("exec wiki_db cat /data/rows"), "copied");
 }
 
 fn files_travel(cluster: &Cluster) {
@@ -93,6 +109,10 @@ fn folders_keep_data(cluster: &Cluster) {
     assert!(!rswarm(cluster.manager(), "service update --quiet --force shop_db").is_success() && !data.exists());
     fs::rename(&away, &data).unwrap();
 
+    cluster.run(&format!("run -d --name writer -v {}:/data {BUSYBOX} sleep 999", data.display()));
+    refused(cluster.manager(), &project.line("up --to-volume ./data")).says(4, &["container writer still writes"]);
+    assert_eq!(cluster.run("service inspect --format '{{.Spec.Mode.Replicated.Replicas}}' shop_db"), "1\n");
+    cluster.run("rm -f writer");
     project.run("up --to-volume ./data");
     refused(cluster.manager(), "stack rollback shop").says(4, &["that data is now in shop_folder.data"]);
     assert_eq!(add(3), "123");
