@@ -14,6 +14,7 @@ mod diagnose;
 pub mod dispatcher;
 mod edge;
 pub mod environment;
+pub mod follow;
 mod images;
 mod jobs;
 mod leader;

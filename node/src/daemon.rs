@@ -256,6 +256,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     )?;
     let own = serve::local((&socket, group), Socket::First, api, daemon.gateway.clone(), &daemon.tasks, stop.clone())?;
     let engine = Engine::new(&socket, daemon.tasks.clone(), stop.clone());
+    daemon.tasks.spawn(crate::follow::run(Arc::clone(&daemon), stop.clone()).boxed());
     serve::docker(&listeners, &engine, &daemon.tasks)?;
     let (kept, until) = (Arc::clone(&listeners), stop.clone());
     daemon.tasks.spawn(async move { until.run_until_cancelled(kept.keep()).await }.boxed());

@@ -27,8 +27,9 @@ use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo, UdsConnectInfo};
 use tower::{Service, ServiceExt as _};
 
-/// Calls that need no token, because they lead to one.
-pub const SIGN_IN_CALLS: [&str; 2] = ["/rswarm.v1.ControlApi/GetSignInOptions", "/rswarm.v1.ControlApi/SignIn"];
+/// Calls that need no token, because they lead to one or have a signature.
+pub const SIGN_IN_CALLS: [&str; 3] =
+    ["/rswarm.v1.ControlApi/GetSignInOptions", "/rswarm.v1.ControlApi/SignIn", "/rswarm.v1.ControlApi/SendWebhook"];
 /// Maximum number of calls and streams that one token has open at one service of a socket.
 const OPEN_CALLS_MAX: usize = 1_000;
 const CLIENTS: [&str; 3] = ["rswarm", "docker", "dashboard"];

@@ -29,6 +29,7 @@ mod engine_id;
 mod entrance;
 mod errors;
 mod files;
+mod follow;
 mod formats;
 mod gateway;
 mod gossip;

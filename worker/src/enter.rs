@@ -203,7 +203,7 @@ impl Worker {
             }
             Some(What::ReceiveVolumes(order)) => return self.inner.host.offer_volumes(order, caller).await,
             Some(What::ListVolumes(order)) => return self.answer_volumes(order, caller).await,
-            Some(what @ (What::Build(_) | What::ReadBuildCache(_))) => {
+            Some(what @ (What::Build(_) | What::ReadBuildCache(_) | What::Upkeep(_))) => {
                 return self.inner.host.order_build(BuildOrder { what, caller }).await;
             }
             _ => {}
@@ -355,7 +355,7 @@ fn question_of(what: What) -> Result<Question, String> {
         What::Repository(_) => return Err("a request about backups must not name a container".to_owned()),
         What::Processes(pb::ProcessesOrder { ps_args }) => return Ok(Question::Processes(ps_args)),
         What::Usage(pb::UsageOrder {}) => return Ok(Question::Usage),
-        What::ReadBlob(_) | What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_) => {
+        What::ReadBlob(_) | What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_) | What::Upkeep(_) => {
             return Err("a request about an image must not name a container".to_owned());
         }
         What::Build(_) | What::ReadBuildCache(_) | What::ReadBaseImage(_) => {

@@ -214,6 +214,9 @@ pub struct Login {
     /// Registry [default: Docker Hub]
     #[arg(value_name = "HOST[:PORT]")]
     pub server: Option<String>,
+    /// Store the login in the cluster, for these stacks; "*" = all services
+    #[arg(long, value_name = "STACK", value_delimiter = ',')]
+    pub stack: Vec<String>,
 }
 
 /// Log out from a registry

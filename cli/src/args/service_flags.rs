@@ -177,6 +177,15 @@ pub struct UpdateFlags {
     /// Try updates on further tasks first, e.g. tasks=1,traffic=10%,for=5m,max-errors=1% [default: none]
     #[arg(long, value_name = "SETTINGS")]
     pub update_canary: Option<String>,
+    /// Follow the image's tag on a cron schedule, e.g. "0 4 * * *" [default: none]
+    #[arg(long, value_name = "SCHEDULE")]
+    pub auto_update: Option<String>,
+    /// Action for a newer image: update or notify [default: update]
+    #[arg(long, value_name = "MODE")]
+    pub auto_update_mode: Option<String>,
+    /// Time zone of --auto-update [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    pub auto_update_time_zone: Option<String>,
 }
 
 /// Flags for rollbacks.

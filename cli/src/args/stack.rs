@@ -1,12 +1,14 @@
 //! Arguments of `rswarm stack`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use super::TaskList;
 use super::build::ProgressFlag;
 use super::service_flags::WaitFlags;
+use super::service_flags::seconds_or_duration;
 use crate::listing::ListArgs;
 
 #[derive(Subcommand, Debug)]
@@ -15,6 +17,10 @@ pub enum Stack {
     Deploy(Deploy),
     Diff(Diff),
     Config(Config),
+    Source(Source),
+    Edit(Edit),
+    Sync(SyncStack),
+    Unfollow(Unfollow),
     History(History),
     Rollback(Rollback),
     #[command(visible_alias = "list")]
@@ -44,11 +50,16 @@ pub struct Files {
     /// Give the files the meaning that they have for docker compose; the stack remembers this
     #[arg(long)]
     pub compose: bool,
+    /// The files come from a repository, so they get no variable of this process.
+    #[arg(skip)]
+    pub is_checkout: bool,
 }
 
 /// Deploy a new stack or update an existing stack
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  rswarm stack deploy --compose-file compose.yml --prune shop")]
+#[command(after_help = "Example:\n  rswarm stack deploy --compose-file compose.yml --prune shop\n  \
+                  rswarm stack deploy --git https://git.example.org/ops.git#main:shop --every 1m shop",
+mut_arg("compose_file", |flag| flag.required(false).required_unless_present_any(["git", "checkout"])))]
 pub struct Deploy {
     #[command(flatten)]
     pub wanted: Wanted,
@@ -60,6 +71,121 @@ pub struct Deploy {
     /// Roll the whole stack back if a service or job of this deploy fails, also with --detach
     #[arg(long)]
     pub rollback_on_failure: bool,
+    #[command(flatten)]
+    pub git: GitFlags,
+}
+
+/// Flags for following a repository.
+#[derive(Args, Debug, Default)]
+pub struct GitFlags {
+    /// Deploy each new commit of URL#BRANCH:FOLDER; paths of files then start at that folder
+    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume"])]
+    pub git: Option<String>,
+    /// Time between polls of the repository; 0s = only after a webhook [default: 1m]
+    #[arg(long, value_name = "DURATION", requires = "git", value_parser = seconds_or_duration)]
+    pub every: Option<Duration>,
+    /// Secret with USER:PASSWORD, a token, or a private SSH key for the repository
+    #[arg(long, value_name = "SECRET", requires = "git")]
+    pub git_secret: Option<String>,
+    /// Secret that signs the repository's webhook, at /hooks/STACK of the dashboard's domain
+    #[arg(long, value_name = "SECRET", requires = "git")]
+    pub webhook_secret: Option<String>,
+    /// For the leader: the root of a checkout, and then the project's folder in it
+    #[arg(long, hide = true, value_name = "FOLDER", conflicts_with = "git")]
+    pub checkout: Vec<PathBuf>,
+}
+
+/// Flags that choose a part of a stack's source.
+#[derive(Args, Debug)]
+pub struct Part {
+    /// Only this file of the stack, e.g. .env
+    #[arg(long, short, value_name = "NAME", conflicts_with = "variables")]
+    pub file: Option<String>,
+    /// Only the variables that came from the environment
+    #[arg(long)]
+    pub variables: bool,
+}
+
+/// Print the files and variables of a stack, without the content of secrets
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  rswarm stack source shop\n  rswarm stack source --deploy 3 --file compose.yml shop"
+)]
+pub struct Source {
+    #[command(flatten)]
+    pub part: Part,
+    /// Number of a deploy from `stack history` [default: the last]
+    #[arg(long, value_name = "DEPLOY", value_parser = clap::value_parser!(u64).range(1..))]
+    pub deploy: Option<u64>,
+    /// Write a compose file from the services, even if the cluster has the stack's files
+    #[arg(long)]
+    pub from_specs: bool,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+}
+
+/// Change the files of a stack in your editor, see the plan, and deploy
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  rswarm stack edit shop\n  rswarm stack edit --image web=nginx:1.28 --set TITLE=Shop shop"
+)]
+pub struct Edit {
+    #[command(flatten)]
+    pub part: Part,
+    /// Change the image of a service, without an editor
+    #[arg(long, value_name = "SERVICE=IMAGE", value_parser = pair, conflicts_with_all = ["file", "variables", "resume"])]
+    pub image: Vec<(String, String)>,
+    /// Change a variable, without an editor
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, conflicts_with_all = ["file", "variables", "resume"])]
+    pub set: Vec<(String, String)>,
+    /// Start with the text of an edit that was not deployed
+    #[arg(long, value_name = "FILE")]
+    pub resume: Option<PathBuf>,
+    /// Start with a compose file that is written from the services
+    #[arg(long)]
+    pub from_specs: bool,
+    /// Remove the services that are not in the files
+    #[arg(long)]
+    pub prune: bool,
+    /// Roll the whole stack back if a service or job of this deploy fails
+    #[arg(long)]
+    pub rollback_on_failure: bool,
+    /// Deploy without asking at a terminal
+    #[arg(long, short)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub wait: WaitFlags,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("expected NAME=VALUE")
+}
+
+/// Deploy the newest commit of a stack's repository now, and end a pause
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm stack sync shop\n  rswarm stack sync --show shop")]
+pub struct SyncStack {
+    /// Only show the repository, the last commit, its messages and the drift
+    #[arg(long)]
+    pub show: bool,
+    #[command(flatten)]
+    pub wait: WaitFlags,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+}
+
+/// Stop following a repository; the services keep running
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm stack unfollow shop")]
+pub struct Unfollow {
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
 }
 
 /// List the last deploys of a stack, with their authors and changes

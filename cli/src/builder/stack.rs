@@ -7,6 +7,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use rswarm_api::pb;
 use rswarm_stack::{Build, SERVICE_CONTEXT};
 use rswarm_types::parse::ImageName;
+use rswarm_types::source::HIDDEN;
 
 use super::job::{Dockerfile, Job};
 use super::progress::{Progress, Style};
@@ -132,6 +133,11 @@ fn start(build: &Build) -> Result<Job> {
 
 fn complete(mut job: Job, build: &Build) -> Result<Job> {
     Error::gather(build.errors.iter().map(|error| Error::Usage(error.to_string())).collect())?;
+    let mut values =
+        build.args.values().map(String::as_bytes).chain(build.secrets.values().map(|secret| &*secret.bytes));
+    if values.any(|value| String::from_utf8_lossy(value).contains(HIDDEN)) {
+        return Err(Error::Usage(format!("it needs the value behind {HIDDEN}…)")));
+    }
     let ulimits = build.ulimits.iter().map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard)).collect();
     job.request = pb::BuildRequest {
         target: build.target.clone(),

@@ -34,6 +34,23 @@ pub async fn login(client: &Client, args: Login) -> Result<()> {
         return Err(Error::Usage("enter a user name and a password".into()));
     }
     let auth = RegistryAuth::Password { username: username.clone(), password: password.clone() };
+    if !args.stack.is_empty() {
+        let login = rswarm_types::registry_login::RegistryLogin {
+            registry: &host(&registry),
+            user: &username,
+            stacks: &args.stack.join(","),
+        };
+        client
+            .daemon()
+            .store_login(login, auth.to_docker_header(), true)
+            .await
+            .map_err(|status| client.explain(status))?;
+        return line(&format!(
+            "Login stored for {}; to remove it: rswarm secret rm {}",
+            login.stacks,
+            login.spec().name
+        ));
+    }
     let request = pb::LoginRequest { registry: host(&registry), registry_auth: auth.to_docker_header() };
     // Only admins may have a node check a login, but deployers need one for `--with-registry-auth`.
     if !access::rights(client).await?.is_admin() {

@@ -18,7 +18,7 @@ pub async fn pin(client: &Client, spec: &mut ServiceSpec) -> Result<()> {
     let image = spec.task.container.image.clone();
     let login = credentials(&image)?;
     let before = waits_for(format!("the registry of {image} has not answered yet"));
-    let answer = client.daemon().resolve_image(&image, login).await;
+    let answer = client.daemon().resolve_for(spec.stack().unwrap_or_default(), &image, login).await;
     let (resolution, notes) = answer.map_err(|status| client.explain(status))?;
     waits_for(before);
     notes.iter().for_each(|text| note(&format!("{text}\n")));

@@ -26,7 +26,9 @@ use super::stack_history::{self, Watch};
 use super::stack_home::{self, ToVolume};
 use super::{
     access, edge, list_tasks, names_for, names_of, placement, services, services_of_stack, some_nodes, stack_diff,
+    stack_git, stack_source,
 };
+use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
 use crate::builder::Style;
 use crate::client::{Client, reference};
@@ -51,7 +53,20 @@ const REST_BYTES_MAX: u64 = 1 << 30;
 
 pub async fn run(client: &Client, command: Stack) -> Result<()> {
     match command {
-        Stack::Deploy(args) => deploy(client, &args, &compose_files(&args.wanted.files.compose_file)?).await,
+        Stack::Deploy(mut args) => {
+            if let Some(url) = &args.git.git {
+                return stack_git::follow(client, &args, url).await;
+            }
+            if let [root, folder] = &args.git.checkout[..] {
+                stack_git::enter(client, (root, folder), &mut args.wanted.files.compose_file).await?;
+                args.wanted.files.is_checkout = true;
+            }
+            deploy(client, &args, &compose_files(&args.wanted.files.compose_file)?).await
+        }
+        Stack::Source(args) => stack_source::source(client, args).await,
+        Stack::Edit(args) => stack_source::edit(client, args).await,
+        Stack::Sync(args) => stack_git::sync(client, args).await,
+        Stack::Unfollow(args) => stack_git::unfollow(client, &args.stack).await,
         Stack::Diff(args) => {
             let building = Building { style: Style::of(&args.wanted.progress, false)?, is_trial: true };
             let files = compose_files(&args.wanted.files.compose_file)?;
@@ -88,7 +103,7 @@ fn compose_file(path: &PathBuf) -> Result<ComposeFile> {
     Ok(ComposeFile { path: path.clone(), dir: full.parent().map_or(here, Path::to_owned), bytes })
 }
 
-fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+pub fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     read_all(std::fs::File::open(path)?)
 }
 
@@ -116,8 +131,10 @@ pub fn with_files<T>(
 ) -> Result<T> {
     let compose = home.map(|home| Compose { home, look: &project_files::look, pack: &project_files::pack });
     // Skip variables that are not valid UTF-8, because `${…}` can only insert text.
-    let env: BTreeMap<String, String> =
-        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect_tree();
+    let env: BTreeMap<String, String> = std::env::vars_os()
+        .filter(|_| !args.is_checkout)
+        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
+        .collect_tree();
     let input = Input {
         name,
         files,
@@ -128,7 +145,19 @@ pub fn with_files<T>(
         env: &env,
         read: &read,
     };
-    load(&input).map_err(|errors| Error::Several(errors.into_iter().map(|e| Error::Usage(e.to_string())).collect()))
+    load(&input).map_err(file_errors)
+}
+
+pub fn file_errors(errors: Vec<StackError>) -> Error {
+    Error::Several(errors.into_iter().map(|e| Error::Usage(e.to_string())).collect())
+}
+
+/// Returns the user's login for the registry of an image.
+pub fn login(image: &str) -> std::result::Result<String, Status> {
+    credentials(image).map_err(|error| match error {
+        Error::Usage(why) => Status::invalid_argument(why),
+        other => Status::unknown(other.to_string()),
+    })
 }
 
 /// Runs `stack config`.
@@ -154,10 +183,13 @@ async fn change_of(
     // Without an answer, errors in the files come first.
     let (home, moves) = stack_home::find(client, args, files, present.as_deref().unwrap_or_default()).await?;
     let is_compose = home.is_some();
-    let mut loaded = with_files(&args.stack, &args.files, files, home, rswarm_stack::load)?;
+    let (mut loaded, source) = with_files(&args.stack, &args.files, files, home, rswarm_stack::source::record)?;
+    if args.files.is_checkout && loaded.services.is_empty() {
+        return Err(Error::Usage("the files have no service".into()));
+    }
     loaded.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     let present: Vec<ServiceView> = present?;
-    if is_compose {
+    if is_compose || args.files.is_checkout {
         stack_home::check_others(&loaded, &present, args.prune)?;
     }
     if let Some(word) = args.project.pull.as_deref().filter(|word| *word != "missing") {
@@ -170,19 +202,15 @@ async fn change_of(
         true => None,
         false => Some(stack_build::images(client, &mut loaded, &present, building).await?),
     };
-    let login = |image: &str| {
-        credentials(image).map_err(|error| match error {
-            Error::Usage(why) => Status::invalid_argument(why),
-            other => Status::unknown(other.to_string()),
-        })
-    };
     let lookup = match args.resolve_image.as_deref() {
         None if is_compose => Lookup::Policy,
+        None if args.files.is_checkout => Lookup::Unfollowed,
         None | Some("always") => Lookup::Always,
         Some("changed") => Lookup::Changed,
         _ => Lookup::Never,
     };
-    let options = Options { prune: args.prune, lookup, built, login: &login, sends_logins: args.with_registry_auth };
+    let options =
+        Options { prune: args.prune, lookup, built, login: &login, sends_logins: args.with_registry_auth, source };
     let before = waits_for("the registries of the images have not answered yet");
     let answer = client.daemon().stack_change(loaded, &present, options).await;
     let (mut change, notes) = answer.map_err(|status| client.explain(status))?;
@@ -198,17 +226,22 @@ pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Re
     let building = Building { style: Style::of(&args.wanted.progress, args.wait.quiet)?, is_trial: args.dry_run };
     let (change, moves) = change_of(client, &args.wanted, files, building).await?;
     let change = pb::StackChange { rolls_back_on_failure: args.rollback_on_failure, ..change };
-    let watch = match args.rollback_on_failure {
-        true => Some(Watch::prepare(client, &change.name).await?),
-        false => None,
-    };
     if args.dry_run {
         return stack_diff::show(client, change).await.map(drop);
     }
+    send(client, change, &moves, &args.wait).await
+}
+
+/// Deploys a change, and waits for its services.
+pub async fn send(client: &Client, change: pb::StackChange, moves: &[ToVolume], wait: &WaitFlags) -> Result<()> {
+    let watch = match change.rolls_back_on_failure {
+        true => Some(Watch::prepare(client, &change.name).await?),
+        false => None,
+    };
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
     let specs: Vec<ServiceSpec> = Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?;
     confirm_writers(client, &specs, &change.volumes).await?;
-    stack_home::move_folders(client, &moves, &change, &specs).await?;
+    stack_home::move_folders(client, moves, &change, &specs).await?;
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let awaited = tell(&answer)?;
@@ -219,12 +252,12 @@ pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Re
             answer.unprotected.join(", ")
         ));
     }
-    if args.wait.detach {
+    if wait.detach {
         return Ok(());
     }
     let converged = match watch {
-        Some(watch) => watch.follow(client, answer.version, &awaited, &specs, &args.wait).await,
-        None => edge::converge(client, &awaited, &specs, &args.wait).await,
+        Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
+        None => edge::converge(client, &awaited, &specs, wait).await,
     };
     warn_of_covered(client, &specs).await;
     converged

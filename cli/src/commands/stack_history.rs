@@ -61,7 +61,7 @@ async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
 }
 
 /// Returns the services that a stack has now.
-async fn present(client: &Client, stack: &str) -> Result<(Vec<Awaited>, Vec<ServiceSpec>)> {
+pub async fn present(client: &Client, stack: &str) -> Result<(Vec<Awaited>, Vec<ServiceSpec>)> {
     let all = services_of_stack(client, stack).await?;
     let own = all.iter().map(|view| &view.service);
     let awaited = own.clone().map(|it| Awaited { id: it.id.to_string(), name: it.spec.name.clone(), version: None });

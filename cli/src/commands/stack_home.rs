@@ -49,7 +49,7 @@ pub async fn find(
         return (*flags == Default::default()).then(Default::default).ok_or_else(wrong);
     }
     check_nodes(client, COMPOSE_LEVEL).await?;
-    let known = client.read(reference(stack), async |mut c, r| c.get_stack_home(r).await).await?;
+    let mut home = client.daemon().stack_home(stack, !flags.here).await.map_err(|status| client.explain(status))?;
     let project = files.first().map_or(Path::new("/"), |file| &file.dir);
     let mut local = None;
     if let Host::Socket(socket) = client.host()
@@ -73,23 +73,8 @@ pub async fn find(
             )));
         }
     }
-    let mut home = Home {
-        is_here: !known.is_removed && local.as_ref().is_some_and(|info| info.node == known.node),
-        node: Wire::from_pb(known.node)?,
-        node_name: known.node_name,
-        folders: known.folders,
-        written: known.written.into_iter().collect(),
-        is_limited: client.daemon().is_limited(),
-        volumes: known.volumes.into_iter().collect(),
-        secrets: known.secrets.into_iter().collect(),
-    };
+    home.is_here = local.as_ref().is_some_and(|info| info.node == home.node.to_pb());
     match local {
-        _ if !flags.here && known.is_removed => {
-            return Err(Error::Conflict(format!(
-                "stack {stack} needs the folders or devices of a node that was removed\n       \
-                 restore its folders on another node, and there: rswarm down, rswarm up --here"
-            )));
-        }
         _ if !flags.here => {}
         None => return Err(Error::Usage("--here works only on a node, for an admin".into())),
         Some(_) if own().next().is_some() => {

@@ -151,6 +151,7 @@ fn change_of(plan: &Plan) -> pb::StackChange {
         basis: String::new(),
         rolls_back_on_failure: false,
         volumes: Vec::new(),
+        source: None,
     }
 }
 

@@ -18,7 +18,7 @@ use crate::errors::{Error, Result};
 use crate::output::{line, note};
 
 /// Names of a project's file and of its override file, in Compose's order.
-const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+pub const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 /// Maximum number of nodes and of addresses that are printed for a service.
@@ -46,7 +46,7 @@ pub async fn up(client: &Client, args: Up) -> Result<()> {
         stack,
     };
     let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout: args.wait_timeout };
-    let deploy = Deploy { wanted, wait, dry_run, rollback_on_failure };
+    let deploy = Deploy { wanted, wait, dry_run, rollback_on_failure, git: Default::default() };
     stack::deploy(client, &deploy, &read).await?;
     if dry_run || args.no_wait { Ok(()) } else { addresses(client, &deploy.wanted.stack).await }
 }
@@ -76,7 +76,8 @@ fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
     if let Some(list) = std::env::var("COMPOSE_ENV_FILES").ok().filter(|list| env_file.is_empty() && !list.is_empty()) {
         env_file = list.split(',').map(PathBuf::from).collect();
     }
-    let mut flags = Files { compose_file: args.file.clone(), env_file, profile, strict: false, compose: true };
+    let mut flags =
+        Files { compose_file: args.file.clone(), env_file, profile, strict: false, compose: true, is_checkout: false };
     let (here, given) = (absolute(Path::new("."))?, args.project_directory.as_deref().map(absolute).transpose()?);
     if flags.compose_file.is_empty() {
         let start = given.as_ref().unwrap_or(&here);
@@ -119,7 +120,7 @@ fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
     }
 }
 
-fn first(dir: &Path, names: &[&str]) -> Option<PathBuf> {
+pub fn first(dir: &Path, names: &[&str]) -> Option<PathBuf> {
     let mut found = names.iter().filter(|name| dir.join(name).exists());
     let name = found.next()?;
     found.for_each(|other| note(&format!("warning: {other} is ignored, because {name} exists\n")));

@@ -103,6 +103,7 @@ mod tests {
             nodes: nodes.iter().map(|n| (*n).to_owned()).collect(),
             problem: format!("{code} is wrong"),
             advice: "mend it".into(),
+            object: String::new(),
         };
         pb::Diagnosis {
             checks: vec![check("nodes", 0, 0), check("data path", 0, 1), check("clocks", 1, 0)],

@@ -24,6 +24,7 @@ pub fn listing(deploys: &[Deploy], is_whole: bool, now: TimestampMs) -> Listing 
             .with("CreatedAt", listed_second(deploy.at))
             .with("Author", deploy.author.as_str())
             .with("Action", action(deploy))
+            .with("Commit", deploy.commit.as_str())
             .with("Result", result(deploy))
             .with("Reason", deploy.reason.as_str())
             .with("Changes", if is_whole { changes } else { ellipsis(&changes, CHANGES_LENGTH) })
@@ -36,6 +37,7 @@ pub fn listing(deploys: &[Deploy], is_whole: bool, now: TimestampMs) -> Listing 
             ("CreatedAt", "CREATED AT"),
             ("Author", "AUTHOR"),
             ("Action", "ACTION"),
+            ("Commit", "COMMIT"),
             ("Result", "RESULT"),
             ("Reason", "REASON"),
             ("Changes", "CHANGES"),

@@ -10,6 +10,7 @@ const CODES: &[&str] = &[
     "domain-unreachable", "domain-wrong-record", "edge-error", "edge-port-taken", "failover-inactive",
     "feature-level", "folder-left-behind",
     "foreign-drop", "gossip-blocked", "gossip-dead", "gossip-off", "image-lost", "image-on-one-node",
+    "git-commit-failed", "git-drift", "git-paused", "git-unreachable", "image-check-failed", "image-outdated",
     "job-failed", "kept-copy", "kernel-address", "kernel-forwarding", "kernel-interface", "kernel-namespace",
     "kernel-neighbour", "kernel-refused", "kernel-route", "kernel-ruleset", "kernel-setting", "manager-lags",
     "manager-lost", "manager-stopped", "manager-waits", "netd-died", "no-leader", "no-path", "node-down",

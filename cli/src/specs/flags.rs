@@ -66,6 +66,8 @@ pub fn apply(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Problems)
     schedule(flags, &mut spec.schedule, problems);
     update(&flags.update, &mut spec.update, problems);
     rollback(&flags.rollback, &mut spec.rollback, problems);
+    let automatic = [&flags.update.auto_update, &flags.update.auto_update_mode, &flags.update.auto_update_time_zone];
+    rswarm_types::follow::set_auto_update(&mut spec.labels, automatic.map(Option::as_deref));
     set!(spec.canary, problems.read("--update-canary", flags.update.update_canary.as_ref(), parse_canary));
 }
 

@@ -2,10 +2,18 @@
 
 use super::{File, STACK};
 
+/// The lab's client serves the folder `$OPS` at this address.
+const REPOSITORY: &str = "git://10.99.0.100/.git";
+
 /// One command. Hosts and services have their full names.
 #[derive(Clone, Debug)]
 pub enum Command {
     Deploy(File),
+    Edit(File),
+    /// These two commit the file first.
+    Follow(File),
+    Sync(File),
+    Unfollow,
     RemoveStack,
     Down,
     RollBackStack,
@@ -34,7 +42,20 @@ impl Command {
     /// Returns the command for a shell on a manager. Work on a host is a comment.
     pub fn line(&self, is_deployer: bool) -> String {
         let rswarm = if is_deployer { "RSWARM_TOKEN=$CI rswarm" } else { "rswarm" };
+        // The comment makes each text a new one.
+        let save = |file: &File| format!("cd $OPS; echo '{}' \"# $(date +%s%N)\" > compose.yml", file.text());
+        let commit = |file: &File| format!("{}; git add -A; git commit -qm change", save(file));
         match self {
+            Self::Edit(file) => {
+                format!("{}; EDITOR='cp compose.yml' {rswarm} stack edit -d --yes --prune {STACK}", save(file))
+            }
+            Self::Follow(file) => format!(
+                "{}; {rswarm} stack deploy -d --prune --resolve-image never{} --git {REPOSITORY} --every 0s {STACK}",
+                commit(file),
+                if file.is_compose { " --compose" } else { "" }
+            ),
+            Self::Sync(file) => format!("{}; {rswarm} stack sync -d {STACK}", commit(file)),
+            Self::Unfollow => format!("{rswarm} stack unfollow {STACK}"),
             Self::Deploy(file) if file.is_compose => {
                 format!(
                     "echo '{}' | {rswarm} up --no-wait --remove-orphans --resolve-image never -f - -p {STACK}",

@@ -19,6 +19,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 struct Hosts {
     cluster: Cluster,
     token: String,
+    /// A Git repository that all hosts see.
+    ops: String,
     rows: Arc<Mutex<Rows>>,
 }
 
@@ -36,9 +38,12 @@ pub fn in_lab(script: &Script) -> Result<Played> {
     cluster.run(&format!("backup-target create offsite {}", shown(backups.path())));
     cluster.run(&format!("stack allow --image busybox --domain shop.localhost --bind {FOLDER} {STACK}"));
     let token = cluster.run(&format!("token create --role deployer:{STACK} ci")).trim().to_owned();
+    let repository = tempfile::tempdir()?;
+    let ops = shown(repository.path()).to_string();
+    serve_git(cluster.lab.client(), &ops)?;
     let listener = within(&cluster.lab.client().network(), || Ok(TcpListener::bind("0.0.0.0:9000")?))?;
     listener.set_nonblocking(true)?;
-    let (hosts, is_over) = (Hosts { cluster, token, rows: Arc::default() }, Arc::new(AtomicBool::new(false)));
+    let (hosts, is_over) = (Hosts { cluster, token, ops, rows: Arc::default() }, Arc::new(AtomicBool::new(false)));
     let (rows, ends) = (Arc::clone(&hosts.rows), Arc::clone(&is_over));
     std::thread::spawn(move || {
         while !ends.load(Ordering::Relaxed) {
@@ -54,6 +59,14 @@ pub fn in_lab(script: &Script) -> Result<Played> {
         hosts.cluster.lab.collect()?;
     }
     Ok(played)
+}
+
+fn serve_git(host: &Host, folder: &str) -> Result<()> {
+    let variables: String = File::variables().iter().map(|(name, value)| format!("{name}='{value}'\n")).collect();
+    std::fs::write(format!("{folder}/.env"), variables)?;
+    let script = "cd $0; git init -q; git config user.name ci; git config user.email ci@ops.test";
+    host.exec(&["sh", "-ec", script, folder])?.text()?;
+    host.spawn("git", &["git", "daemon", "--export-all", &format!("--base-path={folder}")]).map(drop)
 }
 
 fn equip(host: &Host) -> Result<()> {
@@ -93,7 +106,8 @@ impl Hosts {
     /// Runs a line of a shell on a manager.
     fn shell(&self, line: &str) -> Result<String, String> {
         let manager = self.running().find(|host| host.name().starts_with('m')).ok_or("no manager runs")?;
-        let variables = File::variables().into_iter().chain([("CI".into(), self.token.clone())]);
+        let variables =
+            File::variables().into_iter().chain([("CI".into(), self.token.clone()), ("OPS".into(), self.ops.clone())]);
         let variables: Vec<String> = variables.map(|(name, value)| format!("{name}={value}")).collect();
         let words = ["env"].into_iter().chain(variables.iter().map(String::as_str)).chain(["sh", "-c", line]);
         let output = manager.exec_within(&words.collect::<Vec<_>>(), PATIENCE).expect("every command ends");

@@ -132,7 +132,7 @@ impl Player<'_> {
         match action {
             Action::Deploy => {}
             Action::Up => file.is_compose = true,
-            Action::UpdateDatabase => file.database_version = number,
+            Action::UpdateDatabase | Action::Edit | Action::Follow | Action::Sync => file.database_version = number,
             Action::UpdateWeb | Action::BreakWeb => {
                 (file.web_version, file.is_broken) = (number, action == Action::BreakWeb)
             }
@@ -148,7 +148,14 @@ impl Player<'_> {
             Action::Redeploy => self.remove_stack(is_deployer).await,
             _ => return self.operate(action, is_deployer, host).await,
         }
-        if self.run(Command::Deploy(file.clone()), is_deployer).await.is_none() {
+        let command = match action {
+            Action::Edit => Command::Edit,
+            Action::Follow => Command::Follow,
+            Action::Sync => Command::Sync,
+            _ => Command::Deploy,
+        };
+        // After a sync that a deployer may not start, a new leader would still find its commit.
+        if self.run(command(file.clone()), is_deployer && action != Action::Sync).await.is_none() {
             return Ok(());
         }
         let user = &mut self.user;
@@ -188,6 +195,7 @@ impl Player<'_> {
     async fn operate(&mut self, action: Action, is_deployer: bool, host: Option<String>) -> Verdict {
         match (action, host) {
             (Action::RemoveStack, _) => self.remove_stack(is_deployer).await,
+            (Action::Unfollow, _) => drop(self.run(Command::Unfollow, is_deployer).await),
             (Action::Scale(count), _) => {
                 let command = Command::Scale(format!("{STACK}_{}", self.user.file.database()), count);
                 if self.run(command, is_deployer).await.is_some() {

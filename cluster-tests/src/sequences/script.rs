@@ -12,6 +12,10 @@ pub enum Action {
     Deploy,
     /// Changes to `up` and `down` for good.
     Up,
+    /// These three update the database with `stack edit`, `stack deploy --git` and `stack sync`.
+    Edit,
+    Follow,
+    Sync,
     UpdateDatabase,
     UpdateWeb,
     BreakWeb,
@@ -29,6 +33,7 @@ pub enum Action {
     /// `stack rm` and `stack deploy`.
     Redeploy,
     RemoveStack,
+    Unfollow,
     Scale(u64),
     /// Scales the web service to 0, and back.
     RestartWeb,
@@ -89,6 +94,7 @@ impl Script {
             themes.push(vec![Protect(Protection::Backup), BackUp, BackUp, Restore, Restore, AddVolume]);
             themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
             themes.push(vec![FormSite, FormSite, copies, Move, Drain, Activate, Reboot]);
+            themes.push(vec![Edit, Edit, Follow, Follow, Sync, Sync, Unfollow, RollBackStack, Rotate]);
         }
         // Faults lie between two features, and need several commands of each.
         dice.shuffle(&mut themes);

@@ -3158,6 +3158,8 @@ pub struct Service {
     pub rebalance: ::core::option::Option<Rebalance>,
     #[prost(string, tag = "1600")]
     pub author: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4700")]
+    pub image_watch: ::core::option::Option<ImageWatch>,
 }
 /// limit: maximum number of tasks that the cluster moves by itself. 0 = a user started this, without a limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3332,6 +3334,8 @@ pub struct StackChange {
     /// Since 0.4.0. The leader rolls the stack back if the deploy fails.
     #[prost(bool, tag = "1740")]
     pub rolls_back_on_failure: bool,
+    #[prost(message, optional, tag = "4700")]
+    pub source: ::core::option::Option<StackSource>,
 }
 /// to: number of a deploy; 0 = the one before the last. basis: as in `StackChange`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3373,6 +3377,10 @@ pub struct Deploy {
     pub networks: ::prost::alloc::vec::Vec<NetworkSpecWithId>,
     #[prost(message, repeated, tag = "13")]
     pub changes: ::prost::alloc::vec::Vec<AuditChange>,
+    #[prost(message, optional, tag = "14")]
+    pub source: ::core::option::Option<StackSource>,
+    #[prost(string, tag = "15")]
+    pub commit: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `Deploy`.
 pub mod deploy {
@@ -3466,6 +3474,202 @@ pub mod deploy {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackSource {
+    #[prost(string, tag = "1")]
+    pub folder: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub compose: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(btree_map = "string, bytes", tag = "5")]
+    pub files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::bytes::Bytes,
+    >,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub mounted: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(string, repeated, tag = "8")]
+    pub packed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "9")]
+    pub is_at_home: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitSpec {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub every: u64,
+    #[prost(string, tag = "3")]
+    pub credentials: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub webhook: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "5")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7")]
+    pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8")]
+    pub flags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowAttempt {
+    #[prost(string, tag = "1")]
+    pub commit: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub token: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Follow {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub spec: ::core::option::Option<GitSpec>,
+    #[prost(string, tag = "3")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub owner: ::core::option::Option<Token>,
+    #[prost(string, tag = "5")]
+    pub host_keys: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub commit: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7")]
+    pub failed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "8")]
+    pub attempt: ::core::option::Option<FollowAttempt>,
+    #[prost(string, tag = "9")]
+    pub notes: ::prost::alloc::string::String,
+    #[prost(string, tag = "10")]
+    pub refusal: ::prost::alloc::string::String,
+    #[prost(string, tag = "11")]
+    pub poll_error: ::prost::alloc::string::String,
+    #[prost(string, tag = "12")]
+    pub pause: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "13")]
+    pub version: u64,
+    #[prost(uint64, tag = "14")]
+    pub asked: u64,
+    #[prost(uint64, tag = "15")]
+    pub answered: u64,
+    #[prost(message, repeated, tag = "16")]
+    pub replaced: ::prost::alloc::vec::Vec<Follow>,
+    #[prost(string, tag = "17")]
+    pub rejection: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowChange {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(enumeration = "follow_change::Verb", tag = "2")]
+    pub verb: i32,
+    #[prost(message, optional, tag = "3")]
+    pub spec: ::core::option::Option<GitSpec>,
+}
+/// Nested message and enum types in `FollowChange`.
+pub mod follow_change {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Verb {
+        Start = 0,
+        Sync = 1,
+        Stop = 2,
+        Poll = 3,
+    }
+    impl Verb {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Start => "VERB_START",
+                Self::Sync => "VERB_SYNC",
+                Self::Stop => "VERB_STOP",
+                Self::Poll => "VERB_POLL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "VERB_START" => Some(Self::Start),
+                "VERB_SYNC" => Some(Self::Sync),
+                "VERB_STOP" => Some(Self::Stop),
+                "VERB_POLL" => Some(Self::Poll),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowReport {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(uint64, tag = "3")]
+    pub answered: u64,
+    #[prost(message, optional, tag = "4")]
+    pub attempt: ::core::option::Option<FollowAttempt>,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub token_hash: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "6")]
+    pub host_keys: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub notes: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub refusal: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub poll_error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageWatch {
+    #[prost(string, repeated, tag = "1")]
+    pub rejected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "2")]
+    pub spec_version: u64,
+    #[prost(string, tag = "3")]
+    pub checked: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub available: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImageReport {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(string, tag = "3")]
+    pub available: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub platforms: ::prost::alloc::vec::Vec<Platform>,
+    #[prost(bool, tag = "5")]
+    pub updates: bool,
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeployedService {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<ServiceSpec>,
@@ -3536,7 +3740,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -3811,6 +4015,12 @@ pub mod body {
         SetEdgeVersion(SetEdgeVersion),
         #[prost(message, tag = "4600")]
         SetSite(super::SiteChange),
+        #[prost(message, tag = "4700")]
+        Follow(super::FollowChange),
+        #[prost(message, tag = "4701")]
+        ReportFollow(super::FollowReport),
+        #[prost(message, tag = "4702")]
+        ReportImage(super::ImageReport),
         #[prost(message, tag = "10")]
         SetNodeState(SetNodeState),
         #[prost(message, tag = "11")]
@@ -4336,7 +4546,7 @@ pub struct Record {
     pub shared_spec: ::core::option::Option<u32>,
     #[prost(
         oneof = "record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 1750, 1000, 1001, 60, 4200, 4201, 4202, 4203, 1600, 1601, 1602, 1603"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 4700, 1750, 1000, 1001, 60, 4200, 4201, 4202, 4203, 1600, 1601, 1602, 1603"
     )]
     pub record: ::core::option::Option<record::Record>,
 }
@@ -4366,6 +4576,8 @@ pub mod record {
         Level(super::SnapshotLevel),
         #[prost(message, tag = "1740")]
         Deploy(super::Deploy),
+        #[prost(message, tag = "4700")]
+        Follow(super::Follow),
         #[prost(message, tag = "1750")]
         Alerts(super::Alerts),
         #[prost(message, tag = "1000")]
@@ -5840,7 +6052,7 @@ pub struct EnterOrder {
     pub container: ::prost::alloc::string::String,
     #[prost(
         oneof = "enter_order::What",
-        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1510, 501, 502, 503, 1500, 1520, 1300, 1301, 1302"
+        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1510, 501, 502, 503, 4700, 1500, 1520, 1300, 1301, 1302"
     )]
     pub what: ::core::option::Option<enter_order::What>,
 }
@@ -5890,6 +6102,8 @@ pub mod enter_order {
         KeepImage(super::ImageOrder),
         #[prost(message, tag = "503")]
         ResolveImage(super::ResolveImageOrder),
+        #[prost(message, tag = "4700")]
+        Upkeep(super::UpkeepOrder),
         /// Since 0.4.0, and only from managers. `container` is not used.
         #[prost(message, tag = "1500")]
         ReceiveVolumes(super::ReceiveVolumesOrder),
@@ -6290,6 +6504,67 @@ pub struct PacketCounts {
     pub errors: u64,
     #[prost(uint64, tag = "4")]
     pub dropped: u64,
+}
+/// PRUNE removes images without a name and the unused build cache, PRUNE_ALL also unused images with a name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpkeepOrder {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(enumeration = "upkeep_order::Verb", tag = "2")]
+    pub verb: i32,
+    #[prost(string, tag = "3")]
+    pub container: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `UpkeepOrder`.
+pub mod upkeep_order {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Verb {
+        List = 0,
+        Prune = 1,
+        PruneAll = 2,
+        Start = 3,
+        Stop = 4,
+        Remove = 5,
+    }
+    impl Verb {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::List => "VERB_LIST",
+                Self::Prune => "VERB_PRUNE",
+                Self::PruneAll => "VERB_PRUNE_ALL",
+                Self::Start => "VERB_START",
+                Self::Stop => "VERB_STOP",
+                Self::Remove => "VERB_REMOVE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "VERB_LIST" => Some(Self::List),
+                "VERB_PRUNE" => Some(Self::Prune),
+                "VERB_PRUNE_ALL" => Some(Self::PruneAll),
+                "VERB_START" => Some(Self::Start),
+                "VERB_STOP" => Some(Self::Stop),
+                "VERB_REMOVE" => Some(Self::Remove),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -10031,6 +10306,8 @@ pub struct Finding {
     pub problem: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub advice: ::prost::alloc::string::String,
+    #[prost(string, tag = "4700")]
+    pub object: ::prost::alloc::string::String,
 }
 /// volumes: a summary of the managed volumes; empty = there are none.
 /// alerts: where alerts go; empty = they are turned off, or the caller may not see the whole cluster.
@@ -10131,6 +10408,70 @@ pub struct StackHistory {
     pub deploys: ::prost::alloc::vec::Vec<Deploy>,
     #[prost(uint64, tag = "2")]
     pub previous: u64,
+}
+/// number: of a deploy; 0 = the latest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackSourceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(bool, tag = "3")]
+    pub from_specs: bool,
+}
+/// drift: the services that other commands have changed since. follows: the address of the stack's repository.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackSourceView {
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<StackSource>,
+    #[prost(string, tag = "2")]
+    pub basis: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_from_specs: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub drift: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub follows: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FollowView {
+    #[prost(message, optional, tag = "1")]
+    pub follow: ::core::option::Option<Follow>,
+    #[prost(string, repeated, tag = "2")]
+    pub drift: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// signature: HMAC-SHA256 of the body, in hexadecimal digits. token: the secret itself, from servers that do not sign.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Webhook {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub body: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub signature: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub token: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackImage {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub image: ::prost::alloc::string::String,
+}
+/// containers: only standalone ones. reclaimed: bytes that a prune has freed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeContents {
+    #[prost(message, repeated, tag = "1")]
+    pub images: ::prost::alloc::vec::Vec<Image>,
+    #[prost(message, repeated, tag = "2")]
+    pub containers: ::prost::alloc::vec::Vec<Container>,
+    #[prost(string, repeated, tag = "3")]
+    pub used_images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "4")]
+    pub cache_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub reclaimed: u64,
 }
 /// What earlier deploys with `--compose` have decided.
 /// node: the node of the first deploy. For a new stack, the node that the caller should use.
@@ -11728,6 +12069,79 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        pub fn get_stack_source(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StackSourceRequest>,
+        ) -> Reply<'static, super::StackSourceView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackSourceRequest>,
+            ) -> Reply<'static, super::StackSourceView> {
+                caller.unary("/rswarm.v1.ControlApi/GetStackSource", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn follow_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FollowChange>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::FollowChange>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/FollowStack", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn get_follow(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Ref>,
+        ) -> Reply<'static, super::FollowView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::FollowView> {
+                caller.unary("/rswarm.v1.ControlApi/GetFollow", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn send_webhook(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Webhook>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Webhook>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/SendWebhook", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Asks a registry with the login that the cluster stores for a stack. NOT_FOUND: there is no such login.
+        pub fn resolve_stack_image(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StackImage>,
+        ) -> Reply<'static, super::ResolvedImage> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackImage>,
+            ) -> Reply<'static, super::ResolvedImage> {
+                caller.unary("/rswarm.v1.ControlApi/ResolveStackImage", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn keep_up_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpkeepOrder>,
+        ) -> Reply<'static, super::NodeContents> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpkeepOrder>,
+            ) -> Reply<'static, super::NodeContents> {
+                caller.unary("/rswarm.v1.ControlApi/KeepUpNode", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Since 0.4.0. Restores the services of an earlier deploy.
         pub fn roll_back_stack(
             &mut self,
@@ -12263,6 +12677,31 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::Ref>,
         ) -> Result<tonic::Response<super::StackHome>, tonic::Status>;
+        async fn get_stack_source(
+            &self,
+            request: tonic::Request<super::StackSourceRequest>,
+        ) -> Result<tonic::Response<super::StackSourceView>, tonic::Status>;
+        async fn follow_stack(
+            &self,
+            request: tonic::Request<super::FollowChange>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        async fn get_follow(
+            &self,
+            request: tonic::Request<super::Ref>,
+        ) -> Result<tonic::Response<super::FollowView>, tonic::Status>;
+        async fn send_webhook(
+            &self,
+            request: tonic::Request<super::Webhook>,
+        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Asks a registry with the login that the cluster stores for a stack. NOT_FOUND: there is no such login.
+        async fn resolve_stack_image(
+            &self,
+            request: tonic::Request<super::StackImage>,
+        ) -> Result<tonic::Response<super::ResolvedImage>, tonic::Status>;
+        async fn keep_up_node(
+            &self,
+            request: tonic::Request<super::UpkeepOrder>,
+        ) -> Result<tonic::Response<super::NodeContents>, tonic::Status>;
         /// Since 0.4.0. Restores the services of an earlier deploy.
         async fn roll_back_stack(
             &self,
@@ -12582,6 +13021,24 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/GetStackHome" => {
                     call.unary(|service, request| service.get_stack_home(request))
+                }
+                "/rswarm.v1.ControlApi/GetStackSource" => {
+                    call.unary(|service, request| service.get_stack_source(request))
+                }
+                "/rswarm.v1.ControlApi/FollowStack" => {
+                    call.unary(|service, request| service.follow_stack(request))
+                }
+                "/rswarm.v1.ControlApi/GetFollow" => {
+                    call.unary(|service, request| service.get_follow(request))
+                }
+                "/rswarm.v1.ControlApi/SendWebhook" => {
+                    call.unary(|service, request| service.send_webhook(request))
+                }
+                "/rswarm.v1.ControlApi/ResolveStackImage" => {
+                    call.unary(|service, request| service.resolve_stack_image(request))
+                }
+                "/rswarm.v1.ControlApi/KeepUpNode" => {
+                    call.unary(|service, request| service.keep_up_node(request))
                 }
                 "/rswarm.v1.ControlApi/RollBackStack" => {
                     call.unary(|service, request| service.roll_back_stack(request))
@@ -14008,6 +14465,8 @@ crate::grpc::coded!(ExaminedRequest);
 crate::grpc::coded!(ExplainScalingRequest);
 crate::grpc::coded!(ExplanationList);
 crate::grpc::coded!(FetchBlobRequest);
+crate::grpc::coded!(FollowChange);
+crate::grpc::coded!(FollowView);
 crate::grpc::coded!(FoundImage);
 crate::grpc::coded!(GetRootCaReply);
 crate::grpc::coded!(GetRootCaRequest);
@@ -14052,6 +14511,7 @@ crate::grpc::coded!(NewPayload);
 crate::grpc::coded!(NewestImageReply);
 crate::grpc::coded!(NewestImageRequest);
 crate::grpc::coded!(NodeCall);
+crate::grpc::coded!(NodeContents);
 crate::grpc::coded!(NodeInfo);
 crate::grpc::coded!(NodeList);
 crate::grpc::coded!(NodeSamples);
@@ -14116,8 +14576,11 @@ crate::grpc::coded!(StackAnswer);
 crate::grpc::coded!(StackChange);
 crate::grpc::coded!(StackHistory);
 crate::grpc::coded!(StackHome);
+crate::grpc::coded!(StackImage);
 crate::grpc::coded!(StackPlan);
 crate::grpc::coded!(StackRollback);
+crate::grpc::coded!(StackSourceRequest);
+crate::grpc::coded!(StackSourceView);
 crate::grpc::coded!(StartContainerRequest);
 crate::grpc::coded!(StopContainerRequest);
 crate::grpc::coded!(StoredBackupList);
@@ -14135,6 +14598,7 @@ crate::grpc::coded!(UpdateContainerRequest);
 crate::grpc::coded!(UpdateNodeRequest);
 crate::grpc::coded!(UpdatePayloadRequest);
 crate::grpc::coded!(UpdateServiceRequest);
+crate::grpc::coded!(UpkeepOrder);
 crate::grpc::coded!(Volume);
 crate::grpc::coded!(VolumeAnswer);
 crate::grpc::coded!(VolumeList);
@@ -14144,3 +14608,4 @@ crate::grpc::coded!(VolumeViewList);
 crate::grpc::coded!(WaitContainerRequest);
 crate::grpc::coded!(WakeReply);
 crate::grpc::coded!(WakeRequest);
+crate::grpc::coded!(Webhook);

@@ -238,6 +238,16 @@ impl Wire for BTreeMap<String, u64> {
     }
 }
 
+impl Wire for BTreeMap<String, Vec<u8>> {
+    type Pb = BTreeMap<String, bytes::Bytes>;
+    fn to_pb(&self) -> Self::Pb {
+        self.iter().map(|(name, bytes)| (name.clone(), bytes.clone().into())).collect()
+    }
+    fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
+        Ok(pb.into_iter().map(|(name, bytes)| (name, bytes.to_vec())).collect())
+    }
+}
+
 impl Wire for BTreeMap<String, IpAddr> {
     type Pb = BTreeMap<String, String>;
     fn to_pb(&self) -> Self::Pb {

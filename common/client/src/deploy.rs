@@ -25,6 +25,8 @@ pub enum Lookup {
     /// Only images whose name differs from the last deploy.
     Changed,
     Never,
+    /// Like `Always`, but services with `--auto-update` keep their digests, which their schedule replaces.
+    Unfollowed,
     /// Each service's `pull_policy` decides. By default, no registry is asked about an image that the cluster has.
     Policy,
 }
@@ -42,6 +44,8 @@ pub struct Options<'a> {
     pub login: &'a Login<'a>,
     /// Whether the cluster stores the logins, so that nodes can pull the images.
     pub sends_logins: bool,
+    /// The files that the history keeps.
+    pub source: Option<rswarm_types::source::StackSource>,
 }
 
 /// Returns the error for an external network that the caller does not see. Deployers do not see those of other stacks.
@@ -99,10 +103,11 @@ impl Daemon {
     /// Returns an error if an image's name is invalid, if an image was never built, or if the daemon does not answer.
     pub async fn stack_change(
         &self,
-        stack: Stack,
+        mut stack: Stack,
         present: &[ServiceView],
         mut options: Options<'_>,
     ) -> Result<(pb::StackChange, Vec<String>), Status> {
+        self.keep_hidden(&mut stack, present).await?;
         let mut notes = Vec::new();
         let mut answers = match options.built.take() {
             Some(built) => built,
@@ -112,7 +117,7 @@ impl Daemon {
         for spec in &stack.services {
             let image = &spec.task.container.image;
             let is_asked = match options.lookup {
-                Lookup::Always => true,
+                Lookup::Always | Lookup::Unfollowed => true,
                 Lookup::Changed => same_image(spec, spec_named(present, &spec.name)).is_none(),
                 Lookup::Never => false,
                 Lookup::Policy if answers.contains_key(image) || logins.contains_key(image) => false,
@@ -134,7 +139,7 @@ impl Daemon {
                 logins.insert(image.clone(), (options.login)(image)?);
             }
         }
-        let resolved = self.resolve_images(logins, &mut notes).await?;
+        let resolved = self.resolve_images(&stack.name, logins, &mut notes).await?;
         answers.extend(resolved);
         let change = change(stack, present, &answers, &options, &mut notes)?;
         Ok((change, notes))
@@ -164,7 +169,9 @@ impl Daemon {
         for build in builds {
             let Build { service, image, has_own_image: false, .. } = build else { continue };
             let (found, is_deployed) = (self.held_image(image, notes).await?, deployed(build, present).is_some());
-            let resolution = match found.filter(|_| !is_deployed || matches!(lookup, Lookup::Always | Lookup::Policy)) {
+            let resolution = match found
+                .filter(|_| !is_deployed || matches!(lookup, Lookup::Always | Lookup::Unfollowed | Lookup::Policy))
+            {
                 Some(Resolution::Held { reference, platforms, .. }) => {
                     Resolution::Held { reference, platforms, is_local: true }
                 }
@@ -208,7 +215,11 @@ fn change(
         let image = spec.task.container.image.clone();
         let auth = if options.sends_logins { (options.login)(&image)? } else { String::new() };
         let old = spec_named(present, &spec.name);
-        if !settle_image(&mut spec, old, answers) {
+        let keeps = options.lookup == Lookup::Unfollowed
+            && spec.auto_update().is_some()
+            && !spec.labels.contains_key(BUILT_LABEL)
+            && same_image(&spec, old).is_some();
+        if !settle_image(&mut spec, old, if keeps { const { &BTreeMap::new() } } else { answers }) {
             unknown.insert(image);
         }
         services.push(pb::StackService { id: ServiceId::default().to_pb(), spec: Some(spec.to_pb()), auth });
@@ -233,6 +244,7 @@ fn change(
         volumes: stack.volumes.to_pb(),
         basis: String::new(),
         rolls_back_on_failure: false,
+        source: options.source.to_pb(),
     })
 }
 
@@ -315,7 +327,8 @@ mod tests {
         let stack = Stack { services: vec![service("app_web", "app_web")], builds: vec![build], ..Stack::default() };
         for (sends_logins, expected) in [(false, ""), (true, "login")] {
             let login = |_: &str| Ok::<_, Status>("login".to_owned());
-            let options = Options { prune: false, lookup: Lookup::Never, built: None, login: &login, sends_logins };
+            let options =
+                Options { prune: false, lookup: Lookup::Never, built: None, login: &login, sends_logins, source: None };
             let change = change(stack.clone(), &present, &BTreeMap::new(), &options, &mut Vec::new()).unwrap();
             assert_eq!(change.services[0].spec, Some(old.to_pb()));
             assert_eq!(change.services[0].auth, expected);

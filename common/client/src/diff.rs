@@ -332,13 +332,13 @@ mod tests {
     use rswarm_types::volume::StandbySettings;
 
     use super::*;
-    use crate::upload::{self, Upload};
+    use rswarm_types::source::StackSource;
 
     fn spec(settings: &str) -> ServiceSpec {
         let compose = format!("services: {{web: {{{settings}}}}}\nvolumes: {{data: {{}}}}\n");
         let files = BTreeMap::from([("compose.yml".to_owned(), compose.into_bytes())]);
-        let upload = Upload { compose: vec!["compose.yml".into()], files, ..Upload::default() };
-        upload::load("shop", &upload).unwrap().services.remove(0)
+        let upload = StackSource { compose: vec!["compose.yml".into()], files, ..StackSource::default() };
+        rswarm_stack::source::load("shop", &upload, None).unwrap().0.services.remove(0)
     }
 
     fn told(before: Option<&ServiceSpec>, after: &ServiceSpec) -> Vec<String> {

@@ -62,6 +62,9 @@ pub fn command(stack: &str, to: u64) -> String {
 /// Returns the cause of an entry: `deploy`, `rollback to 3` or `other changes`.
 pub fn action(deploy: &Deploy) -> String {
     match deploy.origin {
+        Origin::Deploy if !deploy.commit.is_empty() => {
+            format!("deploy of {}", rswarm_types::follow::short_commit(&deploy.commit))
+        }
         Origin::Deploy => "deploy".into(),
         Origin::Rollback => format!("rollback to {}", deploy.restores),
         Origin::Other => "other changes".into(),

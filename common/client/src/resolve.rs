@@ -73,13 +73,14 @@ impl Daemon {
     /// Looks for several images at the same time. `logins` has each image with its login.
     pub(crate) async fn resolve_images(
         &self,
+        stack: &str,
         logins: BTreeMap<String, String>,
         notes: &mut Vec<String>,
     ) -> Result<BTreeMap<String, Resolution>, Status> {
         let mut asked = Vec::new();
         for (image, login) in logins {
             asked.push(async move {
-                let answer = self.resolve_image(&image, login).await;
+                let answer = self.resolve_for(stack, &image, login).await;
                 (image, answer)
             });
         }

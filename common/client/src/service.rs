@@ -23,6 +23,8 @@ pub enum Action {
     Restart,
     /// Returns to the revision with this number; 0 = the spec before the last change.
     Rollback(u64),
+    /// Sets the canaries' share of the requests, in percent.
+    Share(u8),
 }
 
 impl Action {
@@ -48,6 +50,9 @@ impl Action {
             },
             Self::Restart => spec.task.force_update = spec.task.force_update.wrapping_add(1),
             Self::Rollback(number) => revision = Some(number),
+            Self::Share(percent) => {
+                spec.canary.as_mut().ok_or("the service has no canaries")?.traffic_percent = Some(percent)
+            }
         }
         Ok(pb::UpdateServiceRequest {
             name: service.id.to_string(),
@@ -64,6 +69,9 @@ impl Action {
         match self {
             Self::Scale(replicas) => shell::command(&["service", "scale", &format!("{service}={replicas}")]),
             Self::Restart => shell::command(&["service", "update", "--force", service]),
+            Self::Share(percent) => {
+                shell::command(&["service", "update", "--update-canary", &format!("traffic={percent}%"), service])
+            }
             Self::Rollback(0) => shell::command(&["service", "rollback", service]),
             Self::Rollback(number) => shell::command(&["service", "rollback", "--to", &number.to_string(), service]),
         }

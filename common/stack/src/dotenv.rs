@@ -36,6 +36,21 @@ pub fn parse(text: &str, outer: &BTreeMap<String, String>, variables: &mut BTree
     reading.faults
 }
 
+/// Returns the name of each variable that the text sets, with the bytes of its statement.
+pub fn statements(text: &str) -> Vec<(String, std::ops::Range<usize>)> {
+    let (outer, variables) = (&BTreeMap::new(), &mut BTreeMap::new());
+    let mut reading = Reading { text, outer, variables, faults: Vec::new(), budget: Budget::new(COPIED_BYTES_MAX) };
+    let (mut all, mut at) = (Vec::new(), 0);
+    while at < text.len() {
+        let range = at..reading.statement(at) - 1;
+        let start =
+            text[range.clone()].split_once(['=', ':']).map(|(start, _)| start).filter(|start| !start.contains('#'));
+        at = range.end + 1;
+        all.extend(start.and_then(|start| start.split_whitespace().last()).map(|name| (name.to_owned(), range)));
+    }
+    all
+}
+
 struct Reading<'a> {
     text: &'a str,
     outer: &'a BTreeMap<String, String>,

@@ -28,6 +28,7 @@ mod merge;
 mod project;
 mod report;
 mod scalar;
+pub mod source;
 mod text;
 mod tree;
 mod yaml;
@@ -153,6 +154,10 @@ impl fmt::Display for StackError {
 /// # Errors
 /// Returns all errors, sorted by position. If the YAML of a file is invalid, only its first error is reported.
 pub fn load(input: &Input<'_>) -> Result<Stack, Vec<StackError>> {
+    load_project(input).map(|(stack, _)| stack)
+}
+
+fn load_project(input: &Input<'_>) -> Result<(Stack, project::Project), Vec<StackError>> {
     let mut report = Report::new(input.read, input.is_strict);
     if let Some(violation) = validate::stack_name(input.name) {
         report.error_anywhere(violation.to_string());
@@ -161,10 +166,12 @@ pub fn load(input: &Input<'_>) -> Result<Stack, Vec<StackError>> {
     }
     let Some((project, skipped)) = prepare(input, true, &mut report) else { return Err(report.into_errors()) };
     let stack = convert::stack(&project.context(input), &project.tree, &mut report);
-    report.finish(Stack {
-        skipped: skipped.iter().map(|key| project.context(input).service_name(key)).collect(),
-        ..stack
-    })
+    report
+        .finish(Stack {
+            skipped: skipped.iter().map(|key| project.context(input).service_name(key)).collect(),
+            ..stack
+        })
+        .map(|stack| (stack, project))
 }
 
 /// The files of a stack, merged into one compose file.

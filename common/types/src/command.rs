@@ -10,6 +10,7 @@ use crate::access::{AccessChange, Subject, Token};
 use crate::alert::Alerts;
 use crate::cluster::{Cluster, GossipKey, JoinTokens, RootCa, UnlockKey};
 use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
+use crate::follow::{Follow, FollowChange, FollowReport, ImageReport};
 use crate::history::{Deploy, StackRollback};
 use crate::id::{MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
 use crate::network::Network;
@@ -213,6 +214,9 @@ pub enum Body {
     },
     /// Restores an entry of a stack's history. If one part is refused, nothing changes.
     RollBackStack(StackRollback),
+    Follow(Box<FollowChange>),
+    ReportFollow(Box<FollowReport>),
+    ReportImage(Box<ImageReport>),
     /// The leader's verdict on a deploy with `--rollback-on-failure`, which has this number and log index. `failure` is
     /// empty after a success. Ignored if the deploy is no longer watched.
     EndDeploy {
@@ -299,6 +303,8 @@ pub struct StackChange {
     pub basis: String,
     /// The leader watches the deploy, and rolls the stack back if it fails.
     pub rolls_back_on_failure: bool,
+    /// The files that the history keeps.
+    pub source: Option<Arc<crate::source::StackSource>>,
 }
 
 /// Service in a [`StackChange`].
@@ -479,6 +485,7 @@ pub enum Record {
     Subject(Box<Subject>),
     Token(Box<Token>),
     Allowance(Box<Allowance>),
+    Follow(Box<Follow>),
     Audit(Box<AuditEntry>),
     Cursor(Cursor),
 }

@@ -38,6 +38,9 @@ pub struct Deploy {
     pub networks: Vec<NetworkSpecWithId>,
     /// Differences from the previous entry, without the values that viewers may not see.
     pub changes: Vec<FieldChange>,
+    /// The files of the last deploy up to this entry, and their commit if they came from a repository.
+    pub source: Option<Arc<crate::source::StackSource>>,
+    pub commit: String,
 }
 
 /// The cause of an entry.

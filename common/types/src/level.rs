@@ -159,6 +159,8 @@ pub const DATA_LEVEL: u32 = 5;
 
 /// Level from which a cluster can have several sites, and the port of the tunnels can change.
 pub const SITES_LEVEL: u32 = 5;
+/// The history keeps the files of deploys, stacks follow repositories, and services follow their images.
+pub const SOURCES_LEVEL: u32 = 5;
 
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
@@ -240,6 +242,7 @@ impl Body {
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::SetSite(_) => SITES_LEVEL,
+            Self::Follow(_) | Self::ReportFollow(_) | Self::ReportImage(_) => SOURCES_LEVEL,
             Self::Batch(_) => BATCH_LEVEL,
             Self::SetEdgeVersion { .. } => EDGE_CHANGES_LEVEL,
             Self::UpdateService { revision: 1.., .. } => 2,
@@ -292,8 +295,10 @@ impl StackChange {
     /// Returns the lowest feature level that supports this change; see [`Body::needs_level`].
     #[must_use]
     pub fn needs_level(&self) -> u32 {
-        let Self { name: _, networks, payloads, services, prune: _, volumes, basis, rolls_back_on_failure } = self;
+        let Self { name: _, networks, payloads, services, prune: _, volumes, basis, rolls_back_on_failure, source } =
+            self;
         let of_others = match payloads.is_empty() {
+            _ if source.is_some() => SOURCES_LEVEL,
             _ if volumes.iter().any(|policy| policy.settings.needs_level() == DATA_LEVEL) => DATA_LEVEL,
             _ if !basis.is_empty() => BASIS_LEVEL,
             _ if *rolls_back_on_failure => HISTORY_LEVEL,
@@ -394,6 +399,7 @@ impl ServiceSpec {
             _ if self.is_compose() || !host.is_empty() || files.iter().any(|file| file.is_archive) => COMPOSE_LEVEL,
             _ if mounts.iter().any(|mount| !mount.bind.project_path.is_empty()) => COMPOSE_LEVEL,
             _ if *starts_in_parallel => REPLICAS_LEVEL,
+            _ if labels.contains_key(crate::follow::AUTO_UPDATE_LABEL) => SOURCES_LEVEL,
             _ if balance.ignores_sites || ports.iter().any(|port| port.published == crate::limits::ENCRYPTED_PORT) => {
                 SITES_LEVEL
             }

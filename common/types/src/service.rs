@@ -235,6 +235,7 @@ pub struct Service {
     pub registry_auth: RegistryAuth,
     /// The registries that may get `registry_auth`. Empty for a login from before feature level 5, which all may get.
     pub login_registries: Vec<String>,
+    pub image_watch: Option<Arc<crate::follow::ImageWatch>>,
 }
 
 impl ServiceSpec {
@@ -255,6 +256,11 @@ impl Service {
         let is_same = |known: &String| *known == spec.registry() || is_hub(known) && is_hub(&spec.registry());
         let is_meant = self.login_registries.is_empty() || self.login_registries.iter().any(is_same);
         if is_meant { self.registry_auth.clone() } else { RegistryAuth::default() }
+    }
+
+    /// Returns whether the current version comes from `--auto-update`.
+    pub fn is_auto_updated(&self) -> bool {
+        self.image_watch.as_ref().is_some_and(|watch| watch.spec_version == self.spec_version)
     }
 
     /// Returns whether the service has fallen asleep before. Sleep removes the tasks that would show that it ran.

@@ -93,7 +93,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         attachments: task.attachments.clone(),
         ingress: task.ingress,
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
-        registry_auth: service.map_or_else(Default::default, |s| s.login_for(&task.spec)),
+        registry_auth: service.map_or_else(Default::default, |s| state.login_for(s, &task.spec)),
         host,
     })
 }
@@ -125,7 +125,7 @@ pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeS
     let mut images = Vec::new();
     if matches!(&group.phase, Phase::Copying(moving) | Phase::Stopping(moving) if moving.to == node) {
         for service in usage::services(state, &group.volumes) {
-            let image = (service.spec.task.container.image.clone(), service.login_for(&service.spec));
+            let image = (service.spec.task.container.image.clone(), state.login_for(service, &service.spec));
             if !images.contains(&image) {
                 images.push(image);
             }

@@ -384,7 +384,7 @@ mod tests {
         for claim in [Claim { needs_token: true, ..local() }, Claim { token: Some([7; 32]), ..local() }] {
             for need in calls::CALLS {
                 let rights = check(&lab, &claim, need.call).map(|permit| permit.rights);
-                let is_open = ["SignIn", "GetSignInOptions"].contains(&need.call);
+                let is_open = ["SignIn", "GetSignInOptions", "SendWebhook"].contains(&need.call);
                 let expected = if is_open { Ok(Rights::default()) } else { Err(Code::Unauthenticated) };
                 assert_eq!(rights, expected, "{}", need.call);
             }

@@ -118,6 +118,13 @@ pub(super) const CALLS: &[Need] = &[
     write("Enter", "container.enter", Who::LogReader),
     write("DeployStack", "stack.deploy", Who::Deployer),
     read("GetStackHome", "stack.home", Who::Deployer),
+    // The files and their errors have values that only those may see who can deploy.
+    write("GetStackSource", "stack.source", Who::Deployer),
+    write("GetFollow", "stack.inspect-follow", Who::Deployer),
+    write("FollowStack", "stack.follow", Who::Deployer),
+    write("SendWebhook", "stack.webhook", Who::Anybody),
+    read("ResolveStackImage", "stack.resolve-image", Who::Deployer),
+    write("KeepUpNode", "node.upkeep", Who::Admin),
     read("PlanStack", "stack.plan", Who::Deployer),
     write("RemoveStack", "stack.remove", Who::Deployer),
     // The history has the same facts as the audit log.
@@ -192,6 +199,7 @@ pub(super) fn of_order(what: &What) -> OrderNeed {
         What::Rename(_) => noted("container.rename", Admin),
         What::Update(_) | What::NewUpdate(_) => noted("container.update", Admin),
         What::Build(_) => noted("image.build", Admin),
+        What::Upkeep(_) => quiet("node.upkeep", Admin),
         What::ReadBuildCache(_) | What::ReadBaseImage(_) | What::ReadBlob(_) => quiet("image.read", Admin),
         What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_) => quiet("image.find", Admin),
         What::ListVolumes(_) | What::ReceiveVolumes(_) | What::Repository(_) => quiet("volume.read", Admin),
@@ -228,13 +236,14 @@ mod tests {
             let needs = CALLS.iter().filter(|need| need.control == Control::Full && need.who.includes(&rights));
             needs.map(|need| need.call).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(allowed(rights(&[])), "SignIn SignOut ChangePassword");
-        assert_eq!(allowed(Rights::read_only()), "SignIn SignOut ChangePassword");
-        assert_eq!(allowed(rights(&["viewer"])), "Enter SignIn SignOut ChangePassword");
+        assert_eq!(allowed(rights(&[])), "SendWebhook SignIn SignOut ChangePassword");
+        assert_eq!(allowed(Rights::read_only()), "SendWebhook SignIn SignOut ChangePassword");
+        assert_eq!(allowed(rights(&["viewer"])), "Enter SendWebhook SignIn SignOut ChangePassword");
         assert_eq!(
             allowed(rights(&["deployer"])),
             "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService \
-             PromoteService RemoveService Enter DeployStack RemoveStack RollBackStack SignIn SignOut ChangePassword"
+             PromoteService RemoveService Enter DeployStack GetStackSource GetFollow FollowStack SendWebhook \
+             RemoveStack RollBackStack SignIn SignOut ChangePassword"
         );
         assert!(CALLS.iter().all(|need| need.who.includes(&Rights::admin())));
     }

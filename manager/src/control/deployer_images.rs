@@ -47,11 +47,40 @@ impl ControlService {
                 return Ok(());
             }
         }
+        let stored = state.registry_login(Some(stack), spec).filter(|_| auth.0.is_empty());
+        pin(stack, spec, self.ask_registry(image, stored.as_ref().unwrap_or(auth)).await)
+    }
+
+    async fn ask_registry(&self, image: String, auth: &RegistryAuth) -> Result<Vec<u8>, String> {
         // The node knows the registry's mirrors and certificates.
         let order = What::ResolveImage(pb::ResolveImageOrder { image, registry_auth: auth.0.clone() });
         let answer =
             tokio::time::timeout(REGISTRY_TIMEOUT, order_node(&self.core, &self.peers, self.node, order)).await;
-        pin(stack, spec, answer.unwrap_or_else(|_| Err("the registry does not answer".to_owned())))
+        answer.unwrap_or_else(|_| Err("the registry does not answer".to_owned()))
+    }
+
+    pub(super) async fn stack_image(
+        &self,
+        request: tonic::Request<pb::StackImage>,
+    ) -> Result<pb::ResolvedImage, Status> {
+        let (permit, pb::StackImage { stack, image }) =
+            (self.permit(&request, "ResolveStackImage")?, request.into_inner());
+        permit.require("stack.deploy", rswarm_types::access::AccessRole::Deployer, Some(&stack))?;
+        if let Some(violation) = validate::image_reference(&image) {
+            return Err(refuse(Refusal::Invalid(vec![violation])));
+        }
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image.clone_from(&image);
+        let auth = self
+            .read()
+            .await?
+            .state
+            .registry_login(Some(&stack), &spec)
+            .ok_or_else(|| Status::not_found("the cluster has no login for this image"))?;
+        match self.ask_registry(image, &auth).await {
+            Ok(answer) => pb::ResolvedImage::decode(&answer[..]).map_err(|error| Status::internal(error.to_string())),
+            Err(warning) => Ok(pb::ResolvedImage { warning, ..Default::default() }),
+        }
     }
 }
 

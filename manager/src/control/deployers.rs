@@ -177,6 +177,8 @@ impl ControlService {
         let state = self.read().await?.state;
         rules::prefix_traefik_names(&state, &change.name, &mut specs);
         permit.check_parts(&state, change)?;
+        // An admin's edit would otherwise mount a folder that the deployer has chosen.
+        change.source.iter_mut().for_each(|source| Arc::make_mut(source).is_at_home = false);
         let mut services = std::mem::take(&mut change.services);
         for service in &mut services {
             self.confine(permit, &state, Arc::make_mut(&mut service.spec), &service.auth, change).await?;

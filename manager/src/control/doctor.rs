@@ -121,6 +121,12 @@ impl ControlService {
             troubles.extend(troubles::failing(service, &tasks, wall, &|node| state.node_name(node)));
             troubles.extend(troubles::unplaced_job(state, service));
         }
+        troubles.extend(
+            state
+                .follows()
+                .filter(|follow| permit.sees(Some(&follow.stack)))
+                .filter_map(|follow| crate::follow::of_stack(state, follow)),
+        );
         // Clients see missing tasks from their numbers, except those that canaries make up for.
         troubles.extend(missing_tasks(state, &|service| service.canary().is_some() && permit.sees_service(service)));
         let (mut summary, mut alerts) = (String::new(), String::new());
@@ -306,6 +312,7 @@ fn hide_quotes(permit: &Permit, state: &State, findings: &mut [Finding]) {
 
 fn finding(finding: &Finding) -> pb::Finding {
     pb::Finding {
+        object: finding.object.clone(),
         code: finding.code.to_owned(),
         check: finding.check.to_string(),
         is_fault: finding.is_fault,

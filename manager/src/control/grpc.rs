@@ -103,6 +103,12 @@ forward! {
     remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack, name;
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
     get_stack_home(pb::Ref) -> pb::StackHome = stack_home, name;
+    get_stack_source(pb::StackSourceRequest) -> pb::StackSourceView = stack_source, name;
+    follow_stack(pb::FollowChange) -> pb::Empty = change_follow, stack;
+    get_follow(pb::Ref) -> pb::FollowView = follow_view, name;
+    send_webhook(pb::Webhook) -> pb::Empty = take_webhook;
+    resolve_stack_image(pb::StackImage) -> pb::ResolvedImage = stack_image, stack;
+    keep_up_node(pb::UpkeepOrder) -> pb::NodeContents = upkeep, node;
     get_stack_history(pb::Ref) -> pb::StackHistory = stack_history, name;
     roll_back_stack(pb::StackRollback) -> pb::StackAnswer = restore_stack, name;
     plan_stack_rollback(pb::StackRollback) -> pb::StackPlan = plan_rollback, name;

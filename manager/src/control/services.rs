@@ -53,6 +53,9 @@ pub(super) fn prepare(
             });
         }
     }
+    if let Some(Err(message)) = spec.auto_update().map(|schedule| schedule::time_zone(&schedule.time_zone)) {
+        violations.push(validate::Violation { field: "auto-update".into(), message });
+    }
     if let Some(Err(message)) = spec.schedule.as_ref().map(|schedule| schedule::time_zone(&schedule.time_zone)) {
         violations.push(validate::Violation { field: "--time-zone".into(), message });
     }

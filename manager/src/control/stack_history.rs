@@ -100,6 +100,7 @@ fn shown(permit: &Permit, deploy: &Deploy) -> Deploy {
         reason: permit.without_others(reason.as_deref().unwrap_or(&deploy.reason)),
         services: deploy.specs().filter(|spec| sees(&spec.name)).map(brief).collect(),
         networks: Vec::new(),
+        source: None,
         changes: deploy.changes.iter().filter(|change| sees(&change.object)).cloned().collect(),
         ..deploy.clone()
     }

@@ -8,6 +8,7 @@ use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, StackChange};
 use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
+use rswarm_types::source::SOURCE_BYTES_MAX;
 use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, validate};
 use tonic::{Request, Status};
@@ -29,6 +30,12 @@ impl ControlService {
         let (before, name) = (self.core.consensus.local().state, change.name.clone());
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
+        if let Some(follow) = before
+            .follow(&name)
+            .filter(|follow| follow.attempt.as_ref().is_none_or(|own| Some(own.token) != ask.permit.author.token))
+        {
+            warnings.push(format!("stack {name} follows {}, whose next commit replaces this deploy; to end that: rswarm stack unfollow {name}", follow.spec.url));
+        }
         let unprotected = stack_volumes::unprotected(&before, &change);
         let environment = self.core.consensus.environment();
         let answer = self.change_at(ask, move |state| {
@@ -154,7 +161,10 @@ fn differences(is: &NetworkSpec, wanted: &NetworkSpec) -> Vec<&'static str> {
 }
 
 /// Reads a request, and checks everything that does not depend on the state.
-fn read(request: pb::StackChange) -> Result<StackChange, Status> {
+fn read(mut request: pb::StackChange) -> Result<StackChange, Status> {
+    // A stack that fits into a log entry only without its files is deployed without them.
+    let (size, own) = (prost::Message::encoded_len(&request), request.source.as_ref().map(prost::Message::encoded_len));
+    request.source.take_if(|_| size > BATCH_BYTES_MAX || own > Some(2 * SOURCE_BYTES_MAX));
     let change: StackChange = Wire::from_pb(request).map_err(status::from_wire)?;
     check_bound(&change)?;
     let of_payloads = change.payloads.iter().flat_map(|p| validate::payload(&p.spec, &p.content));
@@ -202,6 +212,7 @@ fn check_ports(state: &State, change: &StackChange) -> Result<(), Refusal> {
 /// Gives every object an id, and replaces the names of networks with their ids.
 fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -> Result<(), Status> {
     check_ports(state, change).map_err(refuse)?;
+    change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);
     let is_replaced = |service: &rswarm_types::service::Service| {
         service.spec.labels.get(STACK_LABEL) == Some(&change.name)
             && (change.prune || change.services.iter().any(|listed| listed.spec.name == service.spec.name))

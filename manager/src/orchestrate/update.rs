@@ -45,6 +45,10 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
     }
     let in_progress = status.filter(|s| matches!(s.state, UpdateState::Updating | UpdateState::RollbackStarted));
     let mut rollout = Rollout::of(service);
+    // Nobody watches an automatic update.
+    if service.is_auto_updated() {
+        rollout.config.failure_action = FailureAction::Rollback;
+    }
     if let Some(status) = in_progress.filter(|_| service.canary().is_some()) {
         // Any failure of a canary ends the update, and no old task is replaced before the promotion.
         rollout.config.monitor = Duration::MAX;

@@ -33,7 +33,8 @@ const FAILING: Duration = Duration::from_secs(5 * 60);
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
-    of_services(state, now, &|_| true)
+    let of_follows = state.follows().filter_map(|follow| crate::follow::of_stack(state, follow));
+    of_services(state, now, &|_| true).into_iter().chain(of_follows).collect()
 }
 
 /// Returns the problems of the selected services, and of their stacks.
@@ -45,7 +46,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service));
         let left = left_data(state, service).or_else(|| data::left_folder(state, service));
-        [left, update(state, service, now), old_secret(state, service), ended]
+        [left, update(state, service, now), old_secret(state, service), ended, crate::follow::of_service(service)]
     };
     let stacks: BTreeSet<&String> =
         services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();
@@ -176,7 +177,7 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
     Some(cause.unwrap_or_else(|| format!("no slot was updated for {}s", now.since(due).as_secs())))
 }
 
-fn finding(code: &'static str, is_fault: bool, service: &Service, problem: &str, advice: String) -> Finding {
+pub(crate) fn finding(code: &'static str, is_fault: bool, service: &Service, problem: &str, advice: String) -> Finding {
     let object = format!("service {}", service.spec.name);
     let problem = format!("{object}: {problem}");
     Finding { code, check: Check::Services, object, is_fault, nodes: Vec::new(), problem, advice }

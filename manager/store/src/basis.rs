@@ -31,6 +31,10 @@ impl State {
         for payload in self.payloads().filter(|payload| is_own(&payload.spec.labels)) {
             (payload.id, payload.meta.version).write(&mut bytes);
         }
+        // A deploy can change the files alone, for example a comment.
+        if let Some(source) = self.deploys_of(stack).pop().and_then(|latest| latest.source.as_ref()) {
+            source.write(&mut bytes);
+        }
         // Settings from `volume update` name no stack, but a deploy replaces them too.
         let prefix = format!("{stack}_");
         for policy in self.volume_policies().filter(|policy| policy.stack == stack || policy.name.starts_with(&prefix))

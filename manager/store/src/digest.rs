@@ -42,6 +42,7 @@ enum Table {
     Audit = 20,
     Deploys = 24,
     Locations = 30,
+    Follows = 31,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -104,6 +105,7 @@ impl State {
         sum.add_rows(Table::Subjects, self.subjects.values());
         sum.add_rows(Table::Tokens, self.tokens.values());
         sum.add_rows(Table::Allowances, self.allowances.values());
+        sum.add_rows(Table::Follows, self.follows.values());
         sum.add_rows(Table::Audit, self.audit_entries.values());
         for (network, last) in &self.address_cursors {
             sum.add(&hash_row(Table::AddressCursors, &(*network, *last)));

@@ -7,6 +7,7 @@ mod sidecars;
 mod state;
 
 mod find;
+mod follow;
 mod lookups;
 
 mod basis;

@@ -147,6 +147,14 @@ impl State {
         }
     }
 
+    pub(crate) fn put_follow(&mut self, follow: rswarm_types::follow::Follow) {
+        self.follows.insert(follow.stack.clone(), Row::new(follow));
+    }
+
+    pub(crate) fn remove_follow(&mut self, stack: &str) {
+        self.follows.remove(stack);
+    }
+
     pub(crate) fn put_allowance(&mut self, allowance: Allowance) {
         self.allowances.insert(allowance.stack.clone(), Row::new(allowance));
     }

@@ -54,7 +54,7 @@ impl State {
         let allowances = self.allowances().map(|a| Record::Allowance(Box::new(a.as_ref().clone())));
         let audit = self.audit_log().map(|e| Record::Audit(Box::new(e.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
-            .chain(deploys)
+            .chain(deploys.chain(self.follows().map(|f| Record::Follow(Box::new(f.as_ref().clone())))))
             .chain(restarts)
             .chain(requests)
             .chain(retired)
@@ -167,6 +167,12 @@ impl State {
                     let stack = &allowance.stack;
                     once(state.allowance(stack).is_none(), || format!("the allowances of stack {stack}"))?;
                     state.put_allowance(*allowance);
+                }
+                Record::Follow(follow) => {
+                    once(state.follow(&follow.stack).is_none(), || {
+                        format!("the repository of stack {}", follow.stack)
+                    })?;
+                    state.put_follow(*follow);
                 }
                 Record::Audit(entry) => {
                     once(!state.audit_entries.contains_key(&entry.index), || format!("audit entry {}", entry.index))?;

@@ -49,6 +49,7 @@ pub struct State {
     pub(crate) subjects: OrdMap<(SubjectKind, String), Row<Subject>>,
     pub(crate) tokens: OrdMap<TokenId, Row<Token>>,
     pub(crate) allowances: OrdMap<String, Row<Allowance>>,
+    pub(crate) follows: OrdMap<String, Row<rswarm_types::follow::Follow>>,
     /// The audit log, by the log index of each entry.
     pub(crate) audit_entries: OrdMap<u64, Row<AuditEntry>>,
     /// The last address allocated in each network, per address family.

@@ -3,6 +3,8 @@ import type { View } from "../types/deploy.ts";
 
 export default [
   {
+    "exists": false,
+    "source": null,
     "stacks": ["blog","mail","monitor","search","shop"],
   },
 ] satisfies View[];

@@ -6,6 +6,7 @@ export default [
     "caller": "ops",
     "can_deploy": true,
     "cluster": "production",
+    "is_admin": true,
     "no_leader": "",
     "nodes": 6,
     "problems": 3,

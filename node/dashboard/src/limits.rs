@@ -22,6 +22,7 @@ pub const STREAMS_MAX: usize = 8;
 /// Size of a request's body. Only actions can have a large one, with the files of a stack.
 pub const BODY_BYTES_MAX: usize = 16 * 1024;
 pub const ACTION_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const WEBHOOK_BYTES_MAX: usize = 512 * 1024;
 /// Size of a browser's message on a WebSocket, such as text pasted into a terminal.
 pub const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Length of a page's URL.

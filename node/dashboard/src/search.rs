@@ -19,6 +19,9 @@ const PAGES: &[(Icon, &str, &str)] = &[
     ("lock", "Secrets and configs", "/secrets"),
     ("deploy", "Deploy", "/deploy"),
     ("logs", "Logs", "/logs"),
+    ("stack", "Images and registry logins", "/images"),
+    ("play", "Containers", "/containers"),
+    ("bolt", "Alerts", "/alerts"),
     ("people", "Access", "/access"),
     ("history", "Audit log", "/audit"),
 ];
@@ -54,7 +57,7 @@ pub fn find(mirror: &Mirror, text: &str) -> Vec<Hit> {
         let name = hit.text.to_lowercase();
         (name != text, !name.starts_with(&text))
     });
-    hits.truncate(HITS_MAX);
+    hits.truncate(if words.is_empty() { PAGES.len() } else { HITS_MAX });
     hits
 }
 

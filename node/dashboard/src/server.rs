@@ -168,14 +168,16 @@ impl Dashboard {
     }
 
     async fn route(&self, head: Parts, body: Incoming, client: Option<IpAddr>) -> Result<Response<Bytes>, Refused> {
+        // A webhook has a signature, and no origin.
+        if let Some(stack) = head.uri.path().strip_prefix("/hooks/").filter(|_| head.method == Method::POST) {
+            return self.webhook(stack, &head.headers, body, client).await;
+        }
         self.door.check(&head).map_err(|why| (StatusCode::FORBIDDEN, why))?;
         let path = head.uri.path().to_owned();
         if !path.starts_with("/api/") && !path.starts_with("/auth/") {
             return self.file(&head);
         }
-        if !self.rates.admits(client, Instant::now()) {
-            return Err((StatusCode::TOO_MANY_REQUESTS, "too many requests from your address; wait a moment".into()));
-        }
+        self.check_rate(client)?;
         if let Door::Domain(domain) = &self.door
             && path.starts_with("/auth/")
         {
@@ -205,6 +207,39 @@ impl Dashboard {
             }
             _ => Err((StatusCode::NOT_FOUND, format!("the dashboard does not answer {method} {path}"))),
         }
+    }
+
+    async fn webhook(
+        &self,
+        stack: &str,
+        headers: &http::HeaderMap,
+        body: Incoming,
+        client: Option<IpAddr>,
+    ) -> Result<Response<Bytes>, Refused> {
+        self.check_rate(client)?;
+        let header = |names: &[&str]| {
+            names.iter().find_map(|name| headers.get(*name)?.to_str().ok()).unwrap_or_default().to_owned()
+        };
+        let (signature, token) =
+            (header(&["x-hub-signature-256", "x-gitea-signature", "x-hub-signature"]), header(&["x-gitlab-token"]));
+        let hook = rswarm_api::pb::Webhook {
+            stack: stack.to_owned(),
+            body: read(body, crate::limits::WEBHOOK_BYTES_MAX).await?,
+            signature,
+            token,
+        };
+        match self.daemon.read(hook, |mut c, r| c.send_webhook(r)).await {
+            Ok(_) => Ok(respond(StatusCode::ACCEPTED, "text/plain; charset=utf-8", "accepted\n".to_owned())),
+            Err(status) if status.code() == Code::NotFound => Err((StatusCode::FORBIDDEN, status.message().to_owned())),
+            Err(status) => Err(unavailable(&status)),
+        }
+    }
+
+    fn check_rate(&self, client: Option<IpAddr>) -> Result<(), Refused> {
+        self.rates
+            .admits(client, Instant::now())
+            .then_some(())
+            .ok_or_else(|| (StatusCode::TOO_MANY_REQUESTS, "too many requests from your address; wait a moment".into()))
     }
 
     fn file(&self, head: &Parts) -> Result<Response<Bytes>, Refused> {

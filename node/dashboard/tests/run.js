@@ -7,6 +7,7 @@ import { form, populate } from "./cluster.js";
 import { rswarm, serve } from "./lab.js";
 import { allActions, allPages } from "./source.js";
 import * as access from "./steps/access.js";
+import * as daily from "./steps/daily.js";
 import * as objects from "./steps/objects.js";
 import * as pages from "./steps/pages.js";
 import * as roles from "./steps/roles.js";
@@ -19,7 +20,7 @@ import { launch, Tab, used } from "./tab.js";
 /** @type {Record<string, Step>} Root looks at these pages. */
 const AS_ROOT = { ...pages.steps, ...streams.steps };
 /** @type {Record<string, Step>} An admin's token performs the actions, which is that role's row of the matrix. */
-const AS_ADMIN = { ...services.steps, ...roles.steps, ...access.steps, ...objects.steps };
+const AS_ADMIN = { ...services.steps, ...daily.steps, ...roles.steps, ...access.steps, ...objects.steps };
 
 const names = ["empty", ...Object.keys(AS_ROOT), ...Object.keys(AS_ADMIN)];
 const chosen = process.env.RSWARM_STEP ? process.env.RSWARM_STEP.split(",") : names;

@@ -31,6 +31,5 @@ export type View = {
   is_admin: boolean;
   has_password: boolean;
   lists: Later<Lists>;
-  alerts: Alerts | null;
   recent: Later<Entry[]>;
 };

@@ -115,6 +115,7 @@ export type Frame = {
   caller: string;
   role: string;
   can_deploy: boolean;
+  is_admin: boolean;
   services: number;
   nodes: number;
   problems: number;

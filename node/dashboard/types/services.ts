@@ -12,6 +12,7 @@ export type Row = {
   cells: Cell[];
   replicas: string;
   reach: string;
+  errors: string;
   cpus: string;
   memory: string;
 };

@@ -27,6 +27,8 @@ export type View = {
   facts: Fact[];
   logs: string;
   deploy: string | null;
+  follow: string | null;
+  problems: string[];
   services: Rows<Row>;
   load: Later<Charts>;
   objects: { id: string; links: Link[] }[];

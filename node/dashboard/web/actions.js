@@ -253,7 +253,12 @@ function secret(done, text) {
   const shown = h("p", { class: "command secret" }, h("code", null, text), copyButton(text, "Copy"));
   return [
     h("div", { class: "card-head" }, h("h2", { id: "action-title" }, done.message)),
-    h("div", { class: "card-body column" }, h("p", { class: "soft" }, "Copy it now. You cannot see it again."), shown),
+    h(
+      "div",
+      { class: "card-body column" },
+      h("p", { class: "soft" }, "Copy it now. This page does not keep it."),
+      shown,
+    ),
     done.warnings.map((warning) => notice("warning", warning)),
     h("div", { class: "card-foot" }, close),
   ];

@@ -1,9 +1,11 @@
 // The pages by their paths. src/pages/mod.rs has the same table.
 
 import { page as access } from "./pages/access.js";
+import { page as alerts } from "./pages/alerts.js";
 import { page as audit } from "./pages/audit.js";
 import { page as deploy } from "./pages/deploy.js";
 import { page as domains } from "./pages/domains.js";
+import { containers, images } from "./pages/images.js";
 import { page as logs } from "./pages/logs.js";
 import { page as networks } from "./pages/networks.js";
 import { page as node } from "./pages/node.js";
@@ -44,6 +46,9 @@ const ROUTES = {
   "/logs": [logs, "/logs"],
   "/terminal": [terminal, "/logs"],
   "/access": [access, "/access"],
+  "/alerts": [alerts, "/alerts"],
+  "/images": [images, "/images"],
+  "/containers": [containers, "/containers"],
   "/audit": [audit, "/audit"],
 };
 

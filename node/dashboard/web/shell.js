@@ -113,9 +113,15 @@ function sidebar(frame) {
       entry("/networks", "network", "Networks"),
       entry("/volumes", "volume", "Volumes"),
       entry("/secrets", "lock", "Secrets and configs"),
+      frame?.is_admin && entry("/images", "stack", "Images"),
+      frame?.is_admin && entry("/containers", "play", "Containers"),
     ],
     [frame?.can_deploy !== false && entry("/deploy", "deploy", "Deploy"), entry("/logs", "logs", "Logs")],
-    [entry("/access", "people", "Access"), entry("/audit", "history", "Audit log")],
+    [
+      frame?.is_admin && entry("/alerts", "bolt", "Alerts"),
+      entry("/access", "people", "Access"),
+      entry("/audit", "history", "Audit log"),
+    ],
   ].map((entries) => h("ul", { class: "nav" }, entries));
   const names = (/** @type {string} */ name, /** @type {string} */ note) =>
     h("p", null, h("b", null, name), h("small", null, note));

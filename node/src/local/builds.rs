@@ -51,12 +51,23 @@ impl LocalApi {
         Ok(pb::BuildCacheList { records })
     }
 
-    /// Serves the requests that the builds of other nodes send to this node, until `stop` is cancelled.
+    /// Serves the requests that the builds and the admins of other nodes send to this node, until `stop` is cancelled.
     pub async fn answer_builds(self, mut orders: mpsc::Receiver<BuildOrder>, stop: CancellationToken) {
         while let Some(Some(BuildOrder { what, caller })) = stop.run_until_cancelled(orders.recv()).await {
             let Some(worker) = self.daemon.running_worker() else { continue };
             let builder = self.daemon.builder.clone();
-            let answering = async move { builder.answer(worker, what, caller).await };
+            let socket = self.daemon.settings.run_dir.join("rswarm.sock");
+            let answering = async move {
+                let pb::enter_order::What::Upkeep(order) = what else {
+                    return builder.answer(worker, what, caller).await;
+                };
+                match super::upkeep::perform(&rswarm_client::Daemon::new(rswarm_client::socket_channel(&socket)), order)
+                    .await
+                {
+                    Ok(answer) => caller.send(&prost::Message::encode_to_vec(&answer)[..]).await,
+                    Err(status) => caller.refuse(pb::EnterFailure::Other, status.message().to_owned()).await,
+                }
+            };
             self.daemon.tasks.spawn(stop.clone().run_until_cancelled_owned(answering).boxed());
         }
     }

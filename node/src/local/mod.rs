@@ -16,6 +16,7 @@ mod names;
 mod networks;
 mod roles;
 mod service;
+mod upkeep;
 mod visitor;
 mod volumes;
 mod watch;

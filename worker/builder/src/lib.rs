@@ -40,4 +40,5 @@ mod this_node;
 mod tests;
 
 pub use builder::{Builder, BuilderConfig};
+pub use context::repository::Repository;
 pub use limits::CACHE_AGE_DEFAULT;

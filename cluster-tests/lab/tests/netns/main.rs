@@ -17,6 +17,7 @@ mod dual;
 mod edge;
 mod encrypted;
 mod enter;
+mod follow;
 mod gossip;
 mod hosts;
 mod images;

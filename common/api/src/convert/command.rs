@@ -19,7 +19,7 @@ wire_struct!(Command => pb::Command { at, wall, request, needs_level, asked, aut
 wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
 wire_struct!(StackChange => pb::StackChange {
-    name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure
+    name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure, source
 });
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause; slot
@@ -114,6 +114,9 @@ impl Wire for Body {
                 Pb::DescribeNode(m::DescribeNode { node: node.to_pb(), description: Some(description.to_pb()) })
             }
             Self::SetSite(change) => Pb::SetSite(change.to_pb()),
+            Self::Follow(change) => Pb::Follow(change.to_pb()),
+            Self::ReportFollow(change) => Pb::ReportFollow(change.to_pb()),
+            Self::ReportImage(change) => Pb::ReportImage(change.to_pb()),
             Self::SetEdgeVersion { node, version } => {
                 Pb::SetEdgeVersion(m::SetEdgeVersion { node: node.to_pb(), version: *version })
             }
@@ -235,6 +238,9 @@ impl Wire for Body {
                 description: required(m.description, "DescribeNode.description")?,
             },
             Pb::SetSite(change) => Self::SetSite(Wire::from_pb(change)?),
+            Pb::Follow(change) => Self::Follow(Wire::from_pb(change)?),
+            Pb::ReportFollow(change) => Self::ReportFollow(Wire::from_pb(change)?),
+            Pb::ReportImage(change) => Self::ReportImage(Wire::from_pb(change)?),
             Pb::SetEdgeVersion(m) => Self::SetEdgeVersion { node: Wire::from_pb(m.node)?, version: m.version },
             Pb::SetNodeState(m) => Self::SetNodeState {
                 node: Wire::from_pb(m.node)?,
@@ -554,6 +560,7 @@ impl Wire for Record {
             Self::Subject(r) => Pb::Subject(r.to_pb()),
             Self::Token(r) => Pb::Token(r.to_pb()),
             Self::Allowance(r) => Pb::Allowance(r.to_pb()),
+            Self::Follow(r) => Pb::Follow(r.to_pb()),
             Self::Audit(r) => Pb::Audit(r.to_pb()),
             Self::Cursor(r) => Pb::Cursor(r.to_pb()),
         };
@@ -583,6 +590,7 @@ impl Wire for Record {
             Pb::Subject(r) => Self::Subject(Wire::from_pb(r)?),
             Pb::Token(r) => Self::Token(Wire::from_pb(r)?),
             Pb::Allowance(r) => Self::Allowance(Wire::from_pb(r)?),
+            Pb::Follow(r) => Self::Follow(Wire::from_pb(r)?),
             Pb::Audit(r) => Self::Audit(Wire::from_pb(r)?),
             Pb::Cursor(r) => Self::Cursor(Wire::from_pb(r)?),
             // This record contains the feature level of a snapshot. Readers check and skip it, so it is never

@@ -2,6 +2,9 @@
 
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
 
+use rswarm_types::follow::{Attempt, Follow, FollowChange, FollowReport, FollowVerb, GitSpec, ImageReport, ImageWatch};
+use rswarm_types::source::StackSource;
+
 use crate::pb;
 use crate::wire::{wire_enum, wire_struct};
 
@@ -9,6 +12,23 @@ wire_enum!(Origin { Deploy = 0, Rollback = 1, Other = 2 });
 wire_enum!(DeployState { Unwatched = 0, Watched = 1, Succeeded = 2, RolledBack = 3, Failed = 4, Replaced = 5 });
 wire_struct!(DeployedService => pb::DeployedService { auth; spec });
 wire_struct!(Deploy => pb::Deploy {
-    stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes
+    stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes,
+    source, commit
 });
 wire_struct!(StackRollback => pb::StackRollback { name, to, basis });
+wire_struct!(StackSource => pb::StackSource {
+    folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home
+});
+wire_struct!(GitSpec => pb::GitSpec { url, every, credentials, webhook, files, env_files, profiles, flags });
+wire_struct!(Attempt => pb::FollowAttempt { commit, token });
+wire_struct!(Follow => pb::Follow {
+    stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
+    answered, replaced, rejection; spec
+});
+wire_enum!(FollowVerb { Start = 0, Sync = 1, Stop = 2, Poll = 3 });
+wire_struct!(FollowChange => pb::FollowChange { stack, verb, spec });
+wire_struct!(FollowReport => pb::FollowReport {
+    stack, version, answered, attempt, token_hash, host_keys, notes, refusal, poll_error
+});
+wire_struct!(ImageWatch => pb::ImageWatch { rejected, spec_version, checked, available, error });
+wire_struct!(ImageReport => pb::ImageReport { service, version, available, platforms, updates, error });

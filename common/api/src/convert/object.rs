@@ -94,7 +94,8 @@ wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
 wire_struct!(KeptAddresses => pb::KeptAddresses { network, addresses; slot });
 wire_struct!(Service => pb::Service {
     id, previous, spec_version, revision, revisions, last_run, scalings, ports, vips, update, rebalance, removing,
-    image_port, registry_auth, author, skips_run, is_unchanged, login_registries, kept_addresses; meta, spec
+    image_port, registry_auth, author, skips_run, is_unchanged, login_registries, kept_addresses, image_watch;
+    meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port

@@ -116,6 +116,8 @@ fn an_entry_of_a_stacks_history_survives() {
         services: vec![DeployedService { spec: Default::default(), auth: RegistryAuth("login".into()) }],
         networks: vec![NetworkSpecWithId { id: NetworkId(7), spec: Default::default() }],
         changes: vec![FieldChange { field: "Image".into(), ..FieldChange::default() }],
+        commit: String::new(),
+        source: None,
     })));
 }
 

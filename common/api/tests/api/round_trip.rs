@@ -414,6 +414,7 @@ fn commands_survive() {
             basis: "0f".into(),
             rolls_back_on_failure: true,
             volumes: vec![Default::default()],
+            source: None,
         })),
         Body::RollBackStack(rswarm_types::history::StackRollback { name: "s".into(), to: 3, basis: "0f".into() }),
         Body::EndDeploy { stack: "s".into(), number: 4, index: 9, failure: "why".into() },

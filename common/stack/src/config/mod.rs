@@ -10,7 +10,7 @@ use crate::project::Project;
 use crate::report::Report;
 use crate::tree::{Entry, Node, Position, Value};
 
-mod write;
+pub mod write;
 
 /// Returns the file's text.
 ///
@@ -46,7 +46,7 @@ fn lengthen(context: &Context<'_>, tree: &mut Node, report: &mut Report<'_>) {
 }
 
 /// Doubles dollar signs, because a single one would start a variable.
-fn escape(node: &mut Node) {
+pub fn escape(node: &mut Node) {
     match &mut node.value {
         Value::Text(text) => *text = text.replace('$', "$$"),
         Value::List(items) => items.iter_mut().for_each(escape),
@@ -79,7 +79,12 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
             ("volumes", _) if context.compose.is_some() => continue,
             ("volumes", Value::List(items)) => {
                 let mounts: Vec<Mount> = items.iter().filter_map(|item| volumes::mount(&path, item, report)).collect();
-                list(mounts, |each| mount(context, each))
+                list(mounts, |each| match each.kind {
+                    MountKind::Bind => {
+                        mount(Mount { source: context.absolute(&each.source).display().to_string(), ..each })
+                    }
+                    _ => mount(each),
+                })
             }
             ("networks", Value::List(_)) => {
                 let names = report.texts(&path, &entry.value);
@@ -140,16 +145,16 @@ fn replace(service: &mut Node, key: &str, files: &str, value: Value) {
     }
 }
 
-fn port(port: PortConfig) -> Value {
+pub fn port(port: PortConfig) -> Value {
     let published = (port.published > 0).then(|| ("published", number(port.published)));
     let address = port.address.map(|address| ("host_ip", text_value(address)));
     let all = [Some(("mode", text_value(port.mode))), address, Some(("target", number(port.target))), published];
     map(all.into_iter().flatten().chain([("protocol", text_value(port.protocol))]))
 }
 
-fn mount(context: &Context<'_>, mount: Mount) -> Value {
+pub fn mount(mount: Mount) -> Value {
     let (kind, source) = match mount.kind {
-        MountKind::Bind => ("bind", context.absolute(&mount.source).display().to_string()),
+        MountKind::Bind => ("bind", mount.source),
         MountKind::Volume => ("volume", mount.source),
         MountKind::Tmpfs => ("tmpfs", String::new()),
     };
@@ -163,6 +168,7 @@ fn mount(context: &Context<'_>, mount: Mount) -> Value {
     option(!bind.propagation.is_empty(), "propagation", text_value(&bind.propagation));
     option(bind.create_source, "create_host_path", Value::Bool(true));
     option(bind.non_recursive, "recursive", text_value("disabled"));
+    option(bind.writable_below, "recursive", text_value("writable"));
     option(volume.no_copy, "nocopy", Value::Bool(true));
     option(!volume.subpath.is_empty(), "subpath", text_value(&volume.subpath));
     let labels = volume.labels.iter().map(|(key, value)| (key.as_str(), text_value(value)));
@@ -177,20 +183,20 @@ fn mount(context: &Context<'_>, mount: Mount) -> Value {
     map(all)
 }
 
-fn text_value(text: impl Display) -> Value {
+pub fn text_value(text: impl Display) -> Value {
     Value::Text(text.to_string())
 }
 
-fn number(number: impl Display) -> Value {
+pub fn number(number: impl Display) -> Value {
     Value::Number(number.to_string())
 }
 
-fn list<T>(items: impl IntoIterator<Item = T>, value: impl Fn(T) -> Value) -> Value {
+pub fn list<T>(items: impl IntoIterator<Item = T>, mut value: impl FnMut(T) -> Value) -> Value {
     let place = Position::default();
     Value::List(items.into_iter().map(|item| Node { place, value: value(item) }).collect())
 }
 
-fn map<K: Into<String>>(entries: impl IntoIterator<Item = (K, Value)>) -> Value {
+pub fn map<K: Into<String>>(entries: impl IntoIterator<Item = (K, Value)>) -> Value {
     let place = Position::default();
     let entry = |(key, value): (K, Value)| Entry { key: key.into(), place, value: Node { place, value } };
     Value::Map(entries.into_iter().map(entry).collect())

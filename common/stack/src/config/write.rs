@@ -74,7 +74,7 @@ fn leaf(node: &Node, indent: usize, out: &mut String) {
 
 /// Writes a string in the simplest form that is not ambiguous: plain, as a block if it has several lines, or in quotes.
 /// `block` is the indentation of such a block; `None` forbids blocks.
-fn quote(text: &str, block: Option<usize>, out: &mut String) {
+pub fn quote(text: &str, block: Option<usize>, out: &mut String) {
     if is_plain(text) {
         out.push_str(text);
         return;

@@ -97,6 +97,12 @@ fn own(context: &Context<'_>, path: &str, kind: PayloadKind, entry: &Entry, repo
         }
     }
     spec.labels = context.labelled(own_labels);
+    if rswarm_types::source::hidden_keys(&content.bytes).is_some_and(|keys| !keys.contains(&entry.key.as_str())) {
+        report.error(
+            entry.place,
+            format!("{path} has the hidden value of another secret; write that value in its place"),
+        );
+    }
     // If the content could not be read, do not report it as empty as well.
     let violations = if report.error_count() > errors { Vec::new() } else { validate::payload(&spec, &content) };
     for violation in violations {

@@ -99,6 +99,7 @@ pub fn service(
     spec.labels = context.labelled(deploy.labels);
     spec.labels.insert(IMAGE_LABEL.into(), spec.task.container.image.clone());
     own.domains.iter().for_each(|text| domain::add(&mut spec.labels, text));
+    rswarm_types::follow::set_auto_update(&mut spec.labels, own.auto_update.each_ref().map(Option::as_deref));
     spec.mode = deploy.mode;
     spec.autoscale = own.autoscale;
     spec.endpoint = EndpointSpec { mode: deploy.endpoint, balance: own.balance, ..spec.endpoint };
@@ -169,6 +170,8 @@ struct Extension {
     starts_in_parallel: bool,
     /// Texts for the labels with domains.
     domains: Vec<String>,
+    /// The schedule, the mode and the time zone.
+    auto_update: [Option<String>; 3],
 }
 
 /// Reads `{affinity: none|client-ip|cookie, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
@@ -177,6 +180,7 @@ struct Extension {
 fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
     const KEYS: &[&str] = &[
         "affinity",
+        "auto_update",
         "autoscale",
         "canary",
         "domain",
@@ -201,6 +205,12 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
                 for_domains.extend(report.duration(&path, value).map(|d| format!("drain={}", format_duration(d))))
             }
             "affinity" => own.balance.by_client = report.choice(&path, value) == Some(AffinityWord::ClientIp),
+            "auto_update" if value.scalar().is_some() => own.auto_update[0] = report.text(&path, value),
+            "auto_update" => {
+                let keys = ["schedule", "mode", "time_zone"];
+                report.map(&path, value, &keys);
+                own.auto_update = keys.map(|key| report.text(&format!("{path}.{key}"), value.get(key)?));
+            }
             "autoscale" => own.autoscale = autoscale::autoscale(&path, value, report),
             "prefer" => own.balance.set_prefer(report.choice(&path, value).unwrap_or(PreferWord::Site)),
             "progress_deadline" => own.progress_deadline = report.duration(&path, value),
@@ -290,6 +300,7 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "label" => &["deploy", "labels"],
         "replicas" => &["deploy", "replicas"],
         "autoscale" => &[EXTENSION, "autoscale"],
+        "auto-update" => &[EXTENSION, "auto_update"],
         "update-config" => &["deploy", "update_config"],
         "rollback-config" => &["deploy", "rollback_config"],
         "domain" => &[EXTENSION, "domain"],

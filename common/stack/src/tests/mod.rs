@@ -19,6 +19,7 @@ mod merge;
 mod networks;
 mod payloads;
 mod service;
+mod source;
 mod volume_settings;
 
 fn file(path: &str, text: &str) -> ComposeFile {
@@ -54,7 +55,7 @@ fn load_texts(texts: &[&str], env: &BTreeMap<String, String>) -> Result<Stack, V
 
 /// Returns the stack of a single file.
 fn stack(text: &str) -> Stack {
-    load_texts(&[text], &env(&[])).unwrap_or_else(|errors| panic!("{}", joined(&errors)))
+    load_texts(&[text], &env(&[])).inspect(source::check_written).unwrap_or_else(|errors| panic!("{}", joined(&errors)))
 }
 
 /// Returns the service of a file that contains `image: a` and these lines.

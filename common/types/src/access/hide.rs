@@ -64,7 +64,7 @@ fn hidden_service(service: &Service, hides_labels: bool) -> Service {
     let Service {
         id: _, meta: _, spec, previous, spec_version: _, revision: _, author: _, revisions, last_run: _,
         scalings: _, ports: _, vips: _, image_port: _, update, rebalance: _, removing: _, registry_auth,
-        skips_run: _, is_unchanged: _, login_registries: _, kept_addresses: _,
+        skips_run: _, is_unchanged: _, login_registries: _, kept_addresses: _, image_watch: _,
     } = &mut shown;
     let earlier = revisions.iter_mut().map(|Revision { number: _, spec, replaced_at: _, was_up: _, author: _ }| spec);
     for spec in earlier.chain(previous).chain([spec]) {

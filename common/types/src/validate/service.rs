@@ -24,6 +24,7 @@ const OWN_KEYS: [&str; 2] = ["node.", "engine."];
 /// Call this before the names of networks are replaced with ids, because some rules depend on the name.
 pub fn service_spec(spec: &ServiceSpec) -> Vec<Violation> {
     let mut found = Found::default();
+    auto_update(spec, &mut found);
     let networks = &spec.task.networks;
     let is_host_network = networks.iter().any(|network| network.target == "host");
     found.0.extend(check_name("name", &spec.name));
@@ -208,6 +209,27 @@ fn is_for_publishing(address: IpAddr) -> bool {
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
     !has_no_scope && !address.is_multicast() && !address.is_unspecified()
+}
+
+fn auto_update(spec: &ServiceSpec, found: &mut Found) {
+    use crate::follow::{AUTO_UPDATE_MODE_LABEL, AUTO_UPDATE_ZONE_LABEL};
+    const FIELD: &str = "auto-update";
+    let mode = spec.labels.get(AUTO_UPDATE_MODE_LABEL).map(String::as_str);
+    let Some(schedule) = spec.auto_update() else {
+        found.check(mode.is_none() && !spec.labels.contains_key(AUTO_UPDATE_ZONE_LABEL), FIELD, || {
+            "its mode and time zone have no effect without a schedule".into()
+        });
+        return;
+    };
+    found.0.extend(Cron::parse(&schedule.cron).err().map(|error| Violation::of_parse(FIELD, error)));
+    found.check(matches!(mode, None | Some("update" | "notify")), FIELD, || "its mode must be update or notify".into());
+    found.check(!spec.mode.is_job() || spec.schedule.is_some() || !spec.updates_itself(), FIELD, || {
+        "each update would run this job again; use the mode notify".into()
+    });
+    let pinned = spec.task.container.image.split_once('@').and_then(|(name, _)| name.rsplit('/').next());
+    found.check(pinned.is_none_or(|name| name.contains(':')), FIELD, || {
+        "the image has a digest, but no tag to follow".into()
+    });
 }
 
 #[cfg(test)]

@@ -195,6 +195,11 @@ impl Catalog {
             hint(*id, is);
             hint(*id, was.filter(|_| was != is));
         }
+        if changed.payloads {
+            for service in new.services().filter(|own| old.login_for(own, &own.spec) != new.login_for(own, &own.spec)) {
+                new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
+            }
+        }
         for id in changed.services.iter().filter(|id| !has_same_tasks(old.service(**id), new.service(**id))) {
             new.tasks_of_service(*id).for_each(|task| hint(task.id, task.node));
         }

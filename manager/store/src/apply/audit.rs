@@ -9,6 +9,7 @@ use rswarm_types::access::fields::{Fields, joined};
 use rswarm_types::access::{AccessChange, Grant, Holder, SubjectKind, Token};
 use rswarm_types::command::{Answer, Body, Change, Command, Fate, StackOutcome};
 use rswarm_types::edge::certificate::EdgeChange;
+use rswarm_types::follow::{FollowChange, FollowVerb};
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{STACK_LABEL, ServiceMode, ServiceSpec};
@@ -98,7 +99,28 @@ impl<'a> Compared<'a> {
             }
             Body::PromoteService { id, .. } => self.service("service.promote", *id)?,
             Body::RemoveService { id } => self.service("service.remove", *id)?,
-            Body::DeployStack(stack) => self.stack("stack.deploy", &stack.name, outcomes),
+            Body::DeployStack(stack) => {
+                let mut entry = self.stack("stack.deploy", &stack.name, outcomes);
+                let [old, new] = [self.before, self.after]
+                    .map(|state| state.follow(&stack.name).map_or("", |follow| &follow.commit));
+                entry.changes.splice(..0, (old != new).then(|| field("Commit", "", new)));
+                entry
+            }
+            Body::Follow(change) => {
+                let FollowChange { stack, verb, spec } = &**change;
+                let action = match verb {
+                    FollowVerb::Start => "stack.follow",
+                    FollowVerb::Sync | FollowVerb::Poll => "stack.sync",
+                    FollowVerb::Stop => "stack.unfollow",
+                };
+                changed(
+                    action,
+                    stack,
+                    Some(stack),
+                    spec.iter().map(|spec| field("Repository", "", &spec.url)).collect(),
+                )
+            }
+            Body::ReportImage(report) => self.service("service.update", report.service)?,
             Body::RemoveStack { name } => self.stack("stack.remove", name, outcomes),
             Body::RollBackStack(rollback) => {
                 let mut entry = self.stack("stack.rollback", &rollback.name, outcomes);
@@ -118,6 +140,7 @@ impl<'a> Compared<'a> {
             | Body::RaiseLevel { .. }
             | Body::AdoptRoot { .. }
             | Body::EndDeploy { .. }
+            | Body::ReportFollow(_)
             | Body::SetGossipKeys { .. }
             | Body::SetAlerts(_)
             | Body::Admit { .. }

@@ -95,7 +95,12 @@ impl Draft {
 
     /// Adds the result of a command to the history, unless it changes nothing. `before` is the stack before the command.
     /// It gets an entry too if the history lacks it, so that a rollback can undo exactly this command.
-    pub(super) fn record(&mut self, before: Deploy, cause: Cause) -> Result<(), Refusal> {
+    pub(super) fn record(
+        &mut self,
+        mut before: Deploy,
+        cause: Cause,
+        (source, commit): (Option<Arc<rswarm_types::source::StackSource>>, String),
+    ) -> Result<(), Refusal> {
         if self.state.level() < HISTORY_LEVEL {
             return Ok(());
         }
@@ -114,10 +119,22 @@ impl Draft {
             return Ok(());
         }
         let latest = self.latest_entry(&stack);
+        (after.source, after.commit) = (source, commit);
+        if let Some(latest) = &latest {
+            (before.source, before.commit) = (latest.source.clone(), latest.commit.clone());
+        }
         let is_known = |entry: &Deploy| latest.as_ref().is_some_and(|latest| latest.is_like(entry));
         let adds_before = !before.services.is_empty() && !is_known(&before) && !before.is_like(&after);
         // The warning about a failed deploy ends with the next entry, so even the restored files get one.
         if !adds_before && is_known(&after) && self.state.undone_deploy(&stack).is_none() {
+            // The entry gets the newest files, and keeps the commit that has changed the services.
+            if let Some(latest) = latest.filter(|latest| {
+                after.source.is_some() && latest.source != after.source
+                    || latest.commit.is_empty() && !after.commit.is_empty()
+            }) {
+                let commit = if latest.commit.is_empty() { after.commit } else { latest.commit.clone() };
+                self.state.put_deploy(Deploy { source: after.source, commit, ..Deploy::clone(&latest) });
+            }
             return Ok(());
         }
         // A deploy without a verdict is no safe place to return to.
@@ -156,6 +173,7 @@ impl Draft {
         let stack = self.state.service(removed).and_then(|service| service.spec.labels.get(STACK_LABEL)).cloned();
         if let Some(stack) = stack.filter(|stack| self.services_of_stack(stack).is_empty()) {
             self.forget_history(&stack);
+            self.pause_following(Some(&stack), "its services were removed");
         }
     }
 

@@ -8,6 +8,7 @@ mod compose;
 mod container_networks;
 mod edge;
 mod edge_network;
+mod follow;
 mod guards;
 mod history;
 mod later_changes;
@@ -70,6 +71,7 @@ pub(crate) struct Draft {
     pub wall: TimestampMs,
     /// Name of the command's author; empty = it has none.
     pub author: String,
+    pub token: Option<TokenId>,
     /// Fixed addresses of the services in this entry, which must not become the virtual address of an earlier one.
     pub fixed: Vec<std::net::IpAddr>,
 }
@@ -147,6 +149,7 @@ impl State {
             at: command.at,
             wall: command.wall,
             author: name,
+            token: author.and_then(|author| author.token),
             fixed: Vec::new(),
         };
         if author.is_some() {
@@ -196,7 +199,16 @@ impl Draft {
     pub(crate) fn scratch(state: &State) -> Self {
         let index = state.index() + 1;
         let (at, wall, author) = (state.now(), TimestampMs(0), String::new());
-        Self { state: state.clone(), changed: Changed::default(), index, at, wall, author, fixed: Vec::new() }
+        Self {
+            state: state.clone(),
+            changed: Changed::default(),
+            index,
+            at,
+            wall,
+            author,
+            token: None,
+            fixed: Vec::new(),
+        }
     }
 
     /// Checks that a token allows what the body has done. The token or its grants may have changed since the manager
@@ -267,6 +279,9 @@ impl Draft {
             }
             Body::PromoteService { id, spec_version } => self.promote_service(*id, *spec_version),
             Body::DeployStack(stack) => self.deploy_stack(stack),
+            Body::Follow(change) => self.change_follow(change),
+            Body::ReportFollow(report) => self.report_follow(report),
+            Body::ReportImage(report) => self.report_image(report),
             Body::RemoveStack { name } => self.remove_stack(name),
             Body::RollBackStack(rollback) => self.roll_back_stack(rollback),
             Body::EndDeploy { stack, number, index, failure } => {

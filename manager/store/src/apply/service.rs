@@ -111,6 +111,7 @@ impl Draft {
             vips,
             kept_addresses: Vec::new(),
             image_port: 0,
+            image_watch: None,
             update: None,
             rebalance: None,
             removing: false,
@@ -132,6 +133,10 @@ impl Draft {
             Wanted::Spec(spec) => self.change_or_resume(id, spec, auth, None)?,
             Wanted::Former(revision) => {
                 let spec = revisions::former(&service, revision)?;
+                self.pause_following(
+                    service.spec.stack(),
+                    &format!("service {} was rolled back by hand", service.spec.name),
+                );
                 // Clients send the login for the image that they know, which is the current one.
                 let (of_current, auth) = if self.state.level() >= TEAMS_LEVEL { (auth, None) } else { (None, auth) };
                 self.set_login(id, of_current, &service.spec)?;
@@ -241,6 +246,9 @@ impl Draft {
             self.state.level() >= ROLLBACK_LEVEL && service.has_open_update() && !self.is_unproven(&service);
         let was_on_trial = self.state.spec_beside_canaries(&service).is_some();
         self.remember_previous(&mut service, &spec);
+        if rollback.is_some() && self.state.level() >= rswarm_types::level::SOURCES_LEVEL {
+            super::follow::reject_image(&mut service, &spec);
+        }
         if !makes_same_tasks(&service.spec, &spec) {
             let rejected = self.rejected_versions(&service);
             if self.state.level() >= 2 {

@@ -39,7 +39,8 @@ impl Draft {
         let outcomes = self.change_stack(stack, None)?;
         self.abandon_before(&mut before, &unproven);
         self.deploy_policies(stack)?;
-        self.record(before, if stack.rolls_back_on_failure { Cause::WatchedDeploy } else { Cause::Deploy })?;
+        let files = (stack.source.clone(), self.take_commit(&stack.name)?);
+        self.record(before, if stack.rolls_back_on_failure { Cause::WatchedDeploy } else { Cause::Deploy }, files)?;
         Ok(Answer::Stack(outcomes))
     }
 
@@ -156,7 +157,7 @@ impl Draft {
         let networks: Vec<Network> = self.state.networks().filter(is_ours).map(|n| n.as_ref().clone()).collect();
         let is_own = |payload: &&Arc<Payload>| is_of_stack(&payload.spec.labels, name);
         let payloads: Vec<Arc<Payload>> = self.state.payloads().filter(is_own).cloned().collect();
-        let had_history = self.forget_history(name);
+        let had_history = self.forget_history(name) | self.stop_following(name);
         if services.is_empty() && networks.is_empty() && payloads.is_empty() && !had_history {
             return Err(Refusal::not_found("stack", name));
         }

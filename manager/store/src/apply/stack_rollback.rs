@@ -38,7 +38,8 @@ impl Draft {
         let target = if is_rejection { self.with_later_changes(target) } else { Deploy::clone(target) };
         let outcomes = self.restore_entry(&target, &format!("rollback of the stack to deploy {}", target.number))?;
         self.abandon_before(&mut before, &unproven);
-        self.record(before, Cause::Rollback(target.number))?;
+        self.record(before, Cause::Rollback(target.number), (target.source, target.commit))?;
+        self.pause_following(Some(name), "it was rolled back by hand");
         Ok(Answer::Stack(outcomes))
     }
 
@@ -51,6 +52,7 @@ impl Draft {
             self.state.put_deploy(ended(DeployState::Succeeded, String::new()));
             return;
         }
+        self.reject_commit(stack, &deploy.commit);
         let (failure, before, changed) = (printable(failure), self.state.clone(), self.changed.clone());
         self.state.put_deploy(ended(DeployState::RolledBack, failure.clone()));
         let result = match before.deploy(stack, deploy.restores).map(|target| self.with_later_changes(target)) {
@@ -59,7 +61,9 @@ impl Draft {
                 .map(|_| self.keep_guards(&before))
                 .and_then(|()| self.check_domains(&before))
                 // Services that rolled themselves back meanwhile are no state that anybody wants to return to.
-                .and_then(|()| self.record(deploy.as_ref().clone(), Cause::Rollback(target.number))),
+                .and_then(|()| {
+                    self.record(deploy.as_ref().clone(), Cause::Rollback(target.number), (target.source, target.commit))
+                }),
             None => Err(Refusal::Conflict("it has no earlier deploy".into())),
         };
         if let Err(refusal) = result {

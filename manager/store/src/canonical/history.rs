@@ -1,7 +1,9 @@
 //! The bytes of the history of stacks.
 
 use rswarm_types::command::NetworkSpecWithId;
+use rswarm_types::follow::{Attempt, Follow, GitSpec, ImageWatch};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin};
+use rswarm_types::source::StackSource;
 
 use super::Canonical;
 
@@ -13,5 +15,16 @@ unit_enums! {
 records! {
     NetworkSpecWithId { id, spec }
     DeployedService { spec, auth }
-    Deploy { stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes }
+    Deploy {
+        stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes;
+        source;; commit
+    }
+    StackSource { folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home }
+    GitSpec { url, every, credentials, webhook, files, env_files, profiles, flags }
+    Attempt { commit, token }
+    Follow {
+        stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
+        answered, spec, replaced, rejection
+    }
+    ImageWatch { rejected, spec_version, checked, available, error }
 }

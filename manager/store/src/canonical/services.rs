@@ -86,6 +86,7 @@ impl Canonical for WithSpec<'_, Service> {
             removing,
             registry_auth,
             login_registries,
+            image_watch,
         } = self.0;
         id.write(out);
         meta.write(out);
@@ -121,6 +122,10 @@ impl Canonical for WithSpec<'_, Service> {
         if !login_registries.is_empty() {
             "login_registries".write(out);
             login_registries.write(out);
+        }
+        if let Some(watch) = image_watch {
+            "image_watch".write(out);
+            watch.write(out);
         }
         if *is_unchanged {
             "is_unchanged".write(out);

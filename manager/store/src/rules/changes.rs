@@ -73,10 +73,17 @@ impl Findings<'_> {
     /// can make an update fail.
     fn revisions(&mut self, service: &Service, login_of: Option<&str>) {
         let spec = &service.spec;
-        if !rolls_back(spec) && spec.canary.is_none() {
+        let updates_itself = self.state.level() >= rswarm_types::level::SOURCES_LEVEL && spec.updates_itself();
+        if !rolls_back(spec) && spec.canary.is_none() && !updates_itself {
             return;
         }
-        let cause = if rolls_back(spec) { "failure_action rollback" } else { "a failed canary" };
+        let cause = if rolls_back(spec) {
+            "failure_action rollback"
+        } else if updates_itself {
+            "a failed automatic update"
+        } else {
+            "a failed canary"
+        };
         for revision in &service.revisions {
             let object = format!("service {}, which {cause} can return to revision {}", spec.name, revision.number);
             self.review(&object, |review| {
@@ -236,5 +243,9 @@ fn is_of_settings(state: &State, name: &str) -> bool {
     let named = [&edge.acme.eab, &edge.acme.dns, &ui.oidc_secret, &ui.tls, &cluster.spec.notify.secret];
     named.iter().any(|secret| secret.as_str() == name)
         || edge.rules.values().any(|text| Rule::parse(text).is_ok_and(|rule| rule.auth == name))
+        || state
+            .follows()
+            .flat_map(|own| own.replaced.iter().chain([&**own]))
+            .any(|own| (own.spec.credentials == name || own.spec.webhook == name) && state.is_of_admin(own))
         || state.backup_targets().any(|target| target.credentials == name)
 }

@@ -166,6 +166,13 @@ impl Deployer<'_> {
                 findings.followers(before, &BTreeSet::new());
             }),
             Body::DeployStack(change) => self.change(Some(&change.name), &|findings| self.deploy(findings, change)),
+            Body::Follow(change)
+                if change.verb == rswarm_types::follow::FollowVerb::Sync
+                    && before.follow(&change.stack).is_some_and(|own| before.is_of_admin(own)) =>
+            {
+                Err(Refusal::Denied("only admins can sync a stack that is deployed with an admin's rights".into()))
+            }
+            Body::Follow(change) => self.change(Some(&change.stack), &|_| {}),
             Body::RemoveStack { name } => self.change(Some(name), &|findings| self.removals(findings)),
             Body::RollBackStack(rollback) => self.change(Some(&rollback.name), &|findings| self.rollback(findings)),
             Body::Note(_) => Ok(()),
@@ -186,6 +193,8 @@ impl Deployer<'_> {
             | Body::DescribeNode { .. }
             | Body::SetEdgeVersion { .. }
             | Body::SetSite(_)
+            | Body::ReportFollow(_)
+            | Body::ReportImage(_)
             | Body::SetNodeState { .. }
             | Body::SetMembership { .. }
             | Body::Reconcile(_)
@@ -307,7 +316,11 @@ fn of_payload(state: &State, id: PayloadId) -> Option<&str> {
     stack_of_payload(state.payload(id)?)
 }
 
-fn check_unlocked(state: &State, stack: &str) -> Result<(), Refusal> {
+/// Checks that deployers may change a stack.
+///
+/// # Errors
+/// Returns `Denied` with the settings that lock it.
+pub fn check_unlocked(state: &State, stack: &str) -> Result<(), Refusal> {
     denied(&format!("only admins can change or enter stack \"{stack}\""), locked(state, stack))
 }
 

@@ -68,7 +68,11 @@ pub(super) fn rolls_back(spec: &ServiceSpec) -> bool {
 /// with `exec`, also after the last old task has stopped.
 fn pending_revision(service: &Service) -> Option<Arc<ServiceSpec>> {
     let is_open = matches!(service.update.as_ref()?.state, UpdateState::Updating | UpdateState::Paused);
-    if is_open && (rolls_back(&service.spec) || service.canary().is_some()) { last_good(service) } else { None }
+    if is_open && (rolls_back(&service.spec) || service.is_auto_updated() || service.canary().is_some()) {
+        last_good(service)
+    } else {
+        None
+    }
 }
 
 /// The reasons to refuse something of one stack.

@@ -190,6 +190,7 @@ fn body(state: &State, step: &Step) -> Body {
                 })
                 .to_vec(),
             prune: c % 2 == 0,
+            source: None,
         })),
         17 => Body::RemoveStack { name: "st".into() },
         18..=20 => {

@@ -315,6 +315,7 @@ fn stack(services: &[(u128, ServiceSpec)], prune: bool) -> Body {
             .map(|(id, s)| StackService { id: ServiceId(*id), spec: label(s.clone()), auth: Default::default() })
             .collect(),
         prune,
+        source: None,
     }))
 }
 

@@ -8,6 +8,7 @@ mod alert;
 mod dialog;
 mod doctor;
 mod domain;
+mod host;
 mod network;
 mod node;
 mod payload;
@@ -116,6 +117,7 @@ async fn plan(context: &Context, action: &str, dialog: &mut Dialog) -> Result<Ru
         ("alert", verb) => alert::plan(context, verb, dialog).await,
         ("doctor", verb) => doctor::plan(context, verb, dialog).await,
         ("domain", verb) => domain::plan(context, verb, dialog).await,
+        ("host", verb) => host::plan(context, verb, dialog),
         ("network", verb) => network::plan(context, verb, dialog).await,
         ("node", verb) => node::plan(context, verb, dialog).await,
         ("payload", verb) => payload::plan(context, verb, dialog).await,

@@ -94,6 +94,14 @@ fn describe_change(
             dialog.ask(format!("Restart {name}?"), "Restart");
             (Action::Restart, format!("Restarting {name}"))
         }
+        "share" => {
+            dialog.ask(format!("Change the share of the canaries of {name}?"), "Change");
+            let now = spec.canary.as_ref().and_then(|canary| canary.percent()).unwrap_or(10);
+            let percent =
+                u8::try_from(dialog.number("percent", "Percent", now.into())?).ok().filter(|percent| *percent <= 100);
+            let percent = percent.ok_or_else(|| dialog.needs("Enter a number from 0 to 100."))?;
+            (Action::Share(percent), format!("The canaries of {name} get {percent}% of the requests"))
+        }
         "rollback" => {
             let revision = dialog.given::<Option<u64>>("revision")?.unwrap_or_default();
             let target = if revision > 0 { format!(" to revision {revision}") } else { String::new() };
@@ -105,6 +113,11 @@ fn describe_change(
     check_role(mirror, view)?;
     action.request(&view.service).map_err(Status::invalid_argument)?;
     dialog.command = action.command(name);
+    // The flag replaces all settings of the canaries.
+    if let (Action::Share(percent), Some(mut canary)) = (action, spec.canary.clone()) {
+        canary.traffic_percent = Some(percent);
+        dialog.command = shell::command(&["service", "update", "--update-canary", &canary.to_string(), name]);
+    }
     Ok((action, done))
 }
 

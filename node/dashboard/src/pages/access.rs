@@ -8,7 +8,7 @@ use rswarm_types::edge::rule::url_host;
 use rswarm_types::sort::SortExt as _;
 use serde::Serialize;
 
-use super::{alerts, audit};
+use super::audit;
 use crate::calls;
 use crate::mirror::Mirror;
 use crate::scene::Scene;
@@ -44,8 +44,7 @@ pub struct View {
     /// The caller has signed in with a password.
     has_password: bool,
     lists: Later<Lists>,
-    /// Only for admins.
-    alerts: Option<alerts::Section>,
+
     /// The newest first.
     recent: Later<Vec<audit::Entry>>,
 }
@@ -122,7 +121,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         is_admin: scene.mirror.rights.is_admin(),
         has_password: scene.mirror.caller.kind == "user",
         lists: scene.ask(&calls::ACCESS, ()).show(|list| lists(scene, list)),
-        alerts: scene.mirror.rights.is_admin().then(|| alerts::section(scene)),
+
         recent: recent.show(|entries| entries.iter().rev().map(audit::entry).collect()),
     })
 }
@@ -298,7 +297,7 @@ pub mod tests {
     }
 
     fn admin() -> Example {
-        alerts::tests::with_alerts().answer(&calls::ACCESS, list()).answer(&calls::AUDIT, audit::tests::entries())
+        Example::default().answer(&calls::ACCESS, list()).answer(&calls::AUDIT, audit::tests::entries())
     }
 
     fn shown(example: &Example, url: &str) -> Lists {
@@ -324,7 +323,6 @@ pub mod tests {
     fn others_see_only_themselves_without_actions() {
         let viewer = admin().with_grants(&["viewer:shop"]);
         assert_eq!(ids(&shown(&viewer, "/access")), [":ops"]);
-        assert!(viewer.at("/access", view).unwrap().alerts.is_none());
     }
 
     #[test]

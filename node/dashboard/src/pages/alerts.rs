@@ -1,4 +1,4 @@
-//! The section about alerts on the page `/access`.
+//! The page `/alerts`.
 
 use rswarm_api::{Wire, pb, status};
 use rswarm_client::human;
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::calls::Call;
 use crate::scene::Scene;
-use crate::view::{Badge, Later, Text, Tone, href_with, text};
+use crate::view::{Badge, Blank, Later, Text, Tone, href_with, text};
 
 const ALERTS: Call<(), Alerts> = Call::new("alerts", 3, |daemon, ()| {
     Box::pin(async move {
@@ -44,7 +44,16 @@ struct Open {
     note: Text,
 }
 
-pub fn section(scene: &Scene<'_>) -> Section {
+pub fn view(scene: &Scene<'_>) -> Result<Section, Blank> {
+    scene
+        .mirror
+        .rights
+        .is_admin()
+        .then(|| section(scene))
+        .ok_or_else(|| Blank::denied("Only admins see alerts", "The overview shows the problems of your stacks."))
+}
+
+fn section(scene: &Scene<'_>) -> Section {
     let spec = &scene.mirror.cluster.notify;
     if spec.secret.is_empty() {
         let target = text("Nobody. A webhook can get a message when a problem begins or ends.");
@@ -99,7 +108,7 @@ pub mod tests {
 
     #[test]
     fn the_section_has_the_last_delivery_and_the_alerts_that_have_not_ended() {
-        let record = with_alerts().at("/access", section).record.unwrap().value.unwrap();
+        let record = with_alerts().at("/alerts", section).record.unwrap().value.unwrap();
         assert_eq!(json!(record.delivered), json!(["Delivered ", { "ago": NOW.0 }]));
         assert_eq!(record.open.iter().map(|open| open.id.as_str()).collect::<Vec<_>>(), ["node-down/"]);
     }
@@ -109,8 +118,10 @@ pub mod tests {
         let mut failing = with_alerts();
         let finding = pb::Finding { code: "notify-failed".into(), problem: "status 404".into(), ..Default::default() };
         Arc::make_mut(&mut failing.mirror.troubles).troubles.push(finding);
-        let shown = [Example::default(), with_alerts(), failing].map(|example| example.at("/access", section));
+        let shown = [Example::default(), with_alerts(), failing].map(|example| example.at("/alerts", section));
         assert_eq!(shown.each_ref().map(|section| section.state.text.as_str()), ["Off", "On", "Failing"]);
         assert_eq!(shown[2].error, "Status 404");
+        assert!(with_alerts().with_grants(&["viewer"]).at("/alerts", view).is_err());
+        crate::example::write("alerts", "access", "Alerts", &shown);
     }
 }

@@ -6,6 +6,7 @@ pub mod audit;
 pub mod deploy;
 pub mod domains;
 pub mod frame;
+pub mod images;
 pub mod logs;
 pub mod map;
 pub mod networks;
@@ -45,6 +46,8 @@ pub fn view(scene: &Scene<'_>) -> Result<Value, Blank> {
         ("logs", false) => json(logs::view(scene)?),
         ("terminal", false) => json(terminal::view(scene)?),
         ("access", false) => json(access::view(scene)?),
+        ("images" | "containers", false) => json(images::view(scene)?),
+        ("alerts", false) => json(alerts::view(scene)?),
         ("audit", false) => json(audit::view(scene)?),
         _ => Err(Blank {
             icon: "search",

@@ -320,7 +320,8 @@ fn is_live(mirror: &Mirror, finding: &pb::Finding, knows_disks: bool) -> bool {
         "job-failed" | "data-left-behind" | "volume-covered" | "volume-split" | "volume-writers" => true,
         "folder-left-behind" | "port-closed" | "requests-failing" | "secret-outdated" | "volume-options" => true,
         "route-refused" | "domain-certificate-missing" | "edge-port-taken" | "edge-error" => true,
-        code => code.starts_with("update-") || finding.check == "volumes",
+        "image-check-failed" | "image-outdated" | "site-unreachable" => true,
+        code => code.starts_with("update-") || code.starts_with("git-") || finding.check == "volumes",
     }
 }
 
@@ -343,6 +344,9 @@ fn of_finding(mirror: &Mirror, finding: &pb::Finding) -> Problem {
     match (finding.check.as_str(), node) {
         ("volumes", _) => problem.with_link("Open volumes", "/volumes"),
         ("domains", _) => problem.with_link("Open domains", "/domains"),
+        ("services", _) if finding.object.starts_with("stack ") => {
+            problem.with_link("Open stack", href("stacks", &finding.object["stack ".len()..]))
+        }
         ("services", _) => problem.with_link("Open services", "/services"),
         (_, Some(row)) => problem.on_node(mirror, row),
         (_, None) => problem.with_link("Open nodes", "/nodes"),

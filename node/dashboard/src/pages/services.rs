@@ -54,6 +54,8 @@ pub struct Row {
     replicas: String,
     /// Domains and published ports.
     reach: String,
+    /// Share of the requests that failed.
+    errors: String,
     cpus: String,
     memory: String,
 }
@@ -158,6 +160,10 @@ pub fn table(scene: &Scene<'_>, services: &[&Listed<'_>], load: Option<&pb::Load
             cells: live,
             replicas: status::replicas(view),
             reach: reach(scene.mirror, &view.service),
+            errors: point
+                .filter(|point| point.requests > 0)
+                .map(|point| format!("{:.1}%", 100.0 * point.errors as f64 / point.requests as f64))
+                .unwrap_or_default(),
             cpus: point.map(|point| format!("{:.2}", point.cpus)).unwrap_or_default(),
             memory: point.map(|point| Bytes(point.memory).to_string()).unwrap_or_default(),
         }

@@ -8,6 +8,7 @@ use rswarm_client::human::capital;
 use rswarm_client::plan::Entry;
 use rswarm_types::Bytes;
 use rswarm_types::command::Fate;
+use rswarm_types::follow::{Follow, short_commit};
 use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::SortExt as _;
@@ -21,13 +22,20 @@ use crate::calls::{self, Call};
 use crate::chart::{self, Charts};
 use crate::mirror::{Mirror, ServiceView, stack_of};
 use crate::scene::Scene;
-use crate::view::{Badge, Blank, Fact, Later, Rows, Tone, href, href_with};
+use crate::view::{Badge, Blank, Fact, Later, Rows, Tone, href, href_with, text};
 
 const HISTORY: Call<String, History> =
     Call::new("stack history", 5, |daemon, stack: String| Box::pin(async move { daemon.stack_history(&stack).await }));
 
+const FOLLOW: Call<String, Option<Follow>> = Call::new("stack follow", 3, |daemon, stack: String| {
+    Box::pin(async move { Ok(daemon.follow_of(&stack).await?.0) })
+});
+
 #[derive(Debug, Serialize)]
 pub struct View {
+    /// The messages of the last commit. Absent unless the stack follows a repository.
+    follow: Option<String>,
+    problems: Vec<String>,
     name: String,
     badge: Badge,
     facts: Vec<Fact>,
@@ -97,7 +105,15 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     let (mirror, name) = (scene.mirror, scene.name.as_str());
     let members = members(mirror, name);
     let objects = objects(mirror, name, &members);
-    if members.is_empty() && objects.is_empty() {
+    let object = format!("stack {name}");
+    let problems: Vec<String> = mirror
+        .troubles
+        .troubles
+        .iter()
+        .filter(|finding| finding.object == object)
+        .map(|finding| capital(&finding.problem))
+        .collect();
+    if members.is_empty() && objects.is_empty() && problems.is_empty() {
         return Err(Blank::not_found("stack", name));
     }
     let all: Vec<Listed<'_>> = members.iter().map(|view| (*view, condition(scene, view))).collect();
@@ -115,10 +131,19 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         let known = scene.ask_for_version(&HISTORY, name.to_owned(), version);
         known.show(|known| known.deploys.iter().rev().map(deployed).collect())
     };
+    let follow =
+        mirror.can_change_stack(name).then(|| scene.ask(&FOLLOW, name.to_owned()).get().cloned()).flatten().flatten();
+    let mut facts = services::totals(&all);
+    facts.extend(follow.iter().map(|own| Fact {
+        icon: "refresh",
+        text: text(format!("Follows {} ", own.spec.url)).code(short_commit(&own.commit)),
+    }));
     Ok(View {
+        follow: follow.map(|own| own.notes + &own.refusal),
+        problems,
         name: name.to_owned(),
         badge: services::stack_badge(&all),
-        facts: services::totals(&all),
+        facts,
         logs: href_with("logs", &[("stack", name)]),
         deploy: mirror.can_change_stack(name).then(|| href_with("deploy", &[("stack", name)])),
         services: services::table(scene, &all, load.get()),

@@ -233,7 +233,12 @@ fn backups(scene: &Scene<'_>, volume: &ClusterVolume) -> Later<Rows<Backup>> {
     let target = volume.settings.backup.as_ref().map(|backup| backup.target.clone()).unwrap_or_default();
     let question = pb::ListBackupsRequest { volume: volume.view.name.clone(), target, verifies: false };
     scene.ask_for_version(&BACKUPS, question, last.map_or(0, |last| last.entry.index)).show(|list| {
-        let newest_first: Vec<&pb::StoredBackup> = list.backups.iter().rev().collect();
+        let newest_first: Vec<&pb::StoredBackup> = list
+            .backups
+            .iter()
+            .rev()
+            .filter(|backup| backup.at <= scene.query("until").parse().unwrap_or(u64::MAX))
+            .collect();
         scene.rows("page", &newest_first, |backup| Backup {
             id: backup.id.clone(),
             short_id: backup.id.chars().take(ID_DIGITS).collect(),

@@ -47,8 +47,9 @@ async function access(tab) {
 /** @param {Tab} tab */
 async function alert(tab) {
   await rswarm("secret create hook -", `http://${await webhookAddress()}/hook`);
-  await tab.go("/access");
+  await tab.click("Alerts");
   await tab.act("alert-set", "Set the secret…", { Secret: "hook" });
+  await tab.look("alerts");
   await tab.act("alert-test", "Send a test…");
   await until("the webhook has the test", () => alerts.some((body) => /test/i.test(body)));
   await rswarm("swarm update --notify ''");

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { PLANTED } from "../cluster.js";
 import { BUSYBOX, on, rswarm, running, serve, until } from "../lab.js";
 import { allActions, allPages } from "../source.js";
+import { repository } from "./daily.js";
 import { type } from "./streams.js";
 
 /** @import { Outcome } from "../../types/frame.ts" */
@@ -108,19 +109,23 @@ function requests(stack) {
     ...alike("alert", "set test", ["", { secret: "shop_password" }]),
     ...alike("node", "drain pause activate promote demote labels remove", ["w1", { labels: "a=b" }]),
     ...alike("volume", "move cancel backup restore remove remove-copy", ["shop_data", { name: "shop_data" }]),
+    ...alike("host", "join login prune start stop remove", ["w1", { container: "box" }]),
     "network.create": ["", { name: "new", stack }],
     "network.remove": [id("network", "old")],
     "payload.create": ["config", { name: "new", stack, content: "text" }],
     "payload.update": [id("config", "old"), { content: "other text" }],
     "payload.remove": [id("config", "old")],
+    "service.share": [app, { percent: 20 }],
     "service.promote": [app],
     "service.rollback": [app],
     "service.scale": [app, { replicas: 2 }],
     "service.restart": [app],
     "service.remove": [app],
     "stack.deploy": [stack, { compose: ["a.yml"], files: [["a.yml", btoa(compose("other"))]] }],
+    "stack.image": [stack, { service: "other", image: BUSYBOX }],
+    "stack.variable": [stack, { name: "PASSWORD", value: "new" }],
     "stack.rollback": [stack, { to: 1 }],
-    "stack.remove": [stack],
+    ...alike("stack", "sync unfollow remove", [stack]),
   };
 }
 
@@ -152,12 +157,14 @@ async function post(tab, path, data) {
 async function matrix(tab) {
   const [label, all] = ["--label com.docker.stack.namespace=team", requests("team")];
   assert.deepEqual(Object.keys(all).sort(), allActions().sort());
-  await rswarm("stack allow --image busybox team");
-  await rswarm("stack deploy --detach -c - team", compose("app"));
+  await rswarm("stack allow --image busybox --domain team.test team");
+  await rswarm(`stack deploy --git ${await repository(9419, compose("app"))} team`);
   await rswarm(`network create --driver overlay ${label} team_old`);
   await rswarm(`config create ${label} team_old -`, "text");
   await running("team_app", 1);
-  await rswarm("service update --detach --update-canary tasks=1 --env-add COLOUR=green team_app");
+  await rswarm(
+    "service update --detach --update-canary tasks=1 --env-add COLOUR=green --domain-add team.test:80,tls=off team_app",
+  );
   await running("team_app", 2);
   const resolve = async (/** @type {[string, Target]} */ [action, [object, values]]) => ({
     action,
@@ -172,7 +179,7 @@ async function matrix(tab) {
     ["viewer", /^doctor\./],
     ["viewer:team", /^$/],
     ["deployer:other", /^$/],
-    ["deployer:team", /^(network|payload|service|stack)\./],
+    ["deployer:team", /^(network|payload|service|stack)\.(?!sync)/],
   ];
   for (const [role, allowed] of roles) {
     await as(tab, role.replace(":", "-"), role, async () => {

@@ -24,7 +24,7 @@ function replaced(service, before, count, fresh) {
 
 /** @param {Tab} tab */
 async function service(tab) {
-  await rswarm(`service create --name api ${QUICK} --env COLOUR=blue ${SLEEP}`);
+  await rswarm(`service create --name api --domain api.test:80,tls=off,drain=0s ${QUICK} --env COLOUR=blue ${SLEEP}`);
   let tasks = await running("api", 1);
   await tab.go("/services/api");
   assert.match(await tab.ask("Scale…", { Replicas: "3" }), /2 tasks[\s\S]*rswarm service scale api=3/);
@@ -39,6 +39,8 @@ async function service(tab) {
   await running("api", 4);
   await tab.shows("Promote…");
   await tab.look("service-canary");
+  await tab.act("share", "Share…", { Percent: "30" });
+  await prints("service inspect --pretty api", /30%/);
   await tab.act("promote", "Promote…");
   tasks = await replaced("api", tasks, 3, 3);
 
@@ -89,7 +91,11 @@ async function stack(tab) {
   await prints(services, /^blog_app 1\/1\nblog_cache 1\/1$/);
   const first = await running("blog_app", 1);
 
-  await tab.click("Deploy…");
+  await tab.click("Edit…");
+  await tab.shows("The files are valid", ".plan");
+  await tab.click("Variables…");
+  assert.equal(await page.locator("#variables").inputValue(), "TITLE=First\n");
+  await page.locator("#variables").clear();
   const files = Object.entries({ "compose.yml": compose(2, "queue"), ".env": "TITLE=Second" });
   const uploads = files.map(([name, text]) => ({ name, mimeType: "text/plain", buffer: Buffer.from(text) }));
   await page.locator("#uploads").setInputFiles(uploads);
@@ -100,7 +106,9 @@ async function stack(tab) {
   // A plan that is outdated is shown again instead of being deployed.
   await rswarm("service update --detach --label-add meanwhile=yes blog_app");
   await button.click();
-  await tab.shows(/Not deployed[\s\S]*meanwhile/, ".plan");
+  await tab.shows("Not deployed", ".plan");
+  await tab.click("Compare my text with the stack");
+  await tab.shows("meanwhile", ".plan");
   await prints(services, /blog_cache/);
   await deploy();
   await prints(services, /^blog_app 2\/2\nblog_queue 1\/1$/);

@@ -14,14 +14,13 @@ import {
   pager,
   rich,
   table,
-  tile,
   typed,
 } from "../ui.js";
 import { entries } from "./audit.js";
 import { menu } from "./menu.js";
 
 /** @import { Child } from "../dom.js" */
-/** @import { Alerts, Allowances, Holder, Lists, Session, View } from "../../types/access.ts" */
+/** @import { Allowances, Holder, Lists, Session, View } from "../../types/access.ts" */
 /** @import { Icon, Rows } from "../../types/frame.ts" */
 
 const COLOURS = { admin: "series-3", deployer: "series-1", viewer: "series-2" };
@@ -43,7 +42,7 @@ export const page = {
         "div",
         { class: "split access" },
         h("div", { class: "column" }, holders(lists.holders, view.is_admin), view.is_admin && sessions(lists.sessions)),
-        h("div", { class: "column" }, allowances(lists, view.is_admin), view.alerts && alerts(view.alerts)),
+        h("div", { class: "column" }, allowances(lists, view.is_admin)),
       ),
     );
     return [heading("Access", { facts: view.facts, actions: own ? [own, ofAdmins] : ofAdmins }), lists, recent(view)];
@@ -162,41 +161,6 @@ function problems({ locked, warnings }) {
     locked.length > 0 && notice("fault", title, locked.join("\n")),
     warnings.map((text) => notice("warning", text)),
   ];
-}
-
-/** @param {Alerts} alerts */
-function alerts({ state, target, error, record }) {
-  const buttons = [
-    record && actionButton({ action: "alert.test", label: "Send a test…", class: "quiet" }),
-    actionButton({ action: "alert.set", label: "Set the secret…", class: "quiet" }),
-  ];
-  const pair = (/** @type {string} */ title, /** @type {Child} */ text) =>
-    h("div", null, h("dt", null, title), h("dd", null, text));
-  const open =
-    record &&
-    later(record, ({ open, more }) => {
-      const items = open.map(({ id, tone, problem, note }) => {
-        const words = h("div", null, h("p", null, problem), h("p", { class: "soft small" }, rich(note)));
-        return h("li", { key: id }, tile(tone === "fault" ? "fault" : "warning", tone), words);
-      });
-      const rest = items.length === 0 ? "No alert is open." : more > 0 && `And ${more} more.`;
-      return [
-        items.length > 0 && h("ul", { class: "list open-alerts", "aria-label": "Open alerts" }, items),
-        rest && h("p", { class: "card-foot small" }, rest),
-      ];
-    });
-  return card(
-    "Alerts",
-    [badge(state), h("span", { class: "row push" }, buttons)],
-    error && notice("warning", error),
-    h(
-      "dl",
-      { class: "pairs" },
-      pair("Sent to", rich(target)),
-      record?.value && pair("Last message", rich(record.value.delivered)),
-    ),
-    open,
-  );
 }
 
 /** @param {View} view */

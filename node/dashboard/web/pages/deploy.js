@@ -5,7 +5,7 @@ import { messageOf } from "../socket.js";
 import { redraw } from "../state.js";
 import { badge, blank, command, icon, loading, notice, toast, typed } from "../ui.js";
 import { change, FATES } from "./plan.js";
-import { choose, editor, forget, isEmpty, onChange, opener, stopEditing, values } from "./project.js";
+import { choose, editor, forget, isEmpty, onChange, open, opener, stopEditing, values } from "./project.js";
 
 /** @import { Child } from "../dom.js" */
 /** @import { Dialog, Outcome } from "../../types/frame.ts" */
@@ -17,12 +17,14 @@ let state = fresh();
 
 /**
  * `edits` counts the user's inputs. `answered` is the count that `dialog` and `error` belong to, and `deployed` is the
- * count of the last successful deploy.
+ * count of the last successful deploy. `request` asks for the kept files, and `opened` is their basis.
  */
 function fresh() {
   return {
     stack: "",
     prunes: false,
+    request: "",
+    opened: "",
     rollsBack: false,
     edits: 0,
     answered: 0,
@@ -49,17 +51,40 @@ export const page = {
   draw(view) {
     // The name can also change through a link or the browser's history.
     if (state.stack !== query("stack")) {
-      state.stack = query("stack");
+      if (state.opened && state.deployed === state.edits) forget();
+      [state.stack, state.request, state.opened] = [query("stack"), "", ""];
       changed(true);
     }
+    openKept(view);
     const details = state.answered === state.edits ? (state.dialog?.details ?? null) : null;
-    return [head(view), h("div", { class: "split even deploy" }, editor(details), plan())];
+    return [
+      head(view),
+      view.source?.error && notice("warning", view.source.error),
+      h("div", { class: "split even deploy" }, editor(details), plan()),
+    ];
   },
   leave() {
     state = fresh();
     forget();
   },
 };
+
+/**
+ * Fills the empty editor with the files of the stack's last deploy.
+ * @param {View} view
+ */
+function openKept({ exists, source }) {
+  if (!exists || !isEmpty() || state.opened) return;
+  if (!state.request) {
+    state.request = Math.random().toString(36).slice(2);
+    setQuery({ open: state.request });
+  } else if (source?.value?.request === state.request) {
+    open(source.value);
+    state.opened = source.value.basis;
+    changed(true);
+    state.deployed = state.edits;
+  }
+}
 
 /** @param {boolean} isDraft Whether the user is still typing. The server then only checks the files. */
 function changed(isDraft) {
@@ -70,7 +95,7 @@ function changed(isDraft) {
 }
 
 function request() {
-  const flags = { prunes: state.prunes, rolls_back: state.rollsBack, is_draft: state.isDraft };
+  const flags = { prunes: state.prunes, rolls_back: state.rollsBack, is_draft: state.isDraft, opened: state.opened };
   return { action: "stack.deploy", object: state.stack, values: { ...values(), ...flags } };
 }
 
@@ -231,7 +256,13 @@ function content({ details, refusal, is_incomplete }) {
     const said = is_incomplete
       ? h("p", { class: "soft" }, refusal)
       : h("pre", { class: "refusal fault" }, h("samp", null, refusal));
-    return [remarks, h("div", { class: "card-body", role: "status" }, said)];
+    const onclick = () => {
+      state.opened = details?.newer ?? "";
+      changed(false);
+    };
+    const compare =
+      details?.newer && h("p", null, h("button", { class: "button", onclick }, "Compare my text with the stack"));
+    return [remarks, h("div", { class: "card-body column", role: "status" }, said, compare)];
   }
   const same = blank({
     icon: "check",

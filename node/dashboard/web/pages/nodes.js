@@ -1,3 +1,4 @@
+import { actionButton } from "../actions.js";
 import { h } from "../dom.js";
 import { badge, card, command, filter, heading, notice, table, tile } from "../ui.js";
 import { clusterMap, gauge, healthy, nodeButton, problemChoice } from "./map.js";
@@ -21,7 +22,10 @@ export const page = {
     if (view.is_admin) columns.push({ title: "Actions", class: "menu", cell: ({ node }) => nodeButton(node) });
     const add = [h("span", null, "Add a machine over SSH:"), command("rswarm node add root@HOST")];
     return [
-      heading(view.title, { facts: view.facts }),
+      heading(view.title, {
+        facts: view.facts,
+        actions: view.is_admin && actionButton({ action: "host.join", label: "Add a node…", icon: "plus" }),
+      }),
       view.map && clusterMap(view.map),
       card(
         "Nodes",

@@ -20,9 +20,15 @@ export function problemList(problems, here = "") {
         null,
         h("h2", null, title),
         cause.length > 0 && h("p", { class: "soft" }, rich(cause)),
-        advice && h("p", { class: "faint small" }, advice),
+        (advice || line) &&
+          h(
+            "details",
+            { class: "faint small" },
+            h("summary", null, "At the command line"),
+            advice && h("p", null, advice),
+            command(line),
+          ),
       ),
-      command(line),
       href !== here && h("a", { class: "button", href }, link, icon("arrow")),
     ),
   );

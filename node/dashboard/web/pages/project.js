@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { redraw } from "../state.js";
 import { icon, toast, typed } from "../ui.js";
 
-/** @import { Details, Place } from "../../types/deploy.ts" */
+/** @import { Details, Place, Source } from "../../types/deploy.ts" */
 /** @typedef {{id: number, path: string, bytes: Uint8Array, text: string, isCompose: boolean}} Upload */
 
 /** In base64, the files still fit into an action's request. */
@@ -29,6 +29,15 @@ export function onChange(listener) {
 
 export function forget() {
   project = fresh();
+}
+
+/** @param {Source} source The files that the cluster keeps. */
+export function open({ compose, files, variables }) {
+  const rank = (/** @type {Upload} */ file) => (file.isCompose ? compose.indexOf(file.path) : compose.length);
+  const all = files
+    .map(([path, text]) => upload(path, new TextEncoder().encode(text), compose.includes(path)))
+    .sort((a, b) => rank(a) - rank(b));
+  project = { ...fresh(), files: all, shown: all[0] ?? project.shown, variables };
 }
 
 export function isEmpty() {

@@ -63,6 +63,7 @@ function actions(view) {
     view.can_scale && actionButton({ action: "service.scale", object, label: "Scale…", icon: "scale" }),
     view.can_change && actionButton({ action: "service.remove", object, label: "Remove…", icon: "trash" }),
     view.rollback !== null && actionButton({ ...back, icon: "undo", class: isUrgent ? "primary" : "" }),
+    view.can_change && isTrying && actionButton({ action: "service.share", object, label: "Share…", icon: "scale" }),
     view.can_change &&
       isTrying &&
       actionButton({ action: "service.promote", object, label: "Promote…", icon: "check", class: "primary" }),

@@ -76,6 +76,7 @@ export function serviceTable(rows, empty) {
     { title: "State", cell: (row) => badge(row.badge) },
     { title: "Tasks", class: "wide-only", cell: tasks },
     { title: "Reachable at", class: "wide-only soft", cell: (row) => row.reach },
+    { title: "Errors", class: "wide-only end soft", cell: (row) => row.errors },
     { title: "CPUs", class: "roomy-only end soft", cell: (row) => row.cpus },
     { title: "Memory", class: "roomy-only end soft", cell: (row) => row.memory },
     { title: "Logs", class: "menu wide-only", cell: logs },

@@ -2,7 +2,7 @@ import { actionButton } from "../actions.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
 import { ago } from "../time.js";
-import { badge, blank, card, heading, later, linkButton } from "../ui.js";
+import { badge, blank, card, heading, later, linkButton, notice } from "../ui.js";
 import { change } from "./plan.js";
 import { serviceTable } from "./services.js";
 
@@ -16,13 +16,29 @@ export const page = {
     const actions = [
       linkButton(view.logs, "Logs", "logs"),
       view.deploy && actionButton({ action: "stack.remove", object: view.name, label: "Remove…", icon: "trash" }),
-      view.deploy && linkButton(view.deploy, "Deploy…", "deploy", "primary"),
+      view.deploy &&
+        view.follow === null && [
+          actionButton({ action: "stack.image", object: view.name, label: "Image…", icon: "edit" }),
+          actionButton({ action: "stack.variable", object: view.name, label: "Variable…", icon: "edit" }),
+        ],
+      view.follow !== null && [
+        actionButton({ action: "stack.unfollow", object: view.name, label: "Unfollow…", icon: "pause" }),
+        actionButton({ action: "stack.sync", object: view.name, label: "Sync…", icon: "refresh" }),
+      ],
+      view.deploy && linkButton(view.deploy, "Edit…", "deploy", "primary"),
     ];
     const text = "Only its networks, secrets or configs are left.";
     const none = blank({ icon: "service", tone: "neutral", title: "This stack has no services", text });
     const marks = view.history.value?.slice(0, 3).map(({ at, number }) => ({ at, label: `deploy ${number}` }));
     return [
       heading(view.name, { badge: view.badge, facts: view.facts, actions }),
+      view.problems.length > 0 &&
+        h(
+          "div",
+          { class: "card" },
+          view.problems.map((problem) => notice("warning", problem)),
+        ),
+      view.follow && card("Messages of the last commit", null, h("pre", { class: "refusal card-body" }, view.follow)),
       card("Services", null, serviceTable(view.services, none)),
       charts(view.load, marks),
       h("div", { class: "split top" }, history(view), objects(view)),

@@ -1,7 +1,8 @@
 import { actionButton } from "../actions.js";
 import { h } from "../dom.js";
+import { query, setQuery } from "../router.js";
 import { ago } from "../time.js";
-import { badge, blank, card, command, heading, later, linkButton, notice, rich, table, tile } from "../ui.js";
+import { badge, blank, card, command, heading, later, linkButton, notice, rich, table, tile, typed } from "../ui.js";
 import { menu } from "./menu.js";
 import { progressBar } from "./volumes.js";
 
@@ -129,11 +130,24 @@ function backups(name, volume) {
     { title: "Actions", class: "menu", cell: restore },
   ];
   const soft = (/** @type {string} */ text) => h("p", { class: "card-body soft" }, text);
+  const until = query("until");
+  const day = h("input", {
+    type: "date",
+    "aria-label": "Backups up to this day",
+    value: query("day"),
+    onchange: (event) =>
+      setQuery({ day: typed(event), until: typed(event) && String(Date.parse(`${typed(event)}T23:59:59.999`)) }),
+  });
   return card(
     "Backups",
-    h("span", { class: `toned small push ${volume.backup_tone}` }, `Last backup: ${volume.last_backup}`),
+    [
+      h("span", { class: `toned small push ${volume.backup_tone}` }, `Last backup: ${volume.last_backup}`),
+      volume.backups && h("label", { class: "field" }, day),
+    ],
     volume.backups
-      ? later(volume.backups, (rows) => table(rows, columns, soft("The target has no backup of this volume yet.")))
+      ? later(volume.backups, (rows) =>
+          table(rows, columns, soft(until ? "No backup is that old." : "The target has no backup of this volume yet.")),
+        )
       : soft("Only admins can list and restore backups."),
   );
 }

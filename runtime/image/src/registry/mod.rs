@@ -190,14 +190,26 @@ impl Session {
         self.retry(report, || self.manifest_once(selector)).await
     }
 
+    /// Returns the digest of a tag, with a request that does not count as a pull.
+    pub(crate) async fn digest(&self, tag: &str) -> Result<Digest, RegistryError> {
+        let url = format!("{}/manifests/{tag}{}", self.repository, self.query);
+        let answer = self.send(Method::HEAD, &url, |request| request.header(ACCEPT, ACCEPTED)).await?;
+        if !answer.status().is_success() {
+            return Err(self.refusal(answer).await);
+        }
+        match claimed_digest(&answer) {
+            Some(digest) => Ok(digest),
+            None => Ok(self.manifest_once(tag).await?.digest),
+        }
+    }
+
     async fn manifest_once(&self, selector: &str) -> Result<Fetched, RegistryError> {
         let url = format!("{}/manifests/{selector}{}", self.repository, self.query);
         let answer = self.send(Method::GET, &url, |request| request.header(ACCEPT, ACCEPTED)).await?;
         if !answer.status().is_success() {
             return Err(self.refusal(answer).await);
         }
-        let claimed =
-            answer.headers().get("docker-content-digest").and_then(|value| value.to_str().ok()?.parse::<Digest>().ok());
+        let claimed = claimed_digest(&answer);
         let bytes = self.endpoint.body(answer, JSON_MAX).await?;
         let digest = Digest::of(&bytes);
         match selector.parse().ok().or(claimed) {
@@ -433,4 +445,8 @@ fn begins_at(answer: &Response, done: u64) -> bool {
     let range = answer.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
     let first = range.and_then(|range| range.strip_prefix("bytes ")?.split('-').next()?.parse::<u64>().ok());
     first.is_none_or(|first| first == done)
+}
+
+fn claimed_digest(answer: &Response) -> Option<Digest> {
+    answer.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
 }

@@ -66,6 +66,16 @@ impl ImageStore {
         Ok(Resolved { reference: short.to_owned(), digest: fetched.digest.to_string(), platforms })
     }
 
+    /// Asks for the digest of a tag with a HEAD request.
+    ///
+    /// # Errors
+    ///
+    /// If the name is not valid, or if the registry is unreachable or refuses the request.
+    pub async fn digest_of_tag(&self, reference: &str, auth: Option<&RegistryAuth>) -> Result<String, ImageError> {
+        let reference = Reference::parse(reference)?;
+        Ok(Source::new(&self.inner.policy, &reference, auth, Purpose::Resolve, None).digest().await?.to_string())
+    }
+
     /// Pulls an image (`name[:tag][@digest]`) and unpacks it.
     ///
     /// Blobs are downloaded in parallel and verified. Interrupted downloads continue, and parallel pulls share their

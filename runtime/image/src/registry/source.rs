@@ -143,6 +143,17 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// Returns the digest of the reference's tag, from the server that [`Self::named`] would use.
+    pub async fn digest(&self) -> Result<Digest, RegistryError> {
+        let tag = self.reference.tag().unwrap_or("latest");
+        for mirror in self.mirrors().await?.iter().filter(|mirror| mirror.settings.resolves) {
+            if let Ok(digest) = mirror.session.digest(tag).await {
+                return Ok(digest);
+            }
+        }
+        self.registry(&|_| {}).await?.digest(tag).await
+    }
+
     /// Downloads a manifest that is listed in an index.
     pub async fn manifest(&self, digest: Digest, report: Report<'_>) -> Result<Fetched, RegistryError> {
         if let Some(neighbours) = self.neighbours()

@@ -10,6 +10,7 @@ use rswarm_api::pb::open_channel::Wants;
 use rswarm_dockerfile::{Access, GitUrl};
 use rswarm_image::{Merged, without_password};
 use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 
 use crate::build::Build;
@@ -32,9 +33,9 @@ pub struct Checkout {
     pub commit: String,
 }
 
-struct Git<'a> {
-    folder: &'a Path,
-    env: Vec<(&'static str, String)>,
+pub(super) struct Git<'a> {
+    pub folder: &'a Path,
+    pub env: Vec<(&'static str, String)>,
 }
 
 /// Kills git's helpers, such as ssh, when a build is cancelled.
@@ -49,7 +50,7 @@ impl Drop for ProcessGroup {
 }
 
 impl Git<'_> {
-    async fn run(&self, args: &[&str]) -> Result<String> {
+    pub async fn run(&self, args: &[&str]) -> Result<String> {
         let mut command = Command::new("/bin/sh");
         // The modes of the files must not depend on the daemon's umask.
         command.args(["-c", "umask 022 && exec git \"$@\"", "git"]).args(args).current_dir(self.folder);
@@ -62,10 +63,11 @@ impl Git<'_> {
         ]);
         // Other protocols would read files of this node or run programs.
         command.env("GIT_ALLOW_PROTOCOL", "http:https:ssh:git").envs(self.env.iter().cloned());
-        let child =
+        let mut child =
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
         let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
-        let output = child.wait_with_output().await?;
+        let (stdout, stderr) = tokio::try_join!(limited(child.stdout.take()), limited(child.stderr.take()))?;
+        let output = std::process::Output { status: child.wait().await?, stdout, stderr };
         group.0 = None;
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
@@ -75,7 +77,7 @@ impl Git<'_> {
     }
 
     /// Checks out a branch, tag or commit, and returns the commit's id.
-    async fn check_out(&self, repository: &GitUrl) -> Result<String> {
+    pub async fn check_out(&self, repository: &GitUrl) -> Result<String> {
         let reference = if repository.reference.is_empty() { "HEAD" } else { &repository.reference };
         if reference.starts_with('-') || reference.contains([':', '*', '+']) {
             return Err(Failure::invalid(format!("\"{reference}\" is not a branch, tag or commit")));
@@ -102,6 +104,18 @@ impl Git<'_> {
     }
 }
 
+/// Reads one of git's outputs, whose size the server decides.
+async fn limited(pipe: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>> {
+    const BYTES_MAX: u64 = 1 << 20;
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe
+        && pipe.take(BYTES_MAX).read_to_end(&mut bytes).await? as u64 == BYTES_MAX
+    {
+        return Err(Failure::new("the server's answer has more than 1 MiB"));
+    }
+    Ok(bytes)
+}
+
 fn public_url(remote: &str) -> String {
     if remote.starts_with("http") { without_password(remote) } else { remote.to_owned() }
 }
@@ -110,8 +124,7 @@ fn public_url(remote: &str) -> String {
 /// BuildKit does.
 async fn login(build: &Build, remote: &str) -> Result<Vec<(&'static str, String)>> {
     let url = without_password(remote);
-    let server: Vec<&str> = url.splitn(4, '/').take(3).collect();
-    let host = server.get(2).copied().unwrap_or_default();
+    let host = url.split('/').nth(2).unwrap_or_default();
     for id in [
         format!("GIT_AUTH_HEADER.{host}"),
         format!("GIT_AUTH_TOKEN.{host}"),
@@ -120,19 +133,24 @@ async fn login(build: &Build, remote: &str) -> Result<Vec<(&'static str, String)
     ] {
         let Some(secret) = build.client.ask(Wants::Secret(id.clone()), SECRET_BYTES_MAX).await? else { continue };
         let secret = String::from_utf8_lossy(&secret).trim().to_owned();
-        let value = if id.contains("_TOKEN") {
-            format!("basic {}", STANDARD.encode(format!("x-access-token:{secret}")))
-        } else {
-            secret
-        };
-        // Variables do not appear in the list of processes, unlike arguments.
-        return Ok(vec![
-            ("GIT_CONFIG_COUNT", "1".into()),
-            ("GIT_CONFIG_KEY_0", format!("http.{}/.extraheader", server.join("/"))),
-            ("GIT_CONFIG_VALUE_0", format!("Authorization: {value}")),
-        ]);
+        let value = if id.contains("_TOKEN") { basic("x-access-token", &secret) } else { secret };
+        return Ok(authorization(remote, &value));
     }
     Ok(Vec::new())
+}
+
+pub(super) fn basic(user: &str, password: &str) -> String {
+    format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
+}
+
+/// Returns the variables that make git send this header to one server. Arguments would appear in the list of processes.
+pub(super) fn authorization(remote: &str, value: &str) -> Vec<(&'static str, String)> {
+    let server = without_password(remote).split('/').take(3).collect::<Vec<_>>().join("/");
+    vec![
+        ("GIT_CONFIG_COUNT", "1".into()),
+        ("GIT_CONFIG_KEY_0", format!("http.{server}/.extraheader")),
+        ("GIT_CONFIG_VALUE_0", format!("Authorization: {value}")),
+    ]
 }
 
 pub async fn clone(build: &Build, repository: &GitUrl, keeps_git_dir: bool, log: &StepLog) -> Result<Checkout> {

@@ -1,6 +1,7 @@
 //! Gets the Dockerfile and the files of a build's contexts: from the client, a web server or a git repository.
 
 pub mod git;
+pub mod repository;
 mod sync;
 mod versions;
 pub mod web;

@@ -50,12 +50,13 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     (
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
-         PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback GetStackHome",
+         PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback GetStackHome \
+         GetStackSource FollowStack GetFollow ResolveStackImage",
     ),
     ("NodeApi", "ResolveImage"),
 ];
-/// Calls that no role decides about. `sign_in.rs` tests them.
-const OF_SIGN_IN: [&str; 4] = ["GetSignInOptions", "SignIn", "SignOut", "ChangePassword"];
+/// Calls that no role decides about. `sign_in.rs` and `follow.rs` test them.
+const OF_SIGN_IN: [&str; 5] = ["SendWebhook", "GetSignInOptions", "SignIn", "SignOut", "ChangePassword"];
 /// Calls that would change the cluster or contact Docker Hub, even with an empty request.
 const NOT_TRIED_BY_ADMINS: [&str; 4] = ["Leave", "ChangeRoot", "SearchImages", "CheckLogin"];
 
@@ -319,7 +320,7 @@ impl Team {
         let callers =
             [(TEAM_SOCKET, MetadataMap::new()), (TEAM_SOCKET, claims_limit), ("rswarm.sock", bearer("rswarm_unknown"))];
         for (name, metadata) in callers {
-            for call in calls().iter().filter(|call| !OF_SIGN_IN[..2].contains(&call.name)) {
+            for call in calls().iter().filter(|call| !OF_SIGN_IN[..3].contains(&call.name)) {
                 let code = self.send(call, socket(m1, name), metadata.clone(), "").err().map(|status| status.code());
                 assert_eq!(code, Some(Code::Unauthenticated), "{name}: {}/{}", call.service, call.name);
             }

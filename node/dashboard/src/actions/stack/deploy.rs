@@ -1,6 +1,4 @@
-//! The action `stack.deploy`. It reads only what the browser has sent, and builds no images.
-
-use std::collections::BTreeMap;
+//! The action `stack.deploy`. It reads only what the browser has sent and the cluster keeps, and builds no images.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -9,7 +7,9 @@ use rswarm_api::{pb, status};
 use rswarm_client::deploy::{Lookup, Options};
 use rswarm_client::plan::{self as words, Entry};
 use rswarm_client::shell;
-use rswarm_client::upload::{self, Upload};
+use rswarm_stack::Stack;
+use rswarm_stack::source::{Loaded, parse_variables, variables_text};
+use rswarm_types::source::StackSource;
 use serde::Serialize;
 use serde_json::json;
 use tonic::Status;
@@ -20,7 +20,7 @@ use crate::Context;
 use crate::actions::{Dialog, Done, Run};
 use crate::calls::explain;
 use crate::pages::service::network_names;
-use crate::pages::stack::Planned;
+use crate::pages::stack::{Planned, members};
 use crate::view::{count, href};
 
 /// The details that the page draws beside the file and inside it.
@@ -30,12 +30,14 @@ struct Details {
     /// Absent if the files have errors, or are only a draft.
     entries: Option<Vec<Planned>>,
     marks: Vec<Mark>,
+    /// The stack's basis, if it is no longer that of the opened files.
+    newer: String,
 }
 
 #[derive(Clone, Copy)]
-struct Flags {
-    prunes: bool,
-    rolls_back: bool,
+pub struct Flags {
+    pub prunes: bool,
+    pub rolls_back: bool,
 }
 
 pub async fn plan(context: &Context, dialog: &mut Dialog) -> Result<Run, Status> {
@@ -46,32 +48,76 @@ pub async fn plan(context: &Context, dialog: &mut Dialog) -> Result<Run, Status>
 }
 
 async fn prepare(context: &Context, dialog: &mut Dialog, details: &mut Details) -> Result<Run, Status> {
-    let (mirror, daemon, name) = (context.mirror()?, context.daemon.clone(), dialog.object.clone());
+    let (mirror, name) = (context.mirror()?, dialog.object.clone());
     dialog.ask(format!("Deploy the stack {name}?"), "Deploy");
     let flags = Flags { prunes: is_set(dialog, "prunes")?, rolls_back: is_set(dialog, "rolls_back")? };
-    let upload = uploaded(dialog)?;
+    let mut upload = uploaded(dialog)?;
     if name.is_empty() {
         return Err(dialog.needs("Enter the name of the stack."));
     }
     check_role(&mirror, &name)?;
-    let stack_name = name.clone();
-    let parsing = tokio::task::spawn_blocking(move || (upload::load(&stack_name, &upload), upload));
-    let (loaded, upload) =
-        parsing.await.map_err(|error| Status::internal(format!("cannot read the files: {error}")))?;
-    let stack = match loaded {
-        Ok(stack) => stack,
+    let opened = dialog.given::<Option<String>>("opened")?.filter(|basis| !basis.is_empty());
+    if let Some(basis) = &opened {
+        let now = context.daemon.stack_source(&name, 0, false).await?;
+        if now.basis != *basis {
+            details.newer = now.basis;
+            return Err(Status::aborted(
+                "somebody has changed this stack since you opened it; your text is still here",
+            ));
+        }
+        // The browser has only the files, and the variables with one line.
+        let mut variables = now.source.variables;
+        parse_variables(&variables_text(&upload.variables), &mut variables).map_err(Status::invalid_argument)?;
+        upload = StackSource { compose: upload.compose, files: upload.files, variables, ..now.source };
+        details.remarks.extend(now.warnings.iter().flat_map(|warning| source::warnings(warning)));
+    }
+    let (stack, kept) = match load(context, &name, upload.clone()).await? {
+        Ok(loaded) => loaded,
         Err(errors) => {
             details.remarks = errors.iter().map(source::error).collect();
             return Err(dialog.needs(&format!("Correct {} to see the plan.", count(errors.len() as u64, "error"))));
         }
     };
-    details.remarks = stack.warnings.iter().flat_map(|warning| source::warnings(warning)).collect();
-    dialog.command = command(&name, &upload, flags, !stack.builds.is_empty());
+    details.remarks.extend(stack.warnings.iter().flat_map(|warning| source::warnings(warning)));
+    dialog.command = if opened.is_some() {
+        shell::command(&["stack", "edit", &name])
+    } else {
+        command(&name, &upload, flags, !stack.builds.is_empty())
+    };
     // A plan asks the registries, which limit the number of requests. So it does not follow each keystroke.
     if is_set(dialog, "is_draft")? {
         return Err(dialog.needs("The files are valid."));
     }
 
+    let (run, entries, notes) = planned(context, dialog, (stack, kept), flags, opened).await?;
+    details.remarks.extend(notes.iter().flat_map(|note| source::warnings(note)));
+    for file in &upload.compose {
+        let text = upload.files.get(file).and_then(|bytes| rswarm_stack::decode(bytes).ok()).unwrap_or_default();
+        details.marks.extend(source::marks(file, &text, &name, &entries));
+    }
+    details.entries = Some(entries.into_iter().map(Planned::from).collect());
+
+    Ok(run)
+}
+
+/// Converts files with the meaning that the stack has.
+pub async fn load(context: &Context, name: &str, files: StackSource) -> Result<Loaded, Status> {
+    let is_compose = members(&*context.mirror()?, name).iter().any(|view| view.service.spec.is_compose());
+    let (home, name) =
+        (if is_compose { Some(context.daemon.stack_home(name, true).await?) } else { None }, name.to_owned());
+    let parsing = tokio::task::spawn_blocking(move || rswarm_stack::source::load(&name, &files, home));
+    parsing.await.map_err(|error| Status::internal(format!("cannot read the files: {error}")))
+}
+
+/// Returns a deploy with its changes and warnings. `opened` is the basis of the kept files that the user has edited.
+pub async fn planned(
+    context: &Context,
+    dialog: &mut Dialog,
+    (stack, source): (Stack, Option<StackSource>),
+    flags: Flags,
+    opened: Option<String>,
+) -> Result<(Run, Vec<Entry>, Vec<String>), Status> {
+    let (mirror, daemon, name) = (context.mirror()?, context.daemon.clone(), stack.name.clone());
     let problems = daemon.check_stack(&stack).await;
     if !problems.is_empty() {
         return Err(Status::failed_precondition(problems.iter().map(explain).collect::<Vec<_>>().join("\n")));
@@ -84,33 +130,28 @@ async fn prepare(context: &Context, dialog: &mut Dialog, details: &mut Details) 
         }
     }
     let present = daemon.services().await?;
-    let options =
-        Options { prune: flags.prunes, lookup: Lookup::Always, built: None, login: &no_login, sends_logins: false };
-    let (mut change, notes) = daemon.stack_change(stack, &present, options).await?;
-    change.rolls_back_on_failure = flags.rolls_back;
-    details.remarks.extend(notes.iter().flat_map(|note| source::warnings(note)));
+    // An edit of one value must not bring new versions of all images.
+    let lookup = if opened.is_some() { Lookup::Changed } else { Lookup::Always };
+    let options = Options { prune: flags.prunes, lookup, source, built: None, login: &no_login, sends_logins: false };
+    let (mut change, mut notes) = daemon.stack_change(stack, &present, options).await?;
+    (change.rolls_back_on_failure, change.basis) = (flags.rolls_back, opened.unwrap_or_default());
     let plan = daemon.read(change.clone(), |mut c, r| async move { c.plan_stack(r).await }).await?;
-    details.remarks.extend(plan.warnings.iter().flat_map(|warning| source::warnings(warning)));
+    notes.extend(plan.warnings.clone());
     let entries = words::entries(&plan, &network_names(&mirror)).map_err(status::from_wire)?;
     dialog.basis = basis(&plan.basis, &change, &entries);
     if !entries.is_empty() {
         dialog.button = format!("Deploy {}", count(entries.len() as u64, "change"));
     }
-    for file in &upload.compose {
-        let text = upload.files.get(file).and_then(|bytes| rswarm_stack::decode(bytes).ok()).unwrap_or_default();
-        details.marks.extend(source::marks(file, &text, &name, &entries));
-    }
-    details.entries = Some(entries.into_iter().map(Planned::from).collect());
-
     change.basis = plan.basis;
-    Ok(Box::pin(async move {
+    let run = Box::pin(async move {
         let answer = daemon.change(change, |mut c, r| async move { c.deploy_stack(r).await }).await?;
         let mut warnings = answer.warnings;
         if !answer.unprotected.is_empty() {
             warnings.push(format!("These volumes have no backup: {}", answer.unprotected.join(", ")));
         }
         Ok(Done::new(format!("Deploying {name}")).with_warnings(warnings).then_open(href("stacks", &name)))
-    }))
+    });
+    Ok((run, entries, notes))
 }
 
 /// The logins on the server's machine belong to somebody else.
@@ -122,8 +163,8 @@ fn is_set(dialog: &Dialog, name: &str) -> Result<bool, Status> {
     Ok(dialog.given::<Option<bool>>(name)?.unwrap_or_default())
 }
 
-fn uploaded(dialog: &mut Dialog) -> Result<Upload, Status> {
-    let mut upload = Upload { compose: dialog.given("compose")?, ..Upload::default() };
+fn uploaded(dialog: &mut Dialog) -> Result<StackSource, Status> {
+    let mut upload = StackSource { compose: dialog.given("compose")?, ..StackSource::default() };
     if upload.compose.is_empty() {
         return Err(dialog.needs("Choose which of the files is the compose file."));
     }
@@ -134,30 +175,12 @@ fn uploaded(dialog: &mut Dialog) -> Result<Upload, Status> {
             return Err(invalid("each file needs a path of its own"));
         }
     }
-    upload.variables = variables(&dialog.given::<Option<String>>("variables")?.unwrap_or_default())?;
+    parse_variables(&dialog.given::<Option<String>>("variables")?.unwrap_or_default(), &mut upload.variables)
+        .map_err(Status::invalid_argument)?;
     Ok(upload)
 }
 
-/// Reads lines of the form `NAME=VALUE`. Values count as they are, like those in a process's environment.
-fn variables(text: &str) -> Result<BTreeMap<String, String>, Status> {
-    let is_name = |name: &str| {
-        name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-    };
-    let mut all = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
-        match line.split_once('=').filter(|(name, _)| is_name(name)) {
-            Some((name, value)) => drop(all.insert(name.to_owned(), value.to_owned())),
-            None if line.is_empty() || line.starts_with('#') => {}
-            None => {
-                let allowed = "NAME=VALUE, with letters, digits and \"_\" in the name";
-                return Err(Status::invalid_argument(format!("invalid variable in line {number}\nallowed: {allowed}")));
-            }
-        }
-    }
-    Ok(all)
-}
-
-fn command(stack: &str, upload: &Upload, flags: Flags, has_builds: bool) -> String {
+fn command(stack: &str, upload: &StackSource, flags: Flags, has_builds: bool) -> String {
     let options = [(has_builds, "--no-build"), (flags.prunes, "--prune"), (flags.rolls_back, "--rollback-on-failure")];
     let mut arguments = vec!["stack", "deploy"];
     arguments.extend(options.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag));
@@ -186,7 +209,7 @@ mod tests {
     use super::*;
     use crate::example;
 
-    fn read(values: Value) -> Result<Upload, String> {
+    fn read(values: Value) -> Result<StackSource, String> {
         let mut dialog = Dialog::new("shop".into(), values.as_object().unwrap().clone());
         uploaded(&mut dialog).map_err(|status| status.message().to_owned())
     }
@@ -236,7 +259,7 @@ mod tests {
         let marks =
             source::marks("compose.yml", "services:\n  web:\n    image: b\n", "shop", std::slice::from_ref(&entry));
         let remarks = source::warnings("compose.yml:3:5: unused");
-        let planned = Details { remarks, entries: Some(vec![entry.into()]), marks };
+        let planned = Details { remarks, entries: Some(vec![entry.into()]), marks, newer: String::new() };
         example::write("deploy-details", "deploy", "Details", &[Details::default(), planned]);
     }
 }

@@ -1,6 +1,7 @@
 //! The actions `stack.VERB`.
 
 mod deploy;
+mod edit;
 mod source;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use rswarm_client::human::{capital, tasks};
 use rswarm_client::plan::{self as words, Entry};
 use rswarm_client::{history, reference, shell};
 use rswarm_types::command::Fate;
+use rswarm_types::follow::FollowVerb;
 use rswarm_types::history::StackRollback;
 use rswarm_types::payload::PayloadKind;
 use tonic::Status;
@@ -25,6 +27,10 @@ use crate::view::{Badge, Tone, text};
 pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<Run, Status> {
     match verb {
         "deploy" => deploy::plan(context, dialog).await,
+        "image" => edit::change(context, true, dialog).await,
+        "variable" => edit::change(context, false, dialog).await,
+        "sync" => edit::follow(context, FollowVerb::Sync, dialog),
+        "unfollow" => edit::follow(context, FollowVerb::Stop, dialog),
         "rollback" => roll_back(context, dialog).await,
         "remove" => {
             let mirror = context.mirror()?;

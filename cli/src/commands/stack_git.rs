@@ -1,0 +1,148 @@
+//! The commands `stack deploy --git`, `stack sync` and `stack unfollow`, and the leader's deploy of a checkout.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rswarm_api::pb;
+use rswarm_types::follow::{Follow, FollowVerb, GitSpec, short_commit};
+use rswarm_types::level::SOURCES_LEVEL;
+use rswarm_types::parse::format_duration;
+use tokio::time::Instant;
+
+use super::stack_history::{Watch, present};
+use super::{check_nodes, up};
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack::{Deploy, SyncStack, Wanted};
+use crate::client::Client;
+use crate::errors::{Error, Result};
+use crate::output::{line, note};
+use crate::patience::waits_for;
+use crate::visible::visible;
+
+const EVERY: Duration = Duration::from_secs(60);
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
+
+pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
+    let Wanted { files, no_build, prune, resolve_image, project, stack, .. } = &args.wanted;
+    let switches =
+        [(files.compose, "--compose"), (*no_build, "--no-build"), (*prune, "--prune"), (files.strict, "--strict")];
+    let mut flags: Vec<String> =
+        switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()).collect();
+    flags.extend(resolve_image.iter().map(|when| format!("--resolve-image={when}")));
+    flags.extend(project.pull.iter().filter(|when| *when != "missing").map(|when| format!("--pull={when}")));
+    let texts = |paths: &[PathBuf]| paths.iter().map(|path| path.display().to_string()).collect();
+    let spec = GitSpec {
+        url: url.to_owned(),
+        every: args.git.every.unwrap_or(EVERY),
+        credentials: args.git.git_secret.clone().unwrap_or_default(),
+        webhook: args.git.webhook_secret.clone().unwrap_or_default(),
+        files: texts(&files.compose_file),
+        env_files: texts(&files.env_file),
+        profiles: files.profile.clone(),
+        flags,
+    };
+    check_nodes(client, SOURCES_LEVEL).await?;
+    deploy(client, stack, Some(spec), &args.wait).await
+}
+
+pub async fn unfollow(client: &Client, stack: &str) -> Result<()> {
+    client.daemon().follow_stack(stack, FollowVerb::Stop, None).await.map_err(|status| client.explain(status))?;
+    line(stack)
+}
+
+async fn record(client: &Client, stack: &str) -> Result<(Follow, Vec<String>)> {
+    let (follow, drift) = client.daemon().follow_of(stack).await.map_err(|status| client.explain(status))?;
+    Ok((follow.ok_or_else(|| Error::NotFound(format!("stack {stack} follows no repository")))?, drift))
+}
+
+pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
+    if !args.show {
+        return deploy(client, &args.stack, None, &args.wait).await;
+    }
+    let (follow, drift) = record(client, &args.stack).await?;
+    let rows = [
+        ("Repository", follow.spec.url),
+        ("Every", format_duration(follow.spec.every)),
+        (
+            "Webhook",
+            if follow.spec.webhook.is_empty() {
+                String::new()
+            } else {
+                format!("/hooks/{} at the dashboard's domain", args.stack)
+            },
+        ),
+        ("Set up by", follow.author),
+        (
+            "Commit",
+            format!("{}{}", follow.commit, if follow.failed.contains(&follow.commit) { " (failed)" } else { "" }),
+        ),
+        ("Paused", follow.pause),
+        ("Drift", drift.join(", ")),
+        ("Last poll", follow.poll_error),
+        ("Messages", follow.notes + &follow.refusal),
+    ];
+    rows.iter()
+        .filter(|(_, text)| !text.is_empty())
+        .try_for_each(|(name, text)| line(&format!("{:12}{}", format!("{name}:"), visible(text))))
+}
+
+/// Has the leader deploy the newest commit, and waits for the result. A `spec` starts following.
+async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, flags: &WaitFlags) -> Result<()> {
+    let (daemon, began) = (client.daemon(), Instant::now());
+    let is_new = daemon.follow_of(stack).await.map_err(|status| client.explain(status))?.0.is_none();
+    let (watch, verb) =
+        (Watch::prepare(client, stack).await?, if spec.is_some() { FollowVerb::Start } else { FollowVerb::Sync });
+    daemon.follow_stack(stack, verb, spec).await.map_err(|status| client.explain(status))?;
+    let follow = loop {
+        let follow = record(client, stack).await?.0;
+        if follow.answered >= follow.version || !follow.pause.is_empty() {
+            break follow;
+        }
+        if flags.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
+            return Err(Error::Failed(format!(
+                "the leader is still at work; look at: rswarm stack sync --show {stack}"
+            )));
+        }
+        waits_for("the leader fetches the repository, and builds its images");
+        tokio::time::sleep(LOOK_PERIOD).await;
+    };
+    if !follow.rejection.is_empty() {
+        return Err(Error::Failed(format!(
+            "cannot deploy this repository; stack {stack} still follows {} as before\n{}",
+            follow.spec.url, follow.rejection
+        )));
+    }
+    if let Some(why) = [&follow.pause, &follow.poll_error, &follow.refusal].into_iter().find(|why| !why.is_empty()) {
+        if is_new {
+            daemon.follow_stack(stack, FollowVerb::Stop, None).await.map_err(|status| client.explain(status))?;
+        }
+        let state = if is_new { "does not follow" } else { "goes on following" };
+        return Err(Error::Failed(format!("cannot deploy {}; stack {stack} {state} it\n{why}", follow.spec.url)));
+    }
+    follow.notes.lines().for_each(|text| note(&format!("{text}\n")));
+    line(&format!("Deploying commit {} of {}", short_commit(&follow.commit), follow.spec.url))?;
+    if flags.detach {
+        return Ok(());
+    }
+    let (awaited, specs) = present(client, stack).await?;
+    watch.follow(client, 0, &awaited, &specs, flags).await
+}
+
+/// Makes a checkout this process's whole file system, so that no path or link in it leads to the host. Chooses the
+/// compose files unless the user has named them.
+pub async fn enter(client: &Client, (root, folder): (&Path, &Path), files: &mut Vec<PathBuf>) -> Result<()> {
+    // This opens the connection, while its socket is within reach.
+    client.read(pb::Empty {}, async |mut c, r| c.get_caller(r).await).await?;
+    std::os::unix::fs::chroot(root).map_err(|error| Error::Failed(format!("cannot confine the deploy: {error}")))?;
+    std::env::set_current_dir(folder)
+        .map_err(|error| Error::Failed(format!("cannot open the folder {}: {error}", folder.display())))?;
+    let names = [&up::FILES[..], &["stack.yml", "stack.yaml"]].concat();
+    if files.is_empty() {
+        files.push(
+            up::first(Path::new(""), &names).ok_or_else(|| {
+                Error::NotFound(format!("the folder has no {}; name a file with -c", names.join(", ")))
+            })?,
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! Stores and uses the registry logins of the cluster.
+
+use rswarm_api::{Wire, pb, status};
+use rswarm_types::command::NewPayload;
+use rswarm_types::level::{self, SOURCES_LEVEL};
+use rswarm_types::payload::Content;
+use rswarm_types::registry_login::RegistryLogin;
+use rswarm_types::validate;
+use tonic::{Code, Status};
+
+use crate::daemon::{Daemon, unreadable};
+use crate::resolve::Resolution;
+
+impl Daemon {
+    /// Checks a login at its registry, and stores it. It replaces that of the same user, whose stacks stay with `adds`.
+    ///
+    /// # Errors
+    /// If the registry refuses it, or the caller is no admin.
+    pub async fn store_login(&self, login: RegistryLogin<'_>, auth: String, adds: bool) -> Result<(), Status> {
+        if let Some(violation) = login.stacks.split(',').filter(|name| *name != "*").find_map(validate::stack_name) {
+            return Err(Status::invalid_argument(violation.to_string()));
+        }
+        let nodes = self.nodes(pb::ListNodesRequest { older_than: SOURCES_LEVEL, ..Default::default() }).await?;
+        if let Some(refusal) = level::lacking(SOURCES_LEVEL, nodes.iter().map(|view| &view.node)) {
+            return Err(status::from_refusal(&refusal));
+        }
+        let (spec, content) = (login.spec(), Content { bytes: auth.as_bytes().into(), is_template: false });
+        self.node(pb::LoginRequest { registry: login.registry.into(), registry_auth: auth }, |mut c, r| {
+            c.check_login(r)
+        })
+        .await?;
+        let old = match self.payload(spec.kind, &spec.name).await {
+            Err(error) if error.code() == Code::NotFound => {
+                return self
+                    .change(NewPayload { spec, content, ..NewPayload::default() }.to_pb(), |mut c, r| {
+                        c.create_payload(r)
+                    })
+                    .await
+                    .map(drop);
+            }
+            found => found?,
+        };
+        let known = RegistryLogin::of(&old.spec).filter(|_| adds).into_iter().flat_map(|old| old.stacks.split(','));
+        let stacks: Vec<&str> = known.filter(|name| !login.names(name)).chain([login.stacks]).collect();
+        let spec = RegistryLogin { stacks: &stacks.join(","), ..login }.spec();
+        let payload = Some(pb::PayloadRef { kind: spec.kind.to_pb(), name: spec.name });
+        let request = pb::UpdatePayloadRequest {
+            payload,
+            version: old.meta.version,
+            labels: spec.labels,
+            content: Some(content.to_pb()),
+            is_deploy: false,
+        };
+        self.change(request, |mut c, r| c.update_payload(r)).await.map(drop)
+    }
+
+    /// Like [`Self::resolve_image`], and asks again with the cluster's login for the stack if the registry has refused.
+    ///
+    /// # Errors
+    /// Also if the managers do not answer.
+    pub async fn resolve_for(
+        &self,
+        stack: &str,
+        image: &str,
+        login: String,
+    ) -> Result<(Resolution, Vec<String>), Status> {
+        let (found, mut notes) = self.resolve_image(image, login).await?;
+        if matches!(found, Resolution::Known { .. }) {
+            return Ok((found, notes));
+        }
+        match self
+            .read(pb::StackImage { stack: stack.to_owned(), image: image.to_owned() }, |mut c, r| {
+                c.resolve_stack_image(r)
+            })
+            .await
+        {
+            Ok(pb::ResolvedImage { reference, platforms, warning }) if warning.is_empty() => {
+                return Ok((
+                    Resolution::Known { reference, platforms: Wire::from_pb(platforms).map_err(unreadable)? },
+                    Vec::new(),
+                ));
+            }
+            Ok(answer) => {
+                notes.push(format!("warning: the cluster's login for {image} does not help: {}", answer.warning))
+            }
+            Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::PermissionDenied) => {}
+            Err(error) => return Err(error),
+        }
+        Ok((found, notes))
+    }
+}

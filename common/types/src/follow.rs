@@ -1,0 +1,196 @@
+//! Stacks that follow a Git branch, and services that follow their image's tag.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::access::Token;
+use crate::spec::{Platform, Schedule, ServiceSpec};
+use crate::{ServiceId, TokenId};
+
+/// Number of failed commits and of rejected digests that are remembered.
+const FAILURES_KEPT: usize = 50;
+/// Shortest time between two polls of a repository.
+pub const EVERY_MIN: Duration = Duration::from_secs(1);
+/// Maximum time for the builds and the deploy of one commit.
+pub const DEPLOY_TIME_MAX: Duration = Duration::from_secs(3_600);
+/// Service labels with the schedule for asking the registry, its time zone, and `update` or `notify`.
+pub const AUTO_UPDATE_LABEL: &str = "rswarm.auto-update";
+pub const AUTO_UPDATE_ZONE_LABEL: &str = "rswarm.auto-update.time-zone";
+pub const AUTO_UPDATE_MODE_LABEL: &str = "rswarm.auto-update.mode";
+
+/// The flags of `stack deploy --git`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GitSpec {
+    /// `REMOTE[#REFERENCE[:FOLDER]]`.
+    pub url: String,
+    /// Zero = only a webhook or `stack sync` starts a poll.
+    pub every: Duration,
+    /// Names of secrets; empty = none.
+    pub credentials: String,
+    pub webhook: String,
+    pub files: Vec<String>,
+    pub env_files: Vec<String>,
+    pub profiles: Vec<String>,
+    /// Flags of each deploy, from [`GitSpec::FLAGS`].
+    pub flags: Vec<String>,
+}
+
+impl GitSpec {
+    pub const FLAGS: [&str; 9] = [
+        "--compose",
+        "--no-build",
+        "--prune",
+        "--pull=always",
+        "--pull=never",
+        "--resolve-image=always",
+        "--resolve-image=changed",
+        "--resolve-image=never",
+        "--strict",
+    ];
+}
+
+/// A stack that follows a repository.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Follow {
+    pub stack: String,
+    pub spec: GitSpec,
+    /// The user who has set it up, and a copy of that user's token. `None` = an admin without a token.
+    pub author: String,
+    pub owner: Option<Token>,
+    /// The keys that an SSH server showed first, as in `known_hosts`.
+    pub host_keys: String,
+    /// The last commit whose deploy was accepted or refused.
+    pub commit: String,
+    /// Commits that were refused or rolled back, oldest first.
+    pub failed: Vec<String>,
+    /// The deploy in progress. Only its token can complete it.
+    pub attempt: Option<Attempt>,
+    /// Warnings of the last deploy.
+    pub notes: String,
+    /// Reasons why the last commit was refused, why the last poll failed, and why nothing is polled. Empty = none.
+    pub refusal: String,
+    pub poll_error: String,
+    pub pause: String,
+    /// Log indexes of the last change by a user, of the last request for a poll, and of the last answered request.
+    pub version: u64,
+    pub asked: u64,
+    pub answered: u64,
+    /// The record that this one has replaced, if any. It returns unless the first commit is accepted.
+    pub replaced: Vec<Follow>,
+    /// The reason why the replacement of this record has failed.
+    pub rejection: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attempt {
+    pub commit: String,
+    pub token: TokenId,
+}
+
+impl Follow {
+    /// Returns whether this commit must be deployed.
+    #[must_use]
+    pub fn wants(&self, commit: &str) -> bool {
+        self.pause.is_empty() && self.commit != commit && self.failed.iter().all(|failed| failed != commit)
+    }
+}
+
+/// Returns a commit's id as Git shows it.
+#[must_use]
+pub fn short_commit(commit: &str) -> &str {
+    commit.get(..7).unwrap_or(commit)
+}
+
+/// Adds a commit or a digest to those that are not tried again.
+pub fn remember(failed: &mut Vec<String>, id: &str) {
+    failed.retain(|known| known != id);
+    failed.push(id.to_owned());
+    failed.drain(..failed.len().saturating_sub(FAILURES_KEPT));
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FollowVerb {
+    /// Starts following, with the caller's rights.
+    #[default]
+    Start,
+    /// Deploys the newest commit again, and ends a pause.
+    Sync,
+    Stop,
+    /// A webhook asks for a poll.
+    Poll,
+}
+
+/// A request of a user or a webhook.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FollowChange {
+    pub stack: String,
+    pub verb: FollowVerb,
+    pub spec: Option<GitSpec>,
+}
+
+/// A step of the leader. Refused if the record no longer has this version.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FollowReport {
+    pub stack: String,
+    pub version: u64,
+    pub answered: u64,
+    pub attempt: Option<Attempt>,
+    /// With the hash of its token, the attempt begins. Without, it ends.
+    pub token_hash: Option<[u8; 32]>,
+    pub host_keys: String,
+    pub notes: String,
+    pub refusal: String,
+    pub poll_error: String,
+}
+
+/// The knowledge about the tag that a service follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ImageWatch {
+    /// Digests that were rolled back, oldest first.
+    pub rejected: Vec<String>,
+    /// The version of the spec that the last automatic update has made.
+    pub spec_version: u64,
+    /// The service's image at the last check, the newer one, and the error of that check.
+    pub checked: String,
+    pub available: String,
+    pub error: String,
+}
+
+/// The result of asking a registry. Refused if the service no longer has this version.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ImageReport {
+    pub service: ServiceId,
+    pub version: u64,
+    pub available: String,
+    pub platforms: Vec<Platform>,
+    pub updates: bool,
+    pub error: String,
+}
+
+impl ServiceSpec {
+    /// Returns the schedule of `--auto-update`.
+    #[must_use]
+    pub fn auto_update(&self) -> Option<Schedule> {
+        let cron = self.labels.get(AUTO_UPDATE_LABEL)?.clone();
+        let time_zone = self.labels.get(AUTO_UPDATE_ZONE_LABEL).cloned().unwrap_or_default();
+        Some(Schedule { cron, time_zone, ..Schedule::default() })
+    }
+
+    /// Returns whether the cluster replaces the image by itself.
+    #[must_use]
+    pub fn updates_itself(&self) -> bool {
+        self.labels.contains_key(AUTO_UPDATE_LABEL)
+            && self.labels.get(AUTO_UPDATE_MODE_LABEL).is_none_or(|mode| mode == "update")
+    }
+}
+
+/// Changes the schedule, the mode and the time zone of `--auto-update`. An empty schedule or `none` turns it off.
+pub fn set_auto_update(labels: &mut BTreeMap<String, String>, values: [Option<&str>; 3]) {
+    for (key, value) in [AUTO_UPDATE_LABEL, AUTO_UPDATE_MODE_LABEL, AUTO_UPDATE_ZONE_LABEL].into_iter().zip(values) {
+        if matches!(values[0], Some("" | "none")) {
+            labels.remove(key);
+        } else if let Some(value) = value {
+            labels.insert(key.into(), value.into());
+        }
+    }
+}

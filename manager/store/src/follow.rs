@@ -1,0 +1,131 @@
+//! Reads the sources of stacks, the repositories that they follow, and their registry logins.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rswarm_types::access::{AccessRole, Holder, Rights, Token};
+use rswarm_types::follow::Follow;
+use rswarm_types::history::{Deploy, Origin};
+use rswarm_types::parse::ImageName;
+use rswarm_types::payload::{Payload, PayloadKind};
+use rswarm_types::registry_login::{self, RegistryLogin};
+use rswarm_types::service::{RegistryAuth, Service};
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::{Refusal, TimestampMs};
+
+use crate::rules;
+use crate::state::State;
+
+impl State {
+    pub fn follow(&self, stack: &str) -> Option<&Arc<Follow>> {
+        self.follows.get(stack).map(|row| &row.record)
+    }
+
+    pub fn follows(&self) -> impl Iterator<Item = &Arc<Follow>> {
+        self.follows.values().map(|row| &row.record)
+    }
+
+    /// Returns the present rights of the user who has made a stack follow a repository.
+    ///
+    /// # Errors
+    /// Returns `Denied` if that user may no longer deploy the stack.
+    pub fn rights_of_follow(&self, follow: &Follow, wall: TimestampMs) -> Result<Rights, Refusal> {
+        let rights = match &follow.owner {
+            None => Some(Rights::admin()),
+            Some(Token { id, holder: Holder::Itself(_), .. }) => {
+                self.token(*id).and_then(|token| self.rights_of(token, wall))
+            }
+            Some(session) => self.rights_of(session, wall),
+        };
+        rights.filter(|rights| rights.has(AccessRole::Deployer, Some(&follow.stack))).ok_or_else(|| {
+            Refusal::Denied(format!(
+                "{} has set it up, and may no longer deploy the stack; repeat stack deploy --git",
+                follow.author
+            ))
+        })
+    }
+
+    /// Returns whether a stack's commits are deployed with an admin's rights.
+    pub(crate) fn is_of_admin(&self, follow: &Follow) -> bool {
+        self.rights_of_follow(follow, TimestampMs(0)).is_ok_and(|rights| rights.is_admin())
+    }
+
+    /// Returns the content of a secret that a followed stack names; empty for an empty name.
+    ///
+    /// # Errors
+    /// Returns an error if the secret is missing, or if a deployer names one outside the stack.
+    pub fn secret_of_follow(&self, follow: &Follow, name: &str, wall: TimestampMs) -> Result<Arc<[u8]>, Refusal> {
+        let (is_admin, stack) = (self.rights_of_follow(follow, wall)?.is_admin(), follow.stack.as_str());
+        let id = self.indexes.payload_names.get(&(PayloadKind::Secret, name.to_owned()));
+        match id.and_then(|id| self.payload(*id)) {
+            _ if name.is_empty() => Ok(Arc::default()),
+            Some(secret) if is_admin || rules::stack_of_payload(secret) == Some(stack) => Ok(content(secret)),
+            _ if is_admin => Err(Refusal::not_found("secret", name)),
+            _ => Err(Refusal::Denied(format!("stack {stack} has no secret {name}, and may not use those of others"))),
+        }
+    }
+
+    /// Returns the deploy that has brought an entry's files.
+    pub fn deploy_of_source<'a>(&'a self, entry: &'a Deploy) -> &'a Deploy {
+        let is_it = |other: &&Arc<Deploy>| {
+            other.number <= entry.number
+                && other.origin == Origin::Deploy
+                && (&other.source, &other.commit) == (&entry.source, &entry.commit)
+        };
+        self.deploys_of(&entry.stack).into_iter().rfind(is_it).map_or(entry, |found| found)
+    }
+
+    /// Returns the services that differ from an entry of their stack's history. Automatic updates of images and new
+    /// versions of secrets do not count, because the same files would bring them too.
+    pub fn drift(&self, entry: &Deploy) -> Vec<String> {
+        let mut names: BTreeSet<&String> = entry.specs().map(|spec| &spec.name).collect();
+        for spec in self.services_labelled_with_stack(&entry.stack).filter(|own| !own.removing).map(|own| &own.spec) {
+            let mut now = Arc::clone(spec);
+            if let Some(old) = entry.spec(&spec.name).filter(|old| *old != spec) {
+                let (task, image) = (&mut Arc::make_mut(&mut now).task, &old.task.container.image);
+                if spec.updates_itself() && ImageName::of(image).name == ImageName::of(&task.container.image).name {
+                    task.container.image.clone_from(image);
+                    task.placement.platforms.clone_from(&old.task.placement.platforms);
+                }
+                task.container
+                    .files
+                    .iter_mut()
+                    .zip(&old.task.container.files)
+                    .for_each(|(new, old)| new.version = old.version);
+            }
+            if entry.has(&now) {
+                names.remove(&spec.name);
+            } else {
+                names.insert(&spec.name);
+            }
+        }
+        names.into_iter().cloned().collect()
+    }
+
+    /// Returns the cluster's login for a stack and the registry of a spec. One that names the stack comes first.
+    pub fn registry_login(&self, stack: Option<&str>, spec: &ServiceSpec) -> Option<RegistryAuth> {
+        stack.into_iter().chain(["*"]).find_map(|wanted| {
+            let names = self.indexes.payload_names.range((PayloadKind::Secret, registry_login::PREFIX.to_owned())..);
+            let mut all = names
+                .take_while(|((_, name), _)| name.starts_with(registry_login::PREFIX))
+                .filter_map(|(_, id)| self.payload(*id));
+            let fits = |login: RegistryLogin<'_>| {
+                login.names(wanted) && login.registry == registry_login::host(&spec.registry())
+            };
+            let secret = all.find(|secret| RegistryLogin::of(&secret.spec).is_some_and(fits))?;
+            Some(RegistryAuth(String::from_utf8_lossy(&content(secret)).into_owned()))
+        })
+    }
+
+    /// Returns the login with which nodes pull one of a service's versions: its own, or else the cluster's.
+    pub fn login_for(&self, service: &Service, spec: &ServiceSpec) -> RegistryAuth {
+        match service.login_for(spec) {
+            own if !own.0.is_empty() || self.payloads.is_empty() => own,
+            _ => self.registry_login(rules::stack_of_service(service), spec).unwrap_or_default(),
+        }
+    }
+}
+
+fn content(secret: &Payload) -> Arc<[u8]> {
+    secret.versions.last().map(|version| Arc::clone(&version.content.bytes)).unwrap_or_default()
+}
