@@ -40,17 +40,21 @@ pub async fn confirm_writers(client: &Client, specs: &[ServiceSpec], settings: &
     Ok(())
 }
 
-/// Names the folders of these services that their images keep out of their volumes. Only the nodes know the images, so
+/// Names the data that these services lack, and the folders that their images keep out of volumes. Only nodes know, so
 /// call this after the tasks have started.
 pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
-    let names: Vec<String> =
-        specs.iter().filter(|spec| spec.writes_data()).map(|spec| format!("service {}:", spec.name)).collect();
+    let names: Vec<String> = specs
+        .iter()
+        .filter(|spec| spec.writes_data() || spec.is_compose())
+        .map(|spec| format!("service {}:", spec.name))
+        .collect();
     if names.is_empty() {
         return;
     }
     match client.read(pb::Empty {}, async |mut c, r| c.list_troubles(r).await).await {
         Ok(list) => {
-            let covered = list.troubles.iter().filter(|finding| finding.code == "volume-covered");
+            let covered =
+                list.troubles.iter().filter(|finding| ["volume-covered", "data-left-behind"].contains(&&*finding.code));
             for finding in covered.filter(|finding| names.iter().any(|name| finding.problem.starts_with(name))) {
                 note(&format!("warning: {}\n         {}\n", finding.problem, finding.advice));
             }

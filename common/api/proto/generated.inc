@@ -10498,6 +10498,8 @@ pub struct StackHome {
     /// written: the values of folders that a task has had for writing.
     #[prost(string, repeated, tag = "7")]
     pub written: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "12")]
+    pub has_deployers: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {

@@ -63,6 +63,7 @@ impl Daemon {
             folders: known.folders,
             written: known.written.into_iter().collect(),
             is_limited,
+            has_deployers: known.has_deployers,
             volumes: known.volumes.into_iter().collect(),
             secrets: known.secrets.into_iter().collect(),
         })

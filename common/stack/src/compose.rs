@@ -37,6 +37,8 @@ pub struct Home {
     pub is_limited: bool,
     /// Paths on that node that a task has had for writing.
     pub written: BTreeSet<String>,
+    /// Deployers may deploy the stack, so an admin's deploy must not lock them out.
+    pub has_deployers: bool,
 }
 
 /// The kind of a path on the client's machine.

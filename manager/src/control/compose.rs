@@ -11,7 +11,7 @@ use rswarm_types::command::{Body, StackChange};
 use rswarm_types::node::Node;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{COMPOSE_LABEL, DependencyCondition, FOREVER, Role, ServiceSpec};
+use rswarm_types::spec::{COMPOSE_LABEL, DependencyCondition, FOREVER, Role, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::VolumeLocation;
@@ -22,6 +22,9 @@ use super::ControlService;
 use crate::troubles::data::allows;
 use crate::volumes::requests::try_out;
 
+/// Time in which a node reports a new volume.
+const REPORTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
+
 impl ControlService {
     pub(super) async fn stack_home(&self, request: Request<pb::Ref>) -> Result<pb::StackHome, Status> {
         let (permit, stack) = (self.permit(&request, "GetStackHome")?, request.into_inner().name);
@@ -31,6 +34,25 @@ impl ControlService {
         let nodes = state.nodes().filter(|node| !needs_worker || node.membership.role == Role::Worker);
         let first = nodes.max_by_key(|node| (node.is_schedulable(), node.id == permit.node));
         Ok(home(&state, &stack, first.map(|node| node.id).unwrap_or_default()))
+    }
+
+    /// Refuses an external volume that no node has. A mistyped name would start a service on empty data.
+    pub(super) async fn check_external_volumes(&self, change: &StackChange) -> Result<(), Status> {
+        let specs = change.services.iter().map(|new| &new.spec).filter(|spec| spec.is_compose() && !spec.is_stateful);
+        let mounts = specs.flat_map(|spec| spec.named_volumes());
+        let external: Vec<_> = mounts.filter(|mount| !mount.volume.labels.contains_key(STACK_LABEL)).collect();
+        let mut news = self.core.consensus.watch();
+        for name in external.into_iter().map(|mount| &mount.source) {
+            let exists =
+                news.wait_for(|now| now.state.has_data_in(name) || now.state.locations_of(name).next().is_some());
+            if !tokio::time::timeout(REPORTED_WITHIN, exists).await.is_ok_and(|found| found.is_ok()) {
+                return Err(Status::not_found(format!(
+                    "volume \"{name}\" is declared as external, but no node reports it\n       \
+                     create it with: rswarm volume create {name}; or replace external with its name and driver"
+                )));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -73,6 +95,7 @@ fn home(state: &State, stack: &str, first: NodeId) -> pb::StackHome {
         is_removed: present.is_none() && is_needed,
         written: used.iter().filter(|one| one.has_run).map(|one| one.volume.clone()).collect(),
         folders,
+        has_deployers: super::deployers::has_deployers(state, stack),
         volumes: known.filter(is_of_project).cloned().collect::<BTreeSet<_>>().into_iter().collect(),
         secrets: secrets.map(|one| one.spec.name.clone()).collect(),
     }

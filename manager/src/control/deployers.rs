@@ -235,7 +235,7 @@ pub(super) fn lock_warnings(before: &State, after: &State, stack: Option<&str>) 
     all
 }
 
-fn has_deployers(state: &State, stack: &str) -> bool {
+pub(super) fn has_deployers(state: &State, stack: &str) -> bool {
     let deploys = |grants: &[Grant]| {
         let applies = |grant: &Grant| grant.stack.as_deref().is_none_or(|own| own == stack);
         grants.iter().any(|grant| grant.role == AccessRole::Deployer && applies(grant))

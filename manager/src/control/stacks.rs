@@ -26,6 +26,7 @@ impl ControlService {
         let ask = self.ask("DeployStack", &request)?;
         let mut change = read(request.into_inner())?;
         self.confine_stack(&ask.permit, &mut change).await?;
+        self.check_external_volumes(&change).await?;
         self.await_removals(subnets(&change)).await;
         let (before, name) = (self.core.consensus.local().state, change.name.clone());
         let mut warnings = unchanged(&before, &change);
@@ -54,6 +55,7 @@ impl ControlService {
         let permit = self.permit(&request, "PlanStack")?;
         let mut change = read(request.into_inner())?;
         self.confine_stack(&permit, &mut change).await?;
+        self.check_external_volumes(&change).await?;
         self.await_removals(subnets(&change)).await;
         let before = self.read().await?.state;
         let mut warnings = unchanged(&before, &change);

@@ -106,6 +106,7 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
                 || service.spec.written_folders().next().is_some())
         {
             all.extend(of_namesake(before, after, service));
+            all.extend(service.spec.stack().into_iter().flat_map(|stack| unused_unnamed(after, stack)));
             all.extend(of_predecessors(before, after, service));
         }
         if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
@@ -243,6 +244,33 @@ pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
     Some(finding("folder-left-behind", false, service, &problem, advice))
 }
 
+/// Reports a task that has started without its unnamed volume, because that volume's node was removed.
+pub(super) fn left_unnamed(state: &State, service: &Service) -> Option<Finding> {
+    let (spec, name) = (&service.spec, &service.spec.name);
+    state.unnamed_volume(Slot::Number(1), spec)?;
+    let moved = state.locations_with_prefix(format!("{name}.")).find(|one| one.is_unnamed() && one.left.is_some())?;
+    let (volume, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
+    let problem = format!("it started on {here} with an empty volume: its data ({volume}) was on node {there}");
+    let advice = format!("to accept the present data: rswarm service update --force {name}");
+    Some(finding("data-left-behind", false, service, &problem, advice))
+}
+
+/// Returns a warning for each unnamed volume that a new service may have had under another name or in another mode.
+fn unused_unnamed(state: &State, stack: &str) -> Vec<String> {
+    let is_own = |one: &VolumeLocation| {
+        state.location(&one.volume, "", Slot::Node(one.node)).is_some_and(|report| report.stack == stack)
+    };
+    let all = state.locations_with_prefix(format!("{stack}_")).filter(|one| one.is_unnamed() && is_own(one));
+    let told = |one: &VolumeLocation| {
+        format!(
+            "no service of this deploy gets the data in volume {} on node {}",
+            one.volume,
+            state.node_name(one.node)
+        )
+    };
+    all.filter(|one| !state.is_in_use(one)).map(told).collect()
+}
+
 /// Returns a warning for each path at which the new tasks do not find what the old ones have written.
 fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<String> {
     let (id, first) = (old.id, Slot::Number(1));
@@ -259,7 +287,8 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
         }
         if mount.source.is_empty() {
             let runs = state.tasks_of_service(id).any(|task| task.is_live() && task.has_run());
-            let is_kept = old.spec.unnamed_prefix(first).is_some_and(|was| new.unnamed_prefix(first) == Some(was));
+            let is_kept = old.spec.unnamed_prefix(first).is_some_and(|was| new.unnamed_prefix(first) == Some(was))
+                || state.unnamed_volume(first, new).is_some();
             return (runs && !(is_kept && next.is_some_and(Mount::is_anonymous))).then(|| {
                 match state.unnamed_volume(first, &old.spec) {
                     Some(kept) => format!(

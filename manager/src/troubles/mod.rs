@@ -46,6 +46,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service));
         let left = left_data(state, service).or_else(|| data::left_folder(state, service));
+ let left = left.or_else(|| data::left_unnamed(state, service));
         [left, update(state, service, now), old_secret(state, service), ended, crate::follow::of_service(service)]
     };
     let stacks: BTreeSet<&String> =

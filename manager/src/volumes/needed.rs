@@ -47,7 +47,12 @@ pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String>
         let mut here = state.locations_of(name).filter(|one| one.node == node.id && one.has_run && !one.is_guest);
         here.any(|one| state.user_of(one).is_some())
     };
-    names.retain(|name| mounted.contains(name) || is_managed(name) || is_left(name));
+    // See `ServiceSpec::unnamed_prefix`.
+    let is_unnamed = |name: &str| {
+        let owner = name.split_once('.').map(|(service, _)| service);
+        state.services().any(|own| !own.removing && own.spec.is_compose() && Some(&*own.spec.name) == owner)
+    };
+    names.retain(|name| mounted.contains(name) || is_unnamed(name) || is_managed(name) || is_left(name));
     names
 }
 

@@ -100,6 +100,9 @@ impl State {
         self.user_of(location).is_some_and(|service| {
             service.spec.volume_names(service.id, location.slot).contains(&location.volume)
                 || service.spec.written_folders().any(|path| path == location.volume)
+                || location.is_unnamed()
+                    && service.spec.unnamed_prefix(location.slot).is_some()
+                    && service.spec.mode.is_global() == matches!(location.slot, Slot::Node(_))
         })
     }
 
@@ -140,8 +143,13 @@ impl State {
     pub fn unnamed_volume(&self, slot: Slot, spec: &ServiceSpec) -> Option<&VolumeLocation> {
         let waits = spec.task.placement.volume_wait.is_none_or(|wait| wait == rswarm_types::spec::FOREVER);
         let prefix = spec.unnamed_prefix(slot).filter(|_| waits && !spec.mode.is_global() && !spec.mode.is_job())?;
+        self.locations_with_prefix(prefix).filter(|one| one.service.is_empty()).max_by_key(|one| one.at)
+    }
+
+    /// Returns the locations of the volumes whose names start with this text.
+    pub fn locations_with_prefix(&self, prefix: String) -> impl Iterator<Item = &VolumeLocation> {
         let from = self.locations.rows.range((prefix.clone(), String::new(), Slot::Number(0))..);
-        from.map(|(_, row)| &*row.record).take_while(|one| one.volume.starts_with(&prefix)).max_by_key(|one| one.at)
+        from.map(|(_, row)| &*row.record).take_while(move |one| one.volume.starts_with(&prefix))
     }
 
     /// Returns for each volume of a slot the location with its data, the most important one first.

@@ -91,7 +91,7 @@ impl RealHost {
 
     /// Refuses the unnamed volumes of another stack. Stacks `a` and `a_b` can both have a service `a_b_db`.
     fn check_unnamed_volumes(&self, task: &AssignedTask, image: &Image) -> Result<(), String> {
-        let Some(prefix) = task.spec.unnamed_prefix(task.slot) else { return Ok(()) };
+        let Some(prefix) = task.spec.unnamed_prefix(task.slot) else { return check_overlap(task, &image.config) };
         let spec = self.local_spec(task, &image.config);
         for name in spec.named_volumes().map(|mount| &mount.source).filter(|name| name.starts_with(&prefix)) {
             let owner = self.volumes.stored(name).ok().and_then(|volume| volume.wish.labels.get(STACK_LABEL).cloned());
@@ -125,5 +125,19 @@ impl RealHost {
             self.make_volumes(task, image).await.map_err(|error| error.to_string())?;
         }
         Ok(())
+    }
+}
+
+/// Refuses an unnamed volume that Compose would keep, but that ends with its task here.
+fn check_overlap(task: &AssignedTask, image: &ImageConfig) -> Result<(), String> {
+    let own = &task.spec.task;
+    if !task.spec.is_compose() || own.placement.volume_wait.is_some_and(|wait| wait != rswarm_types::spec::FOREVER) {
+        return Ok(());
+    }
+    match all_mounts(&task.id.to_string(), image, &own.container).iter().find(|mount| mount.is_anonymous()) {
+        Some(Mount { target, .. }) => Err(format!(
+            "with start-first or canaries, each update would lose the unnamed volume at {target}; mount a named volume or a tmpfs there"
+        )),
+        None => Ok(()),
     }
 }

@@ -57,16 +57,37 @@ fn compose_projects_run_unchanged() {
 fn a_new_home_needs_the_folders_of_the_lost_one(cluster: &Cluster) {
     let services = [("db", "volumes: ['./data:/data']")];
     let (old, new) = (Project::new(cluster, "wiki", &services, ""), Project::new(cluster, "new/wiki", &services, ""));
+    let notes = Project::new(cluster, "notes", &[("db", "volumes: [/data]")], "");
+    an_unnamed_volume_survives_a_drain(cluster, &notes);
     cluster.run("node promote w1");
     assert!(must(cluster.host("w1"), &old.line("up")).contains("wiki_db runs on w1"));
     old.run("down");
     cluster.run("node demote w1");
     cluster.run("node rm --force w1");
+    cluster.until("status names the loss", || rswarm(cluster.manager(), "status").stdout.contains("(notes_db.1.data)"));
+    notes.run("down");
+    let renamed = Project::new(cluster, "notes", &[("pg", "volumes: [/data]")], "");
+    assert!(rswarm(cluster.manager(), &renamed.line("up")).stderr.contains("data in volume notes_db.1.data"));
     refused(cluster.manager(), &new.line("up")).says(4, &["a node that was removed"]);
     refused(cluster.manager(), &new.line("up --here")).says(4, &["./data is missing here"]);
     new.write("data/rows", "copied");
     new.run("up --here");
     assert_eq!(cluster.run("exec wiki_db cat /data/rows"), "copied");
+}
+
+fn an_unnamed_volume_survives_a_drain(cluster: &Cluster, project: &Project<'_>) {
+    cluster.run("node update --availability pause m1");
+    project.run("up");
+    cluster.run("node update --availability active m1");
+    cluster.run("exec notes_db touch /data/row");
+    cluster.run("service scale -q notes_db=2");
+    rswarm(cluster.manager(), "node update --availability drain w1");
+    cluster.until("the task has stopped", || !must(cluster.host("w1"), "ps").contains("notes_db"));
+    cluster.run("service scale -d notes_db=1");
+    must(cluster.host("w1"), "container prune -f");
+    must(cluster.host("w1"), "volume prune -af");
+    cluster.run("node update --availability active w1");
+    cluster.until("the data is back", || rswarm(cluster.manager(), "exec notes_db ls /data").stdout == "row\n");
 }
 
 fn files_travel(cluster: &Cluster) {
@@ -159,6 +180,16 @@ fn names_resolve(cluster: &Cluster) {
     }
     let broken = Project::new(cluster, "broken", &[("app", "command: 'false', restart: 'no'")], "");
     refused(cluster.manager(), &broken.line("up"));
+    for (keys, why) in [
+        ("volumes: ['kept:/data']", "declared as external"),
+        ("volumes: ['./data:/data:r0']", "unknown option"),
+        ("volumes: [/data], deploy: {update_config: {order: start-first}}", "would lose the unnamed volume"),
+    ] {
+        let risky = Project::new(cluster, "risky", &[("app", keys)], "volumes: {kept: {external: true}}");
+        let output = rswarm(cluster.manager(), &risky.line("up"));
+        assert!(!output.is_success() && output.stderr.contains(why), "{}", output.stderr);
+    }
+    cluster.run("down -p risky");
 }
 
 fn deployers_gain_no_rights(cluster: &Cluster) {

@@ -108,6 +108,11 @@ pub fn mounts(
         let path = format!("services.{}.volumes", service.key);
         for item in report.list(&path, node) {
             let Some(mut mount) = mount(&path, item, report) else { continue };
+            let short =
+                item.scalar().filter(|_| context.compose.is_some()).and_then(|text| parse_compose_volume(text).ok());
+            for option in short.into_iter().flat_map(|short| short.unknown) {
+                report.error(item.place, format!("{path}: unknown option \"{option}\"; did you mean ro or rw?"));
+            }
             origins.add("mount", &mount.target, item.place);
             mount.bind.create_source |=
                 context.compose.is_some() && mount.kind == MountKind::Bind && item.scalar().is_some();

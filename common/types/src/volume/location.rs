@@ -61,6 +61,14 @@ pub fn storage(options: &std::collections::BTreeMap<String, String>) -> String {
     [option("type"), option("device"), server].into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
+impl VolumeLocation {
+    /// Returns whether a node has named the volume after this service and slot.
+    #[must_use]
+    pub fn is_unnamed(&self) -> bool {
+        self.volume.starts_with(&format!("{}.{}.", self.service, self.slot))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

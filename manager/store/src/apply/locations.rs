@@ -30,6 +30,9 @@ fn is_on_its_node(task: &Task) -> bool {
 impl Draft {
     /// Follows a task that is about to be stored.
     pub(super) fn locate_task(&mut self, task: &Task) {
+        if let Some(node) = task.node.filter(|_| has_started(task)) {
+            self.locate_unnamed(task, node);
+        }
         let has_place = !task.spec.task.container.mounts.is_empty() || task.spec.is_at_home();
         if !has_place || task.is_attachment() || self.state.level() < DATA_LEVEL {
             return;
@@ -187,11 +190,29 @@ impl Draft {
                 ..Default::default()
             });
         }
+        let tasks: Vec<_> = self.state.tasks_on_node(node).filter(|task| task.spec.is_compose()).cloned().collect();
+        tasks.iter().for_each(|task| self.locate_unnamed(task, node));
         self.forget_oldest(
             self.state.locations.on_node(node).into_iter().filter(|one| one.volume.starts_with('/')).collect(),
         );
         // Tasks that wait for this node are free now.
         self.changed.policies |= !gone.is_empty();
+    }
+
+    /// Records that a task uses its unnamed volumes. Only its node's report shows those that the image declares.
+    fn locate_unnamed(&mut self, task: &Task, node: NodeId) {
+        let Some(prefix) = task.spec.unnamed_prefix(task.slot) else { return };
+        let reports = self.state.locations_with_prefix(prefix).filter(|one| one.service.is_empty() && one.node == node);
+        for volume in reports.map(|one| one.volume.clone()).collect::<Vec<_>>() {
+            let (service, slot, force_update) = (task.spec.name.clone(), task.slot, task.spec.task.force_update);
+            let left = match self.state.location(&volume, &service, slot) {
+                Some(known) if task.is_live() && known.node != node => Some(known.node),
+                Some(known) if !task.is_live() || known.force_update >= force_update => continue,
+                _ => None,
+            };
+            let new = VolumeLocation { volume, service, slot, node, force_update, left, ..Default::default() };
+            self.state.locations.put(VolumeLocation { at: self.at, has_run: true, ..new });
+        }
     }
 
     /// Moves the users of a managed volume to its owner, which they still need when it is no longer managed.

@@ -65,10 +65,10 @@ pub fn finish(
     (0..specs.len()).for_each(|at| inherit(specs, at, &mut done));
     let payloads = paths::resolve(context, compose, &entries, specs, report);
     place(&entries, specs);
-    match compose.home.is_limited {
+    match compose.home.is_limited || compose.home.has_deployers {
         true => report.warn_at(
             services.place,
-            &format!("a deployer's containers lack Docker's capabilities {}", DOCKER_ADDS.join(" and ")),
+            &format!("in a stack with deployers, containers lack Docker's capabilities {}", DOCKER_ADDS.join(" and ")),
         ),
         false => specs.iter_mut().for_each(add_capabilities),
     }
