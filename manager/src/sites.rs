@@ -32,11 +32,38 @@ fn is_ready(node: &Node) -> bool {
     node.status.state == NodeState::Ready
 }
 
+fn may_return(state: &State, node: &Node) -> bool {
+    node.session_epoch > 0 && state.host_of(node.id) == Some(node.id)
+}
+
+/// Returns another node of a site whose address is public while this one is private, or the other way round.
+fn of_other_kind<'a>(state: &'a State, site: &str, id: NodeId, address: IpAddr) -> Option<&'a Arc<Node>> {
+    let differs = |theirs| site::is_public(theirs) != site::is_public(address);
+    state
+        .nodes_at(site)
+        .find(|other| other.id != id && may_return(state, other) && other.data_path().is_some_and(differs))
+}
+
+/// Returns the change that gives a node its own site, if its host has moved between a public and a private network.
+pub fn after_move(state: &State, node: &Node, address: Option<IpAddr>) -> Option<SiteChange> {
+    let (old, new) = node.description.data_path_address.zip(address).filter(|_| state.level() >= SITES_LEVEL)?;
+    if site::is_public(old) == site::is_public(new) {
+        return None;
+    }
+    of_other_kind(state, &node.site, node.id, new)?;
+    let site = Some(free_name(state, &node.description.hostname, &[]));
+    Some(SiteChange { node: node.id, site, ..SiteChange::default() })
+}
+
 /// Returns the nodes that a joining node probes, starting with this manager. Empty if the cluster cannot have sites.
 pub fn neighbours(consensus: &Consensus) -> Vec<Peer> {
     let state = consensus.local().state;
     let Some(own) = own_node(consensus).filter(|_| state.level() >= SITES_LEVEL) else { return Vec::new() };
-    let some = |site| state.nodes_at(site).filter(|node| is_ready(node) && node.id != own.id).take(PROBED_PER_SITE);
+    // A site whose nodes are down must not look like a free name.
+    let some = |site| {
+        let all = || state.nodes_at(site).filter(|node| may_return(&state, node) && node.id != own.id);
+        all().filter(|node| is_ready(node)).chain(all().filter(|node| !is_ready(node))).take(PROBED_PER_SITE)
+    };
     [&own].into_iter().chain(state.sites().flat_map(some)).filter_map(|node| peer(&state, node)).collect()
 }
 
@@ -86,16 +113,14 @@ pub fn router_of(node: &Node) -> Option<IpAddr> {
 /// frames would cross the internet in clear text. Only `join` can prove that there is none.
 pub fn check_move(state: &State, node: &Node, name: &str) -> Result<String, Refusal> {
     let stored = check_site(state, name, &[node.id], node.data_path())?;
-    let is_public = |node: &Node| node.data_path().is_some_and(site::is_public);
-    let mut others = state.nodes_at(&stored).filter(|other| node.site != stored && !other.is_lost());
-    match others.find(|other| is_public(other) != is_public(node)) {
+    match node.data_path().filter(|_| node.site != stored).and_then(|own| of_other_kind(state, &stored, node.id, own)) {
         Some(other) => Err(Refusal::Conflict(format!(
             "a router may be between {} and {} at site {name}, because only one has a public address\n       \
              to test the path, let the node leave and join with --site {name}",
             node.display_name(),
             other.display_name()
         ))),
-        None => Ok(stored.clone()),
+        None => Ok(stored),
     }
 }
 
@@ -134,7 +159,10 @@ pub async fn enter(
     let node = state.node(id).filter(|node| node.session_epoch == 0);
     let node = node.ok_or_else(|| Status::permission_denied("only an administrator can change a node's site"))?;
     let former: Vec<NodeId> = Wire::from_pb(request.former).map_err(status::from_wire)?;
-    let name = request.site.unwrap_or_else(|| free_name(&state, &request.hostname, &former));
+    // Constraints may name the site that this host had for itself before it left.
+    let mut earlier = former.iter().filter_map(|id| state.node(*id)).map(|old| &old.site);
+    let earlier = earlier.find(|name| state.nodes_at(name).all(|other| former.contains(&other.id)));
+    let name = request.site.or(earlier.cloned()).unwrap_or_else(|| free_name(&state, &request.hostname, &former));
     let site = check_site(&state, &name, &[&former[..], &[id]].concat(), request.data_path.parse().ok())
         .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
     let mut changes = Vec::new();
@@ -176,4 +204,30 @@ pub fn troubles(state: &State) -> Vec<Finding> {
         })
     };
     state.nodes().filter_map(of_node).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::orchestrate::harness::Lab;
+
+    #[test]
+    fn public_and_private_addresses_do_not_end_up_in_one_site() {
+        let mut lab = Lab::new(2);
+        let (public, private) = (IpAddr::from([203, 0, 113, 8]), IpAddr::from([192, 168, 1, 2]));
+        for (node, address, site) in [(NodeId(2), public, "cloud"), (NodeId(3), private, "attic")] {
+            let mut description = Box::new(lab.node(node).description.clone());
+            description.data_path_address = Some(address);
+            let (boot_id, sandboxes) = Default::default();
+            lab.run(Body::OpenSession { node, boot_id, description, address: None, raft_lost: false, sandboxes })
+                .unwrap();
+            lab.run(Body::SetSite(SiteChange { node, site: Some(site.into()), ..SiteChange::default() })).unwrap();
+        }
+        assert!(check_move(&lab.state, lab.node(NodeId(2)), "attic").is_err());
+        assert!(check_move(&lab.state, lab.node(NodeId(3)), "cloud").is_err());
+        assert!(check_move(&lab.state, lab.node(NodeId(3)), "cellar").is_ok());
+        let neighbour = Node { id: NodeId(9), ..Node::clone(lab.node(NodeId(2))) };
+        assert_eq!(after_move(&lab.state, &neighbour, Some([203, 0, 113, 9].into())), None);
+        assert_eq!(after_move(&lab.state, &neighbour, Some(private)).unwrap().site.unwrap(), "n2");
+    }
 }

@@ -125,14 +125,21 @@ async fn change_site(client: &Client, args: &Update) -> Result<()> {
     client.change(request, async |mut c, r| c.update_node(r).await).await?;
     let Some(site) = args.site.as_deref().filter(|name| *name != shown(&node.site)) else { return Ok(()) };
     let moved = node_named(client, &args.node).await?.node;
-    if nodes(client).await?.iter().any(|other| other.node.site == moved.site && other.node.id != moved.id) {
-        note(&format!("warning: traffic within site {site} is not encrypted; to check its paths: rswarm doctor\n"));
+    let is_lost = |text: &&String| {
+        rswarm_types::constraint::Constraint::parse(text)
+            .is_ok_and(|own| text.contains("node.site") && own.matches(&node) && !own.matches(&moved))
+    };
+    let question = pb::ListClusterVolumesRequest { skips_nodes: true };
+    for view in client.read(question, async |mut c, r| c.list_cluster_volumes(r).await).await?.volumes {
+        let standby = view.settings.and_then(|settings| settings.standby).unwrap_or_default();
+        if let Some(text) = standby.constraints.iter().find(is_lost) {
+            note(&format!(
+                "warning: volume {} has the constraint {text}, so its standby leaves this node\n",
+                view.name
+            ));
+        }
     }
     for spec in super::services(client).await?.iter().map(|view| &view.service.spec) {
-        let is_lost = |text: &&String| {
-            rswarm_types::constraint::Constraint::parse(text)
-                .is_ok_and(|own| text.contains("node.site") && own.matches(&node) && !own.matches(&moved))
-        };
         if let Some(text) = spec.task.placement.constraints.iter().find(is_lost) {
             note(&format!("warning: service {} has the constraint {text}, so its tasks leave this node\n", spec.name));
         }

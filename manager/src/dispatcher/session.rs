@@ -205,7 +205,9 @@ async fn admit(
     // time.
     let address = open.description.control_address.map(|address| address.ip()).or(arrival.address);
     let described = below_top_level(&snapshot, &open.description);
-    if let Some(change) = crate::sites::sighting(consensus, known, &open.description.addresses, arrival.address) {
+    let moved = crate::sites::after_move(&snapshot.state, known, open.description.data_path_address);
+    let seen = crate::sites::sighting(consensus, known, &open.description.addresses, arrival.address);
+    for change in moved.into_iter().chain(seen) {
         consensus.propose_own(Body::SetSite(change)).await.map_err(|error| stale(error.to_string()))?;
     }
     let body = Body::OpenSession {

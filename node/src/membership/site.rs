@@ -141,6 +141,8 @@ pub async fn enter(
     };
     let mut nodes: Vec<&Peer> =
         admitted.neighbours.iter().filter(|node| wanted.is_none_or(|name| name == site::shown(&node.site))).collect();
+    let former = daemon.data.former_nodes();
+    nodes.retain(|node| !former.contains(&node.id));
     let first = nodes.first().copied();
     first.inspect(|node| follow_version(file, node, &there));
     let own = file.data_path;
@@ -169,14 +171,14 @@ pub async fn enter(
     };
     if let Some((name, node)) = wanted.zip(nodes.first()).filter(|_| neighbour.is_none()) {
         return Err(MembershipError::Refused(format!(
-            "{} at site {name} does not answer; open {GOSSIP_PORT}/udp between the nodes, or choose another site",
+            "{} at site {name} does not answer; start or remove that node, open {GOSSIP_PORT}/udp between the nodes, or choose another site",
             node.address
         )));
     }
     let request = pb::EnterSiteRequest {
         site: wanted.or(neighbour.map(|node| site::shown(&node.site))).map(str::to_owned),
         hostname: describe::hostname(),
-        former: daemon.data.former_nodes().to_pb(),
+        former: former.to_pb(),
         dialled: admitted.dialled.ip().to_string(),
         // A probe has checked a site that the user did not choose.
         data_path: wanted.map(|_| own.to_string()).unwrap_or_default(),
