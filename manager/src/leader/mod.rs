@@ -115,12 +115,12 @@ fn reigns(consensus: &Consensus, term: u64) -> bool {
 async fn reign(core: &Core, term: u64) {
     let Core { consensus, liveness, .. } = core;
     tokio::join!(
-        passes::reconcile(consensus, term),
+        passes::reconcile(consensus, liveness, term),
         step_volumes(consensus, term),
         judge(consensus, liveness, term),
         move_roles(consensus, term),
         rotate_gossip_keys(consensus, term),
-        go_round(consensus, term),
+        go_round(consensus, liveness, term),
         even_out(consensus, term),
         canaries::try_out(core, term),
         scaling::follow_load(core, term),
@@ -246,12 +246,12 @@ async fn rotate_gossip_keys(consensus: &Consensus, term: u64) {
 }
 
 /// Performs periodic checks that do not depend on changes.
-async fn go_round(consensus: &Consensus, term: u64) {
+async fn go_round(consensus: &Consensus, liveness: &Liveness, term: u64) {
     let mut timetable = schedule::Timetable::default();
     while reigns(consensus, term) {
         raise_level(consensus).await;
         change_root(consensus).await;
-        end_deploys(consensus).await;
+        end_deploys(consensus, liveness).await;
         let wall = consensus.environment().wall();
         let mut changes = timetable.due(&consensus.local().state, wall);
         changes.extend(crate::volumes::backups::due(&consensus.local().state, wall));
@@ -276,10 +276,17 @@ async fn raise_level(consensus: &Consensus) {
     }
 }
 
-async fn end_deploys(consensus: &Consensus) {
+async fn end_deploys(consensus: &Consensus, liveness: &Liveness) {
     let verdicts = crate::deploy_watch::ended(&consensus.local().state, consensus.now());
     for body in verdicts {
         if let Body::EndDeploy { stack, number, failure, .. } = &body {
+            // On a silent node, a task may have failed without a report.
+            let state = consensus.local().state;
+            let tasks = state.services_labelled_with_stack(stack).flat_map(|own| state.tasks_of_service(own.id));
+            let mut nodes = tasks.filter(|task| task.is_live()).filter_map(|task| state.node(task.node?));
+            if failure.is_empty() && nodes.any(|node| !node.is_lost() && !liveness.hears(&state, node.id)) {
+                continue;
+            }
             tracing::info!(stack, number, failure, "ending a watched deploy");
         }
         if let Err(error) = consensus.propose_own(body).await {

@@ -9,6 +9,7 @@ use rswarm_types::command::Change;
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 use tokio::time::Instant;
 
+use crate::liveness::Liveness;
 use super::{commit, reigns, sleep_until};
 use crate::aside::aside;
 use crate::consensus::Consensus;
@@ -21,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const BATCHES_AT_ONCE: usize = 4;
 
 /// Repeats orchestration, address allocation and scheduling whenever something has changed.
-pub(super) async fn reconcile(consensus: &Consensus, term: u64) {
+pub(super) async fn reconcile(consensus: &Consensus, liveness: &Liveness, term: u64) {
     let inbox = consensus.subscribe();
     let (mut memory, mut pause) = (Memory::paced(), RETRY_PAUSE);
     let mut sweep_at = Instant::now() + in_step(SWEEP_PAUSE);
@@ -29,6 +30,7 @@ pub(super) async fn reconcile(consensus: &Consensus, term: u64) {
         let (snapshot, changed) = consensus.take(&inbox);
         let (now, environment) = (consensus.now(), consensus.environment().clone());
         let (is_long, sweeps) = (memory.has_huge_service(), sweep_at <= Instant::now());
+        memory.heard.iter_mut().for_each(|(node, is_heard)| *is_heard = liveness.hears(&snapshot.state, *node));
         // The pass drops the state: while a copy exists, every log entry has to copy the parts that it changes.
         let pass = move || {
             let sweep_pause = sweeps.then(|| memory.sweep(&snapshot.state));

@@ -234,8 +234,9 @@ async fn waits(fate: Fate) -> Duration {
         consensus.watch().wait_for(|snapshot| snapshot.state.task_count() == 1).await.unwrap();
         began.elapsed()
     };
+    let liveness = Default::default();
     let waited = tokio::select! {
-        () = passes::reconcile(&consensus, TERM) => unreachable!(),
+        () = passes::reconcile(&consensus, &liveness, TERM) => unreachable!(),
         waited = work => waited,
     };
     stop.cancel();

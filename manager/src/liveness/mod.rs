@@ -170,6 +170,12 @@ impl Liveness {
         heard.is_some_and(|heard| heard.leaving.is_none() && heard.at.elapsed() < within)
     }
 
+    /// Returns whether a node has just sent a heartbeat. Only works on the leader.
+    pub fn hears(&self, state: &State, id: NodeId) -> bool {
+        let within = state.patience(SILENT_AFTER_MS);
+        self.lock().nodes.get(&id).is_some_and(|heard| heard.leaving.is_none() && heard.at.elapsed() < within)
+    }
+
     fn gossip_status(&self, node: NodeId) -> GossipStatus {
         let gossip = self.gossip.lock().unwrap_or_else(PoisonError::into_inner);
         gossip.as_ref().map_or(GossipStatus::Nothing, |gossip| gossip.says(node))

@@ -74,6 +74,8 @@ pub struct Memory {
     settings: (u32, Option<i64>),
     /// Services that the current sweep has not reached yet.
     unswept: Vec<ServiceId>,
+    /// The nodes for whose signs of life an update waits. Before each pass, the caller says whether it hears them.
+    pub heard: BTreeMap<NodeId, bool>,
 }
 
 /// The result of checking a whole service.

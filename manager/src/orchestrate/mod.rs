@@ -114,7 +114,9 @@ pub fn reconcile(
         let wake_at = if has_room { health::orphan_tasks(&mut proposal, node) } else { Some(now) };
         wake_at.into_iter().for_each(|at| memory.node_timers.set(node, at));
     }
+    proposal.heard = std::mem::take(&mut memory.heard);
     turns::take(&mut proposal, memory);
+    memory.heard = std::mem::take(&mut proposal.heard);
     reap::forget_networks(&mut proposal, &memory.removing_networks);
     let unallocated = allocate::waiting(&mut proposal, memory);
     let decisions = place::place(&mut proposal, memory);

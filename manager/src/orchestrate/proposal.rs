@@ -48,6 +48,8 @@ pub(super) struct Proposal<'a> {
     pub waits_for: Option<String>,
     /// Whether the current service's update waits or fails. Slots that it has not reached then keep their version.
     pub is_halted: bool,
+    /// See [`super::Memory::heard`].
+    pub heard: BTreeMap<rswarm_types::NodeId, bool>,
 }
 
 /// A task that a pass creates, with the spec and the version that it will have.
@@ -86,6 +88,7 @@ impl<'a> Proposal<'a> {
             limit: usize::MAX,
             is_cut: false,
             work: 0,
+            heard: BTreeMap::new(),
             waits_for: None,
             is_halted: false,
         }

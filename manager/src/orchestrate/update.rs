@@ -339,6 +339,9 @@ impl<'a> Rollout<'a> {
             p.wake(due);
             return None;
         }
+        if self.service.is_auto_updated() && !are_heard(p, slots) {
+            return None;
+        }
         let (state, word) = if self.is_rollback {
             (UpdateState::RollbackCompleted, "rollback")
         } else {
@@ -387,4 +390,15 @@ fn wall(status: &UpdateStatus, slots: &[SlotView<'_>], now: TimestampMs) -> Time
     let youngest = slots.iter().flat_map(|slot| &slot.views).map(|view| view.task).max_by_key(|task| task.created);
     let (wall, at) = youngest.map_or((status.started_at, status.started), |t| (t.meta.created_at, t.created));
     wall.after(now.since(at))
+}
+
+/// Returns whether the leader hears the nodes of all tasks. On a silent node, a task may have failed without a report.
+fn are_heard(p: &mut Proposal<'_>, slots: &[SlotView<'_>]) -> bool {
+    let nodes = || slots.iter().flat_map(SlotView::live).filter_map(|view| view.task.node);
+    let silent = nodes().filter(|node| !*p.heard.entry(*node).or_default()).count();
+    match silent {
+        0 => nodes().for_each(|node| _ = p.heard.remove(&node)),
+        _ => p.wake(p.now.after(p.state.heartbeat_period())),
+    }
+    silent == 0
 }
