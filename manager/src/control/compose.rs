@@ -198,6 +198,12 @@ pub(super) fn check(state: &State, old: Option<&Service>, spec: &ServiceSpec) ->
             placement.constraints.join(", ")
         ));
     }
+    // `status` advises such a constraint, to return to the data that a task has left.
+    let mut left =
+        state.volume_locations().filter(|one| one.service == spec.name).filter_map(|one| state.host_of(one.left?));
+    if left.any(|node| excluded(node).is_none()) {
+        return Ok(());
+    }
     let has_data = placement.volume_wait == Some(FOREVER) && !spec.mode.is_global();
     // Folders from deploys without `--compose` count too. Those on an earlier home do not, or `--here` could not work.
     let is_foreign = |path| state.location(path, &spec.name, first).is_some_and(|one| one.stack.is_empty());
@@ -213,6 +219,9 @@ pub(super) fn check(state: &State, old: Option<&Service>, spec: &ServiceSpec) ->
         Some((volume, _)) => {
             format!("move the data first, while no constraint holds it: rswarm volume move {volume} NODE")
         }
+        None if home.is_some() => format!(
+            "mount a named volume instead, or make {node} a manager and run there: rswarm down, rswarm up --here"
+        ),
         None => format!("deploy from {node}, or add a constraint for it"),
     };
     refuse(format!(

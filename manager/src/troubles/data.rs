@@ -97,6 +97,7 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
                 )
             }));
         }
+        all.extend(replaced_unnamed(before, old.map(|old| &*old.spec), &service.spec));
         if let Some(old) = old.filter(|old| old.spec.task != service.spec.task) {
             all.extend(dropped_volumes(before, old, &service.spec));
         }
@@ -251,7 +252,9 @@ pub(super) fn left_unnamed(state: &State, service: &Service) -> Option<Finding> 
     let moved = state.locations_with_prefix(format!("{name}.")).find(|one| one.is_unnamed() && one.left.is_some())?;
     let (volume, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
     let problem = format!("it started on {here} with an empty volume: its data ({volume}) was on node {there}");
-    let advice = format!("to accept the present data: rswarm service update --force {name}");
+    let advice = format!(
+        "if that host is back, add a constraint for it; to accept the present data: rswarm service update --force {name}"
+    );
     Some(finding("data-left-behind", false, service, &problem, advice))
 }
 
@@ -269,6 +272,25 @@ fn unused_unnamed(state: &State, stack: &str) -> Vec<String> {
         )
     };
     all.filter(|one| !state.is_in_use(one)).map(told).collect()
+}
+
+fn unnamed_at<'a>(state: &'a State, spec: &ServiceSpec, target: &str) -> Option<&'a VolumeLocation> {
+    let name = spec.unnamed_prefix(Slot::Number(1))? + &rswarm_types::spec::path_name(target.as_ref());
+    state.locations_of(&name).last()
+}
+
+/// Returns a warning for each new mount in the place of an unnamed volume, such as one that the image declares.
+fn replaced_unnamed(state: &State, old: Option<&ServiceSpec>, new: &ServiceSpec) -> Vec<String> {
+    let is_new = |mount: &&Mount| match old {
+        Some(old) => old.task.container.mounts.iter().all(|known| known.target != mount.target),
+        None => !state.has_data_in(&mount.source),
+    };
+    let told = |Mount { target, .. }: &Mount| {
+        let VolumeLocation { volume, node, .. } = unnamed_at(state, new, target)?;
+        let (service, node) = (&new.name, state.node_name(*node));
+        Some(format!("service {service}: {target} changes; its data stays in volume {volume} on node {node}"))
+    };
+    new.task.container.mounts.iter().filter(|mount| !mount.is_anonymous()).filter(is_new).filter_map(told).collect()
 }
 
 /// Returns a warning for each path at which the new tasks do not find what the old ones have written.
@@ -290,9 +312,9 @@ fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<Strin
             let is_kept = old.spec.unnamed_prefix(first).is_some_and(|was| new.unnamed_prefix(first) == Some(was))
                 || state.unnamed_volume(first, new).is_some();
             return (runs && !(is_kept && next.is_some_and(Mount::is_anonymous))).then(|| {
-                match state.unnamed_volume(first, &old.spec) {
+                match unnamed_at(state, &old.spec, target) {
                     Some(kept) => format!(
-                        "service {service}: {target} starts empty; its data stays in a volume such as {} on node {}",
+                        "service {service}: {target} starts empty; its data stays in volume {} on node {}",
                         kept.volume,
                         state.node_name(kept.node)
                     ),

@@ -2,6 +2,7 @@
 
 use imbl::{OrdMap, OrdSet};
 use rswarm_types::command::StackChange;
+use rswarm_types::constraint::Constraint;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::task::Slot;
@@ -143,7 +144,13 @@ impl State {
     pub fn unnamed_volume(&self, slot: Slot, spec: &ServiceSpec) -> Option<&VolumeLocation> {
         let waits = spec.task.placement.volume_wait.is_none_or(|wait| wait == rswarm_types::spec::FOREVER);
         let prefix = spec.unnamed_prefix(slot).filter(|_| waits && !spec.mode.is_global() && !spec.mode.is_job())?;
-        self.locations_with_prefix(prefix).filter(|one| one.service.is_empty()).max_by_key(|one| one.at)
+        // Several nodes have such a volume if a removed host has come back. The constraints choose one, or else its use.
+        let rank = |one: &&VolumeLocation| {
+            let mut rules = spec.task.placement.constraints.iter().flat_map(|text| Constraint::parse(text));
+            let is_allowed = self.node(one.node).is_some_and(|node| rules.all(|rule| rule.matches(node)));
+            (is_allowed, self.location(&one.volume, &spec.name, slot).is_some_and(|used| used.node == one.node), one.at)
+        };
+        self.locations_with_prefix(prefix).filter(|one| one.service.is_empty()).max_by_key(rank)
     }
 
     /// Returns the locations of the volumes whose names start with this text.

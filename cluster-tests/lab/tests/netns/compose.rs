@@ -68,6 +68,8 @@ fn a_new_home_needs_the_folders_of_the_lost_one(cluster: &Cluster) {
     notes.run("down");
     let renamed = Project::new(cluster, "notes", &[("pg", "volumes: [/data]")], "");
     assert!(rswarm(cluster.manager(), &renamed.line("up")).stderr.contains("data in volume notes_db.1.data"));
+    let named = Project::new(cluster, "notes", &[("db", "volumes: ['rows:/data']")], "volumes: {rows: {}}");
+    assert!(rswarm(cluster.manager(), &named.line("up")).stderr.contains("its data stays in volume notes_db.1.data"));
     refused(cluster.manager(), &new.line("up")).says(4, &["a node that was removed"]);
     refused(cluster.manager(), &new.line("up --here")).says(4, &["./data is missing here"]);
     new.write("data/rows", "copied");

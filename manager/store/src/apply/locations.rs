@@ -206,7 +206,9 @@ impl Draft {
         for volume in reports.map(|one| one.volume.clone()).collect::<Vec<_>>() {
             let (service, slot, force_update) = (task.spec.name.clone(), task.slot, task.spec.task.force_update);
             let left = match self.state.location(&volume, &service, slot) {
-                Some(known) if task.is_live() && known.node != node => Some(known.node),
+                Some(known) if task.is_live() && known.node != node => {
+                    Some(known.left.unwrap_or(known.node)).filter(|old| self.state.host_of(*old) != Some(node))
+                }
                 Some(known) if !task.is_live() || known.force_update >= force_update => continue,
                 _ => None,
             };
