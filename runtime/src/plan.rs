@@ -215,6 +215,16 @@ pub struct PlannedMount {
 }
 
 impl PlannedMount {
+    /// Returns whether the container can write data here that outlives it.
+    #[must_use]
+    pub fn keeps_writes(&self) -> bool {
+        match self.source {
+            MountSource::Bind { writable_below, .. } => writable_below || !self.read_only,
+            MountSource::Volume { .. } => !self.read_only,
+            MountSource::Layers { .. } | MountSource::Tmpfs { .. } => false,
+        }
+    }
+
     /// Returns whether this mount covers a path of the container.
     pub(crate) fn is_at_or_above(&self, path: &str) -> bool {
         is_at_or_below(path, &self.target)

@@ -104,6 +104,11 @@ impl Files {
         let rootfs = dir.rootfs();
         // A start that has failed early has not created these folders again.
         [&rootfs, &dir.join("work"), &dir.join("files")].into_iter().try_for_each(std::fs::create_dir_all)?;
+        // The kernel refuses a work folder with the mark of a volatile mount.
+        let mark = dir.join("work/work/incompat");
+        if mark.exists() {
+            std::fs::remove_dir_all(mark)?;
+        }
         mount_rootfs(&order.plan.layers, &dir.join("upper"), &dir.join("work"), &rootfs, false)
             .map_err(|e| Failure::of("cannot mount the root file system", &e))?;
         if dir.join(LAID_OUT).exists() {

@@ -162,6 +162,8 @@ impl RealHost {
             node,
             defaults,
         )?;
+        // Unmounting a durable layer flushes its whole disk. A task's layer does not need that, but its volumes do.
+        plan.host.is_volatile = !task.is_standalone() && !plan.mounts.iter().any(|mount| mount.keeps_writes());
         plan.host.users = self.runtime.user_map().filter(|_| !task.shares_users()).cloned();
         if plan.host.users.is_some()
             && let Some(conflict) = task.host.remap_conflict(&task.spec.task, sandbox.netns == NetNs::Host)
