@@ -138,21 +138,23 @@ async fn an_unchanged_file_costs_a_standby_copy_what_is_recorded() {
     let [folder, state, copy, summary] = ["data", "state", "copy", "calls"].map(|name| root.path().join(name));
     std::fs::create_dir(&folder).unwrap();
     (0..FILES).for_each(|number| std::fs::write(folder.join(number.to_string()), "text").unwrap());
+    // Other tests fill this disk, so the copier may measure the volume again. The hint's file then changes.
+    let measured = state.join("measured");
     let volumes = vec![Volume { name: "data".into(), folder, metadata: b"{}".to_vec() }];
     let kind = Kind::Paused { max_pause: Duration::from_secs(120) };
     let order = Order { volumes, state, kind, limit_bytes_per_s: None, is_compressed: true };
     let (program, mut least) = (built("copier").unwrap().unwrap(), u64::MAX);
     for _ in 0..BATCHES {
+        let before = std::fs::read(&measured).ok();
         let ((near, far), mut sender, writers) = (tokio::io::duplex(1 << 16), meter::strace(&summary), &mut NoWriters);
         sender.arg("-D").arg(&program);
         std::fs::write(&summary, "").unwrap();
         let sending = rswarm_copier::send(sender.into(), &order, near, writers, |_| {});
-        let (sent, _) =
-            tokio::try_join!(sending, rswarm_copier::receive(Command::new(&program).into(), &copy, far)).unwrap();
+        tokio::try_join!(sending, rswarm_copier::receive(Command::new(&program).into(), &copy, far)).unwrap();
         let has_ended = || std::fs::read_to_string(&summary).unwrap().ends_with("total\n");
         rswarm_lab::until("strace has ended", Duration::from_secs(60), has_ended).unwrap();
-        // A busy machine sends further drafts. Scale to one draft, the last pass and the walk that checks for space.
-        least = least.min(meter::total(&summary) * 3 / u64::from(sent.passes + 1));
+        let walk = if std::fs::read(&measured).ok() == before { 0 } else { FILES };
+        least = least.min(meter::total(&summary) - walk);
     }
     let mut changes = Changes::default();
     changes.note("unchanged file, system calls", least, FILES, 10.0);

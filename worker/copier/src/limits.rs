@@ -56,3 +56,6 @@ pub const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to wait while another process applies journals.
 pub const APPLY_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A draft that reads at most this many bytes is the last one, because another would be no shorter.
+pub const DRAFT_LITTLE_BYTES: u64 = 4 << 20;

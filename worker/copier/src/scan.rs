@@ -36,6 +36,8 @@ const SUBVOLUME_STUB_INODE: u64 = 2;
 pub struct Done {
     pub bytes: AtomicU64,
     pub files: AtomicU64,
+    /// The bytes that were read, and one block for each entry that changes in the index.
+    pub work_bytes: AtomicU64,
 }
 
 /// The settings of a pass.
@@ -220,6 +222,7 @@ impl Scan<'_, '_> {
                     let first = block + u64::from(!is_shared) - known.len() as u64;
                     let bytes = (known.len() as u64 * BLOCK_BYTES).min((stat.stx_blocks * 512) - read_bytes);
                     read_bytes += bytes;
+                    self.pass.done.work_bytes.fetch_add(bytes, Ordering::Relaxed);
                     self.pass.done.bytes.fetch_add(bytes, Ordering::Relaxed);
                     self.out.hash(Chunk { file: Arc::clone(&file), first, known: std::mem::take(&mut known) })?;
                 }
@@ -244,6 +247,7 @@ impl Scan<'_, '_> {
 
     fn remove(&mut self, Entry { depth, name, .. }: Entry) -> Result<()> {
         self.index.skip_below(depth)?;
+        self.pass.done.work_bytes.fetch_add(BLOCK_BYTES, Ordering::Relaxed);
         self.out.add(Step::Entry(Box::new(Entry { depth, name, ..Entry::default() }), true))
     }
 
@@ -262,6 +266,10 @@ impl Scan<'_, '_> {
         entry.name = self.path.last().cloned().unwrap_or_default();
         if entry.is_new {
             self.index.skip_below(entry.depth)?;
+        }
+        // Other entries may get a new stamp or new hashes, even if they look the same.
+        if !(is_alike && matches!(r#type, Type::Folder | Type::HardLink)) {
+            self.pass.done.work_bytes.fetch_add(BLOCK_BYTES, Ordering::Relaxed);
         }
         let birth = entry.birth;
         self.out.add(Step::Entry(Box::new(entry), !is_alike))?;

@@ -36,6 +36,7 @@ impl Meter {
     fn begin(&self, stage: Stage, total_bytes: u64) {
         self.done.bytes.store(0, Ordering::Relaxed);
         self.done.files.store(0, Ordering::Relaxed);
+        self.done.work_bytes.store(0, Ordering::Relaxed);
         *self.stage.lock().unwrap_or_else(PoisonError::into_inner) = (stage, total_bytes);
     }
 }
@@ -50,7 +51,7 @@ pub fn run(order: &Order, link: &mut Link, daemon: &Daemon, meter: &Meter) -> Re
     let was_known = sender.compare()?;
     // The drafts before a move have checked the space already, and its last pass must be quick.
     if !was_known || order.kind != Kind::Still {
-        sender.check_space()?;
+        sender.check_space(was_known)?;
     }
     match order.kind {
         Kind::Draft => {
@@ -103,13 +104,23 @@ impl Sender<'_> {
         Ok(welcome.base != 0)
     }
 
-    fn check_space(&mut self) -> Result<()> {
-        self.sent.total_bytes = self.order.volumes.iter().map(|it| folder::usage(&it.folder)).sum::<Result<u64>>()?;
+    /// Fails early if the group does not fit. The receiver also checks its space for each record.
+    fn check_space(&mut self, was_known: bool) -> Result<()> {
+        let volumes = &self.order.volumes;
+        let disk_bytes = volumes.iter().map(|it| space::used_on_disk(&it.folder)).sum::<Result<u64>>()?;
+        // Measuring looks at every file, and is needless while the disk is about as full as it was the last time.
+        self.sent.total_bytes = match self.state.measured()?.filter(|_| was_known) {
+            Some((bytes, on_disk)) if disk_bytes.abs_diff(on_disk) <= bytes / 10 => bytes,
+            _ => {
+                let bytes = volumes.iter().map(|it| folder::usage(&it.folder)).sum::<Result<u64>>()?;
+                self.state.set_measured(bytes, disk_bytes).map(|()| bytes)?
+            }
+        };
         self.link.say(Record::Expect(self.sent.total_bytes))?;
         self.link.wait_until_done()
     }
 
-    /// Sends drafts until one is short, or is not much faster than the one before.
+    /// Sends drafts until one is short, finds little, or is not much faster than the one before.
     fn drafts(&mut self, short: Duration) -> Result<()> {
         let mut before = Duration::MAX;
         for number in 1..=DRAFTS_MAX {
@@ -118,7 +129,8 @@ impl Sender<'_> {
             self.snapshot(&mut pass)?;
             self.scan(&mut pass, false, None)?;
             self.end(pass, None)?;
-            if self.sent.last_pass <= short || self.sent.last_pass > before / 3 * 2 {
+            let found_little = self.meter.done.work_bytes.load(Ordering::Relaxed) <= crate::limits::DRAFT_LITTLE_BYTES;
+            if found_little || self.sent.last_pass <= short || self.sent.last_pass > before / 3 * 2 {
                 break;
             }
             before = self.sent.last_pass;
@@ -230,7 +242,10 @@ impl Sender<'_> {
     fn end(&mut self, mut pass: Begun, label: Option<Vec<u8>>) -> Result<()> {
         self.link.say(Record::End(End { pass: pass.id, label: label.clone() }))?;
         pass.log.put(Record::End(End { pass: pass.id, label: None }))?;
-        self.base = self.state.advance(self.base, Cursor::new(self.state.rewind(pass.log)?))?;
+        self.base = match self.meter.done.work_bytes.load(Ordering::Relaxed) {
+            0 if self.base != 0 => self.state.repeat(self.base, pass.id)?,
+            _ => self.state.advance(self.base, Cursor::new(self.state.rewind(pass.log)?))?,
+        };
         self.link.wait_until_done()?;
         self.state.keep_only(self.base)?;
         let total_bytes = self.meter.done.bytes.load(Ordering::Relaxed);

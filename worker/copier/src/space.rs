@@ -57,3 +57,9 @@ pub fn to_store(record: &Record) -> u64 {
 pub fn to_apply(record: &Record) -> u64 {
     to_store(record) + if matches!(record, Record::Entry(entry) if entry.is_new) { INODE_BYTES } else { 0 }
 }
+
+/// Returns the used bytes of the whole file system with this folder.
+pub fn used_on_disk(folder: &Path) -> Result<u64> {
+    let disk = rustix::fs::statvfs(folder).cannot("measure", folder.display())?;
+    Ok(disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize)
+}

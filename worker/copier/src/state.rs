@@ -13,6 +13,8 @@ use crate::record::{PassId, Record, Source};
 use crate::{Error, Result};
 
 const INDEX: &str = "index-";
+/// A hint that saves a walk. Version 0.4.0 ignores this file, and a transfer works without it.
+const MEASURED: &str = "measured";
 const SNAPSHOTS: &str = "snapshots-";
 
 pub struct State {
@@ -64,6 +66,23 @@ impl State {
         out.finish()?.sync_all().cannot("sync", new.display())?;
         fs::rename(&new, self.folder.join(format!("{INDEX}{pass:x}"))).cannot("rename", new.display())?;
         Ok(pass)
+    }
+
+    /// Gives a pass without changes the index of `base`, and returns that pass.
+    pub fn repeat(&self, base: PassId, pass: PassId) -> Result<PassId> {
+        let [old, new] = [base, pass].map(|id| self.folder.join(format!("{INDEX}{id:x}")));
+        fs::hard_link(&old, new).cannot("link", old.display()).map(|()| pass)
+    }
+
+    /// Returns the bytes of the group when it was last measured, and the used bytes of its disk then.
+    pub fn measured(&self) -> Result<Option<(u64, u64)>> {
+        let bytes = folder::read_if_exists(&self.folder.join(MEASURED))?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        Ok(text.split_once(' ').and_then(|(group, disk)| group.parse().ok().zip(disk.parse().ok())))
+    }
+
+    pub fn set_measured(&self, group_bytes: u64, disk_bytes: u64) -> Result<()> {
+        folder::write_atomically(&self.folder.join(MEASURED), format!("{group_bytes} {disk_bytes}").as_bytes())
     }
 
     pub fn snapshots(&self, pass: PassId) -> PathBuf {
