@@ -10,6 +10,7 @@
 pub mod dashboard;
 pub mod endpoints;
 pub mod limits;
+mod threads;
 
 mod access_log;
 mod body;

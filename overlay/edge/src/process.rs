@@ -69,8 +69,8 @@ fn run(run_dir: &Path, number: u64, identity: String, netns: &Path, cgroups: &[P
     confine::give_up_rights(Some(netns), &control::root(run_dir), confine::EDGE_USER)?;
     let proxy = Proxy::new(Timeouts::default(), memory_bytes, roots).map_err(io::Error::other)?;
     let edge = Arc::new(Edge { proxy, identity, listeners: Mutex::default() });
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let runtime = builder.worker_threads(threads).thread_name("edge").enable_all().build()?;
+    edge.proxy.serve_on(crate::threads::start(threads)?);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async { edge.serve(UnixListener::from_std(control)?).await });
     runtime.shutdown_background();
     ended

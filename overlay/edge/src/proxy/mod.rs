@@ -9,15 +9,16 @@ mod record;
 mod request;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use rswarm_types::ServiceId;
 use rswarm_types::edge::table::EdgeTable;
 use rustls::RootCertStore;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -65,6 +66,8 @@ pub struct Proxy {
     /// Listeners, connections of clients, and WebSockets.
     clients: TaskTracker,
     retired: CancellationToken,
+    /// The runtimes that get new connections in turn. Without them, the caller's runtime gets all.
+    threads: OnceLock<Vec<Handle>>,
 }
 
 impl Proxy {
@@ -85,7 +88,12 @@ impl Proxy {
             connections: AtomicU64::new(0),
             clients: TaskTracker::new(),
             retired: CancellationToken::new(),
+            threads: OnceLock::new(),
         }))
+    }
+
+    pub(crate) fn serve_on(&self, threads: Vec<Handle>) {
+        self.threads.get_or_init(|| threads);
     }
 
     /// Uses this table for new requests, and returns its problems. Open requests are not affected.
@@ -137,16 +145,22 @@ impl Proxy {
     /// If the socket cannot be registered with the runtime.
     pub fn listen(self: &Arc<Self>, port: Port, listener: std::net::TcpListener) -> io::Result<CancellationToken> {
         listener.set_nonblocking(true)?;
+        // The caller's thread loads new tables, which must not delay new connections.
+        let _entered = self.threads.get_or_init(|| vec![Handle::current()]).first().map(Handle::enter);
         let (listener, stop) = (TcpListener::from_std(listener)?, self.retired.child_token());
         self.clients.spawn(stop.clone().run_until_cancelled_owned(Arc::clone(self).accept(port, listener)));
         Ok(stop)
     }
 
     async fn accept(self: Arc<Self>, port: Port, listener: TcpListener) {
-        loop {
-            match listener.accept().await {
+        for thread in self.threads.get().map_or(&[][..], Vec::as_slice).iter().cycle() {
+            let moved = listener.accept().await.and_then(|(stream, peer)| {
+                let _entered = thread.enter();
+                Ok((TcpStream::from_std(stream.into_std()?)?, peer))
+            });
+            match moved {
                 Ok((stream, peer)) => {
-                    drop(self.clients.spawn(connection::serve(Arc::clone(&self), port, stream, peer)))
+                    drop(self.clients.spawn_on(connection::serve(Arc::clone(&self), port, stream, peer), thread))
                 }
                 // The daemon has given the port to a service.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,

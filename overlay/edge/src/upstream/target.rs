@@ -21,6 +21,7 @@ use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::{self, Handle};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
@@ -90,6 +91,8 @@ struct Idle {
 #[derive(Clone, Copy)]
 struct Terms {
     owner: Option<Owner>,
+    /// Only this runtime uses the connection, because waking another thread costs more than a second connection.
+    runtime: runtime::Id,
     /// Idle time that is safely below the one that the server has announced.
     idle_max: Duration,
 }
@@ -262,7 +265,11 @@ impl Target {
                 sender = sender.filter(|sender| matches!(sender, Sender::Http2 { .. }));
             }
         }
-        let terms = Terms { owner, idle_max: announced_idle(headers).map_or(Duration::MAX, |idle| idle / 2) };
+        let terms = Terms {
+            owner,
+            runtime: Handle::current().id(),
+            idle_max: announced_idle(headers).map_or(Duration::MAX, |idle| idle / 2),
+        };
         self.counters.count(response.status());
         Ok(Answer { response, lease: Lease { target: Arc::clone(self), sender, terms, _open: open } })
     }
@@ -331,7 +338,11 @@ impl Target {
             return None;
         }
         // A connection is not ready while it still sends the body of its last request.
-        let position = pool.idle.iter().rposition(|idle| idle.terms.owner == owner && idle.sender.is_ready())?;
+        let user = (owner, Handle::current().id());
+        let position = pool
+            .idle
+            .iter()
+            .rposition(|idle| (idle.terms.owner, idle.terms.runtime) == user && idle.sender.is_ready())?;
         let Idle { sender, since, terms } = pool.idle.remove(position);
         (since.elapsed() < idle_max.min(terms.idle_max)).then_some(Sender::Http1(sender))
     }
