@@ -271,7 +271,7 @@ fn host_in(typed: impl IntoIterator<Item = OsString>) -> Result<Host> {
 
 async fn services(client: &Client) -> Result<Vec<pb::ServiceSpec>> {
     let list = client.read(pb::ListServicesRequest::default(), async |mut c, r| c.list_services(r).await).await?;
-    Ok(list.services.into_iter().filter_map(|view| view.service?.spec).collect())
+    Ok(list.services.into_iter().filter_map(|view| Some(*view.service?.spec?)).collect())
 }
 
 async fn payloads(client: &Client, kind: pb::PayloadKind) -> Result<Vec<String>> {

@@ -41,7 +41,7 @@ fn message(replicas: u64, condition: i32, update: Option<(i32, &str)>, tasks: &[
     let service = pb::Service {
         id: id(1),
         meta: Some(pb::Meta::default()),
-        spec: Some(spec(replicas, condition)),
+        spec: Some(Box::new(spec(replicas, condition))),
         spec_version: 7,
         update: update.map(|(state, message)| pb::UpdateStatus {
             state,
@@ -55,7 +55,7 @@ fn message(replicas: u64, condition: i32, update: Option<(i32, &str)>, tasks: &[
         meta: Some(pb::Meta::default()),
         service: id(1),
         slot: Some(pb::Slot { number: *slot, node: Default::default() }),
-        spec: Some(spec(replicas, condition)),
+        spec: Some(Box::new(spec(replicas, condition))),
         spec_version: *spec_version,
         status: Some(pb::TaskStatus { state: *state, error: (*error).into(), ..Default::default() }),
         desired: *desired,

@@ -118,7 +118,7 @@ fn service(number: u8, name: &str, change: impl Fn(&mut pb::Service)) -> Service
     let mut service = pb::Service {
         id: id(number),
         meta: Some(pb::Meta::default()),
-        spec: Some(spec(name)),
+        spec: Some(Box::new(spec(name))),
         ports: vec![pb::PortConfig { target: 80, published: 8080, ..Default::default() }],
         ..Default::default()
     };
@@ -193,7 +193,7 @@ fn task(number: u8, slot: u64, state: u32, age: u64, desired: i32, error: &str) 
         service: id(1),
         slot: Some(pb::Slot { number: slot, node: Default::default() }),
         node: (state > 64).then(|| id(9)),
-        spec: Some(spec("web")),
+        spec: Some(Box::new(spec("web"))),
         status: Some(pb::TaskStatus { state, at, error: error.into(), ..Default::default() }),
         desired,
         ..Default::default()

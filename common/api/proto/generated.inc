@@ -3078,8 +3078,8 @@ pub struct UiSpec {
 pub struct Revision {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(message, optional, tag = "2")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "2")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(uint64, tag = "3")]
     pub replaced_at: u64,
     #[prost(bool, tag = "4")]
@@ -3120,10 +3120,10 @@ pub struct Service {
     pub id: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
     pub meta: ::core::option::Option<Meta>,
-    #[prost(message, optional, tag = "3")]
-    pub spec: ::core::option::Option<ServiceSpec>,
-    #[prost(message, optional, tag = "4")]
-    pub previous: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "3")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
+    #[prost(message, optional, boxed, tag = "4")]
+    pub previous: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(uint64, tag = "5")]
     pub spec_version: u64,
     #[prost(uint32, tag = "1730")]
@@ -3228,8 +3228,8 @@ pub struct Task {
     pub slot: ::core::option::Option<Slot>,
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub node: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(message, optional, tag = "6")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "6")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(uint64, tag = "7")]
     pub spec_version: u64,
     #[prost(message, optional, tag = "8")]
@@ -3300,8 +3300,8 @@ pub struct NetworkSpecWithId {
 pub struct StackService {
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
-    #[prost(message, optional, tag = "2")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "2")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(string, tag = "3")]
     pub auth: ::prost::alloc::string::String,
 }
@@ -3671,8 +3671,8 @@ pub struct ImageReport {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeployedService {
-    #[prost(message, optional, tag = "1")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "1")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(string, tag = "2")]
     pub auth: ::prost::alloc::string::String,
 }
@@ -3894,8 +3894,8 @@ pub mod body {
     pub struct CreateService {
         #[prost(bytes = "bytes", tag = "1")]
         pub id: ::prost::bytes::Bytes,
-        #[prost(message, optional, tag = "2")]
-        pub spec: ::core::option::Option<super::ServiceSpec>,
+        #[prost(message, optional, boxed, tag = "2")]
+        pub spec: ::core::option::Option<::prost::alloc::boxed::Box<super::ServiceSpec>>,
         #[prost(string, tag = "3")]
         pub auth: ::prost::alloc::string::String,
     }
@@ -3905,8 +3905,8 @@ pub mod body {
         pub id: ::prost::bytes::Bytes,
         #[prost(uint64, tag = "2")]
         pub version: u64,
-        #[prost(message, optional, tag = "3")]
-        pub spec: ::core::option::Option<super::ServiceSpec>,
+        #[prost(message, optional, boxed, tag = "3")]
+        pub spec: ::core::option::Option<::prost::alloc::boxed::Box<super::ServiceSpec>>,
         #[prost(string, optional, tag = "4")]
         pub auth: ::core::option::Option<::prost::alloc::string::String>,
         #[prost(bool, tag = "5")]
@@ -4622,8 +4622,8 @@ pub struct AssignedTask {
     pub service: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "3")]
     pub slot: ::core::option::Option<Slot>,
-    #[prost(message, optional, tag = "4")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "4")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(enumeration = "DesiredState", tag = "5")]
     pub desired: i32,
     #[prost(uint32, tag = "6")]
@@ -4922,8 +4922,8 @@ pub struct RunEnd {
 pub struct Standalone {
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
-    #[prost(message, optional, tag = "2")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "2")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(string, tag = "3")]
     pub image: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
@@ -10007,8 +10007,8 @@ pub struct PayloadList {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateServiceRequest {
-    #[prost(message, optional, tag = "1")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "1")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(string, tag = "2")]
     pub registry_auth: ::prost::alloc::string::String,
 }
@@ -10018,8 +10018,8 @@ pub struct UpdateServiceRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    #[prost(message, optional, tag = "3")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "3")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(string, optional, tag = "4")]
     pub registry_auth: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
@@ -10067,6 +10067,8 @@ pub struct ListServicesRequest {
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub from: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "5")]
+    pub skips_counts: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceList {
@@ -10870,8 +10872,8 @@ pub struct ContainerList {
 /// is_only_made: create the container, but do not start it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RunContainerRequest {
-    #[prost(message, optional, tag = "1")]
-    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, boxed, tag = "1")]
+    pub spec: ::core::option::Option<::prost::alloc::boxed::Box<ServiceSpec>>,
     #[prost(message, optional, tag = "2")]
     pub restart: ::core::option::Option<RestartRule>,
     #[prost(bool, tag = "3")]

@@ -76,7 +76,7 @@ impl Specs {
         }
         let decoded = pb::ServiceSpec::decode(encoded)
             .map_err(|error| WireError::Unknown { what: "spec", value: error.to_string() })?;
-        let spec = Arc::new(ServiceSpec::from_pb(decoded)?);
+        let spec = Arc::new(ServiceSpec::from_pb(Box::new(decoded))?);
         self.bytes += encoded.len();
         // A slice of the message would keep the whole page in memory.
         self.by_encoding.insert(encoded.to_vec(), Arc::clone(&spec));

@@ -286,16 +286,20 @@ pub(crate) fn required<T: Wire>(pb: Option<T::Pb>, field: &'static str) -> Resul
 /// Implements [`Wire`] for a struct whose protobuf message has the same field names. The fields after `;` are messages
 /// that must be present.
 macro_rules! wire_struct {
-    ($t:path => $pb:path { $($plain:ident),* $(; $($msg:ident),*)? }) => {
+    ($t:path => $pb:path { $($fields:tt)* }) => {
+        $crate::wire::wire_struct!($t => $pb as $pb { $($fields)* });
+    };
+    ($t:path => $pb:path as $held:ty { $($plain:ident),* $(; $($msg:ident),*)? }) => {
         impl $crate::wire::Wire for $t {
-            type Pb = $pb;
-            fn to_pb(&self) -> $pb {
-                $pb {
+            type Pb = $held;
+            fn to_pb(&self) -> $held {
+                type Message = $pb;
+                From::from(Message {
                     $($plain: $crate::wire::Wire::to_pb(&self.$plain),)*
                     $($($msg: Some($crate::wire::Wire::to_pb(&self.$msg)),)*)?
-                }
+                })
             }
-            fn from_pb(pb: $pb) -> Result<Self, $crate::wire::WireError> {
+            fn from_pb(pb: $held) -> Result<Self, $crate::wire::WireError> {
                 Ok(Self {
                     $($plain: $crate::wire::Wire::from_pb(pb.$plain)?,)*
                     $($($msg: $crate::wire::required(pb.$msg, concat!(stringify!($pb), ".", stringify!($msg)))?,)*)?

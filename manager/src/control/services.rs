@@ -100,7 +100,7 @@ fn missing(state: &State, refusal: Refusal, create: &str) -> String {
     }
 }
 
-pub(super) fn spec_from(pb: Option<pb::ServiceSpec>) -> Result<ServiceSpec, Status> {
+pub(super) fn spec_from(pb: Option<Box<pb::ServiceSpec>>) -> Result<ServiceSpec, Status> {
     let pb = pb.ok_or_else(|| Status::invalid_argument("no spec"))?;
     Wire::from_pb(pb).map_err(status::from_wire)
 }
@@ -286,7 +286,7 @@ impl ControlService {
 
 /// Returns the services that match the client's request, and that the caller sees.
 fn list(state: &State, wanted: pb::ListServicesRequest, permit: &Permit) -> Result<pb::ServiceList, Status> {
-    let pb::ListServicesRequest { id_prefixes, name_prefixes, labels, from } = wanted;
+    let pb::ListServicesRequest { id_prefixes, name_prefixes, labels, from, skips_counts } = wanted;
     let mut found: Vec<&Arc<Service>> = Vec::new();
     if id_prefixes.is_empty() || id_prefixes.iter().any(String::is_empty) {
         found.extend(state.services());
@@ -303,7 +303,8 @@ fn list(state: &State, wanted: pb::ListServicesRequest, permit: &Permit) -> Resu
             && labels.iter().all(|text| has_label(text, &permit.shown(service).spec.labels))
     });
     let by_id = matching.map(|service| (service.id.0, service));
-    let (services, next) = page(by_id, from, |service| brief(state, &permit.shown(service)))?;
+    let with_tasks = if skips_counts { &State::empty() } else { state };
+    let (services, next) = page(by_id, from, |service| brief(with_tasks, &permit.shown(service)))?;
     Ok(pb::ServiceList { services, next })
 }
 

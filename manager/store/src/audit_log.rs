@@ -72,14 +72,13 @@ impl State {
     }
 
     fn oldest_of_largest_share(&self) -> Option<u64> {
-        let (share, _) = self.indexes.audit_shares.iter().max_by_key(|(_, weight)| **weight)?;
-        self.entries_of(share.clone()).next()
+        let (_, (_, entries)) = self.indexes.audit_shares.iter().max_by_key(|(_, (weight, _))| *weight)?;
+        entries.get_min().copied()
     }
 
     /// Returns the log indexes of a share's entries, oldest first.
     fn entries_of(&self, share: Share) -> impl DoubleEndedIterator<Item = u64> {
-        let range = (share.clone(), 0_u64)..=(share, u64::MAX);
-        self.indexes.audit_by_share.range(range).map(|(_, index)| *index)
+        self.indexes.audit_shares.get(&share).into_iter().flat_map(|(_, entries)| entries.iter().copied())
     }
 }
 

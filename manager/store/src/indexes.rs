@@ -96,10 +96,9 @@ pub(crate) struct Indexes {
     pub token_hashes: OrdMap<[u8; 32], TokenId>,
     /// Tokens that expire, by the wall time at which they do.
     pub token_expiries: OrdSet<(TimestampMs, TokenId)>,
-    /// Weight of all entries of the audit log, and of those in each share.
+    /// Weight of all entries of the audit log, and the weight and the log indexes of those in each share.
     pub audit_weight: usize,
-    pub audit_shares: OrdMap<Share, usize>,
-    pub audit_by_share: OrdSet<(Share, u64)>,
+    pub audit_shares: OrdMap<Share, (usize, OrdSet<u64>)>,
 }
 
 impl Indexes {

@@ -164,12 +164,14 @@ impl State {
     }
 
     pub(crate) fn put_audit_entry(&mut self, entry: AuditEntry) -> Arc<AuditEntry> {
-        self.remove_audit_entry(entry.index);
+        if self.audit_entries.contains_key(&entry.index) {
+            self.remove_audit_entry(entry.index);
+        }
         let (index, share, weight, indexes) = (entry.index, Share::of(&entry), entry.weight(), &mut self.indexes);
-        let others = indexes.audit_shares.get(&share).copied().unwrap_or(0);
         indexes.audit_weight += weight;
-        indexes.audit_shares.insert(share.clone(), others + weight);
-        indexes.audit_by_share.insert((share, index));
+        let (total, entries) = indexes.audit_shares.entry(share).or_default();
+        *total += weight;
+        entries.insert(index);
         let row = Row::new(entry);
         self.audit_entries.insert(index, row.clone());
         row.record
@@ -179,10 +181,12 @@ impl State {
         let Some(row) = self.audit_entries.remove(&index) else { return };
         let (share, weight, indexes) = (Share::of(&row.record), row.record.weight(), &mut self.indexes);
         indexes.audit_weight -= weight;
-        if let Some(total) = indexes.audit_shares.remove(&share).filter(|total| *total > weight) {
-            indexes.audit_shares.insert(share.clone(), total - weight);
+        let Some((total, entries)) = indexes.audit_shares.get_mut(&share) else { return };
+        *total -= weight;
+        entries.remove(&index);
+        if entries.is_empty() {
+            indexes.audit_shares.remove(&share);
         }
-        indexes.audit_by_share.remove(&(share, index));
     }
 
     pub(crate) fn put_service(&mut self, service: Service) {

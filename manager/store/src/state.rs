@@ -27,7 +27,25 @@ use crate::rows::Row;
 
 /// The whole replicated state after a log entry. `Clone` is O(1), so a clone serves as a snapshot.
 #[derive(Clone, Debug, Default)]
-pub struct State {
+pub struct State(Arc<Tables>);
+
+impl std::ops::Deref for State {
+    type Target = Tables;
+
+    fn deref(&self) -> &Tables {
+        &self.0
+    }
+}
+
+impl std::ops::DerefMut for State {
+    fn deref_mut(&mut self) -> &mut Tables {
+        Arc::make_mut(&mut self.0)
+    }
+}
+
+/// The content of a [`State`]. Copies share it until one of them changes, because each request takes several copies.
+#[derive(Clone, Debug, Default)]
+pub struct Tables {
     pub(crate) cluster: Option<Row<Cluster>>,
     pub(crate) nodes: OrdMap<NodeId, Row<Node>>,
     pub(crate) networks: OrdMap<NetworkId, Row<Network>>,
@@ -78,9 +96,9 @@ impl State {
     /// exists, each new request has to copy parts of these tables, which are the largest ones in a busy cluster.
     #[must_use]
     pub fn without_logs(mut self) -> Self {
-        let indexes = &mut self.indexes;
-        (self.requests, indexes.requests_by_time) = Default::default();
-        (self.audit_entries, indexes.audit_weight, indexes.audit_shares, indexes.audit_by_share) = Default::default();
+        let Tables { indexes, requests, audit_entries, .. } = &mut *self;
+        (*requests, indexes.requests_by_time) = Default::default();
+        (*audit_entries, indexes.audit_weight, indexes.audit_shares) = Default::default();
         self
     }
 

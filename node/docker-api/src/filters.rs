@@ -99,7 +99,7 @@ impl Filters {
     /// Returns the request that lets the manager leave out most services that [`Self::service`] rejects.
     pub fn service_request(&self) -> pb::ListServicesRequest {
         let (id_prefixes, name_prefixes, labels) = (self.owned("id"), self.owned("name"), self.owned("label"));
-        pb::ListServicesRequest { id_prefixes, name_prefixes, labels, from: None }
+        pb::ListServicesRequest { id_prefixes, name_prefixes, labels, ..Default::default() }
     }
 
     /// Returns whether a service matches the filters.

@@ -103,7 +103,7 @@ fn change<Q>(question: Q) -> Result<Request<Q>> {
 }
 
 /// Returns the spec of a service without tasks.
-fn empty_service(name: &str) -> pb::ServiceSpec {
+fn empty_service(name: &str) -> Box<pb::ServiceSpec> {
     let mut spec =
         ServiceSpec { name: name.to_owned(), mode: ServiceMode::Replicated { replicas: 0 }, ..ServiceSpec::default() };
     spec.task.container.image = IMAGE.to_owned();

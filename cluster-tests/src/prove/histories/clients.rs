@@ -47,7 +47,7 @@ pub struct Clients {
 struct Shared {
     managers: Vec<Daemon>,
     /// Spec as the first manager returns it. An older release leaves out the fields that it does not know.
-    template: pb::ServiceSpec,
+    template: Box<pb::ServiceSpec>,
     began: Instant,
     history: Mutex<Vec<Operation>>,
     /// Each update writes another value.
@@ -261,7 +261,7 @@ impl Shared {
     }
 
     fn request(&self, name: String, version: u64, value: String) -> pb::UpdateServiceRequest {
-        let mut spec = pb::ServiceSpec { name: name.clone(), ..self.template.clone() };
+        let mut spec = Box::new(pb::ServiceSpec { name: name.clone(), ..*self.template.clone() });
         spec.labels.insert(LABEL.to_owned(), value);
         pb::UpdateServiceRequest { name, version, spec: Some(spec), ..pb::UpdateServiceRequest::default() }
     }

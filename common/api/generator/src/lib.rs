@@ -8,6 +8,21 @@ use std::fs;
 use std::path::Path;
 
 const FILES: [&str; 6] = ["edge.proto", "types.proto", "cluster.proto", "enter.proto", "build.proto", "control.proto"];
+/// The messages whose field `spec` is a `ServiceSpec`.
+const WITH_SPEC: [&str; 12] = [
+    "AssignedTask",
+    "CreateService",
+    "CreateServiceRequest",
+    "DeployedService",
+    "Revision",
+    "RunContainerRequest",
+    "Service",
+    "StackService",
+    "Standalone",
+    "Task",
+    "UpdateService",
+    "UpdateServiceRequest",
+];
 
 /// Returns the Rust code for the protobuf files in a folder.
 ///
@@ -15,7 +30,13 @@ const FILES: [&str; 6] = ["edge.proto", "types.proto", "cluster.proto", "enter.p
 /// If a file is missing or invalid.
 pub fn generate(proto: &Path) -> Result<String, Box<dyn Error>> {
     let folder = tempfile::tempdir()?;
-    prost_build::Config::new()
+    let mut config = prost_build::Config::new();
+    // A spec has about 1,500 bytes, which each copy of its message and each future with it would have too.
+    for message in WITH_SPEC {
+        config.boxed(format!("{message}.spec"));
+    }
+    config
+        .boxed("Service.previous")
         .btree_map(["."])
         .bytes(["."])
         // `HostAccess` is large, and usually absent.

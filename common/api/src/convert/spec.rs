@@ -71,7 +71,7 @@ wire_enum!(Overlap { Wait = 0, Replace = 1 });
 wire_struct!(Schedule => pb::Schedule { cron, time_zone, overlap });
 wire_struct!(ScheduledMin => pb::ScheduledMin { cron, min });
 wire_struct!(Autoscale => pb::Autoscale { min, max, cpu, requests, active, at, time_zone, idle });
-wire_struct!(ServiceSpec => pb::ServiceSpec {
+wire_struct!(ServiceSpec => pb::ServiceSpec as Box<pb::ServiceSpec> {
     name, labels, autoscale, update, rollback, canary, depends_on, schedule, is_stateful, starts_in_parallel,
     as_given, shows_uname;
     task, mode, endpoint

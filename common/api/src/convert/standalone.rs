@@ -86,7 +86,7 @@ impl Wire for HostAccess {
     }
 
     fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
-        let pb = pb.unwrap_or_default();
+        let Some(pb) = pb else { return Ok(Self::default()) };
         Ok(Self {
             privileged: pb.privileged,
             device_rules: pb.device_rules,

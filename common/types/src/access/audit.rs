@@ -126,17 +126,18 @@ impl AuditEntry {
         let (Author { name, address, client, .. }, Note { action, object, stack, refusal }) =
             (&mut self.author, &mut self.note);
         for text in [name, address, client, action, object, stack, &mut self.subject] {
-            *text = printable(text);
+            *text = into_printable(std::mem::take(text));
         }
         *refusal = shortened(refusal, AUDIT_REFUSAL_BYTES_MAX, true);
         let changes = std::mem::take(&mut self.changes);
         // The rest of the room is for the field that counts the others.
         let mut room = AUDIT_ENTRY_BYTES_MAX - self.bytes() - 4 * FIELD_BYTES;
-        for (place, FieldChange { object, field, before, after }) in changes.iter().enumerate() {
-            let [object, field, before, after] = [object, field, before, after].map(|text| printable(text));
+        let count = changes.len();
+        for (place, FieldChange { object, field, before, after }) in changes.into_iter().enumerate() {
+            let [object, field, before, after] = [object, field, before, after].map(into_printable);
             let change = FieldChange { object, field, before, after };
             let Some(rest) = room.checked_sub(change.bytes()) else {
-                let after = (changes.len() - place).to_string();
+                let after = (count - place).to_string();
                 self.changes.push(FieldChange { field: "Further changes".into(), after, ..FieldChange::default() });
                 break;
             };
@@ -171,6 +172,11 @@ impl FieldChange {
 /// Returns a name or value as one line of at most [`AUDIT_TEXT_BYTES_MAX`] bytes, without control characters.
 pub fn printable(text: &str) -> String {
     shortened(text, AUDIT_TEXT_BYTES_MAX, false)
+}
+
+fn into_printable(text: String) -> String {
+    let is_plain = text.len() <= AUDIT_TEXT_BYTES_MAX && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    if is_plain { text } else { printable(&text) }
 }
 
 fn shortened(text: &str, bytes_max: usize, keeps_lines: bool) -> String {

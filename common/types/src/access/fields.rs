@@ -54,12 +54,11 @@ impl Fields {
             && (depends_on, schedule, is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful)
             && *starts_in_parallel == new.starts_in_parallel;
         let has_same_task = *task == new.task;
-        [old, new].map(|spec| {
-            let shown = hide::spec(spec);
-            let mut fields = if has_same_settings { Self::default() } else { Self::of_settings(spec, &shown) };
-            fields.labels("Label", &spec.labels, &shown.labels);
+        [(old, new), (new, old)].map(|(spec, other)| {
+            let mut fields = if has_same_settings { Self::default() } else { Self::of_settings(spec) };
+            fields.changed_labels("Label", &spec.labels, &other.labels);
             if !has_same_task {
-                fields.labels("Container label", &spec.task.container.labels, &shown.task.container.labels);
+                fields.changed_labels("Container label", &spec.task.container.labels, &other.task.container.labels);
                 fields.networks(spec, network_name);
                 fields.task(spec);
                 fields.container(spec);
@@ -69,7 +68,7 @@ impl Fields {
     }
 
     /// Returns the settings of a service outside its labels and its task.
-    fn of_settings(spec: &ServiceSpec, shown: &ServiceSpec) -> Self {
+    fn of_settings(spec: &ServiceSpec) -> Self {
         let mut fields = Self::default();
         fields.show("Mode", &spec.mode);
         fields.show("Autoscaling", &joined(&spec.autoscale));
@@ -83,7 +82,7 @@ impl Fields {
         }
         fields.rollout("Update", spec.update);
         fields.rollout("Rollback", spec.rollback);
-        fields.show("Canaries", &joined(&shown.canary));
+        fields.show("Canaries", &joined(spec.canary.as_ref().and_then(|_| hide::spec(spec).canary)));
         let selectors = spec.canary.iter().flat_map(|canary| canary.header.iter().chain(&canary.cookie));
         fields.options("Canary value of", &selectors.cloned().collect_tree());
         fields.show("Endpoint mode", &spec.endpoint.mode);
@@ -287,6 +286,16 @@ impl Fields {
     }
 
     /// Adds one field for each label. `shown` contains the labels as viewers get them.
+    /// Adds the labels that differ in `other`, and hides those with credentials.
+    fn changed_labels(&mut self, kind: &str, labels: &BTreeMap<String, String>, other: &BTreeMap<String, String>) {
+        for (key, text) in labels.iter().filter(|(key, text)| other.get(*key) != Some(text)) {
+            let mut shown = text.clone();
+            hide::label(key, &mut shown);
+            let value = if shown == *text { Value::Shown(shown) } else { Value::Hidden(text.clone()) };
+            self.0.insert(format!("{kind} {key}"), value);
+        }
+    }
+
     fn labels(&mut self, kind: &str, labels: &BTreeMap<String, String>, shown: &BTreeMap<String, String>) {
         for (key, text) in labels {
             let value =

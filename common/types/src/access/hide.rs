@@ -2,7 +2,6 @@
 //!
 //! Every struct is taken apart without `..`, so a new field does not compile until somebody decides about it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::edge::{domain, rule};
@@ -143,8 +142,7 @@ fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
         canary.header.iter_mut().chain(&mut canary.cookie).for_each(|(_, value)| *value = HIDDEN.to_owned());
     }
     if hides_labels {
-        hide_labels(labels);
-        hide_labels(container_labels);
+        labels.iter_mut().chain(container_labels).for_each(|(key, value)| label(key, value));
     }
     if *command != no_entrypoint() {
         hide_words(command, 0);
@@ -177,20 +175,17 @@ fn hide_words(words: &mut Vec<String>, kept: usize) {
     }
 }
 
-/// Hides the credentials in the labels of the edge and of Traefik.
-fn hide_labels(labels: &mut BTreeMap<String, String>) {
-    for (key, value) in labels {
-        let lower = key.to_ascii_lowercase();
-        if key.starts_with(domain::LABEL) {
-            hide_in_domain(value);
-        } else if lower.starts_with("traefik.") {
-            let parts =
-                [".users", ".auth.basic", ".customrequestheaders", ".plugin.", ".healthcheck.headers", ".tls.key"];
-            if lower.ends_with(".address") {
-                *value = hidden_url(value);
-            } else if parts.iter().any(|part| has_option(&lower, part)) {
-                *value = HIDDEN.to_owned();
-            }
+/// Hides the credentials in a label of the edge or of Traefik.
+pub(super) fn label(key: &str, value: &mut String) {
+    let lower = key.to_ascii_lowercase();
+    if key.starts_with(domain::LABEL) {
+        hide_in_domain(value);
+    } else if lower.starts_with("traefik.") {
+        let parts = [".users", ".auth.basic", ".customrequestheaders", ".plugin.", ".healthcheck.headers", ".tls.key"];
+        if lower.ends_with(".address") {
+            *value = hidden_url(value);
+        } else if parts.iter().any(|part| has_option(&lower, part)) {
+            *value = HIDDEN.to_owned();
         }
     }
 }
@@ -237,7 +232,7 @@ mod tests {
 
     fn planted() -> Arc<ServiceSpec> {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-        let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
+        let map = |pairs: &[(&str, &str)]| -> std::collections::BTreeMap<String, String> {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };
         let labels = map(&[

@@ -49,7 +49,7 @@ fn golden_service() -> ServiceView {
     let service = pb::Service {
         id: id(1),
         meta: Some(pb::Meta { version: 12, created_at: 1_000, updated_at: 2_500 }),
-        spec: Some(spec),
+        spec: Some(Box::new(spec)),
         ports,
         vips: vec![VirtualIp { network: ingress().id, addresses: both(2) }.to_pb()],
         update: Some(pb::UpdateStatus {

@@ -76,7 +76,8 @@ fn for_client(service: &Service, networks: &Networks, defaults: Defaults) -> Jso
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &ServiceView::FILTERS)?;
-    let request = pb::ListServicesRequest { from: first_page(), ..filters.service_request() };
+    let request =
+        pb::ListServicesRequest { from: first_page(), skips_counts: !asked.is("status"), ..filters.service_request() };
     let (daemon, defaults, has_status) = (engine.daemon.clone(), defaults(asked), asked.is("status"));
     respond(Listing { daemon, filters, request, defaults, has_status }).await
 }

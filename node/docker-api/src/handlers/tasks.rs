@@ -124,7 +124,7 @@ impl Listing {
         let ids: BTreeSet<ServiceId> =
             needed.map(|task| task.service).filter(|id| !self.versions.contains_key(id)).collect_tree();
         let id_prefixes: Vec<String> = ids.iter().map(ServiceId::to_string).collect();
-        (!ids.is_empty()).then(|| pb::ListServicesRequest { id_prefixes, ..Default::default() })
+        (!ids.is_empty()).then(|| pb::ListServicesRequest { id_prefixes, skips_counts: true, ..Default::default() })
     }
 }
 
