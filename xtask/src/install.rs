@@ -64,7 +64,6 @@ pub const HOST_TESTS: &[Package] = &[
     package("openssl", "openssl"),
     package("pebble", "pebble"),
     package("prometheus", "prometheus"),
-    package("git", "git"),
     package("python3-docker", "/var/lib/dpkg/info/python3-docker.list"),
     PIP,
     package("rpm", "rpmbuild"),

@@ -40,16 +40,12 @@ pub async fn login(client: &Client, args: Login) -> Result<()> {
             user: &username,
             stacks: &args.stack.join(","),
         };
-        client
+        let stacks = client
             .daemon()
             .store_login(login, auth.to_docker_header(), true)
             .await
             .map_err(|status| client.explain(status))?;
-        return line(&format!(
-            "Login stored for {}; to remove it: rswarm secret rm {}",
-            login.stacks,
-            login.spec().name
-        ));
+        return line(&format!("Login stored for {stacks}; to remove it: rswarm secret rm {}", login.spec().name));
     }
     let request = pb::LoginRequest { registry: host(&registry), registry_auth: auth.to_docker_header() };
     // Only admins may have a node check a login, but deployers need one for `--with-registry-auth`.

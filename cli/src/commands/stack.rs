@@ -204,8 +204,8 @@ async fn change_of(
     };
     let lookup = match args.resolve_image.as_deref() {
         None if is_compose => Lookup::Policy,
-        None if args.files.is_checkout => Lookup::Unfollowed,
-        None | Some("always") => Lookup::Always,
+        None => Lookup::Unfollowed,
+        Some("always") => Lookup::Always,
         Some("changed") => Lookup::Changed,
         _ => Lookup::Never,
     };

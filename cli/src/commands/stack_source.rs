@@ -97,6 +97,11 @@ pub async fn edit(client: &Client, args: Edit) -> Result<()> {
         client.daemon().stack_source(&args.stack, 0, args.from_specs).await.map_err(|status| client.explain(status))?;
     let (mut kept, mut draft) = (opened.source, None);
     let asks = !args.yes && std::io::stdin().is_terminal();
+    if args.resume.is_some() && !asks && !args.yes {
+        return Err(Error::Conflict(
+            "--resume may undo later deploys; confirm the plan at a terminal, or add --yes".into(),
+        ));
+    }
     // The files may be outdated, incomplete or from a deployer. Then somebody must read the plan.
     if !asks
         && !args.yes

@@ -219,6 +219,12 @@ fn change(
             && spec.auto_update().is_some()
             && !spec.labels.contains_key(BUILT_LABEL)
             && same_image(&spec, old).is_some();
+        if keeps {
+            notes.push(format!(
+                "note: {} has auto_update and keeps its image; for the newest one: --resolve-image always",
+                spec.name
+            ));
+        }
         if !settle_image(&mut spec, old, if keeps { const { &BTreeMap::new() } } else { answers }) {
             unknown.insert(image);
         }

@@ -13,10 +13,11 @@ use crate::resolve::Resolution;
 
 impl Daemon {
     /// Checks a login at its registry, and stores it. It replaces that of the same user, whose stacks stay with `adds`.
+    /// Returns all its stacks.
     ///
     /// # Errors
     /// If the registry refuses it, or the caller is no admin.
-    pub async fn store_login(&self, login: RegistryLogin<'_>, auth: String, adds: bool) -> Result<(), Status> {
+    pub async fn store_login(&self, login: RegistryLogin<'_>, auth: String, adds: bool) -> Result<String, Status> {
         if let Some(violation) = login.stacks.split(',').filter(|name| *name != "*").find_map(validate::stack_name) {
             return Err(Status::invalid_argument(violation.to_string()));
         }
@@ -36,7 +37,7 @@ impl Daemon {
                         c.create_payload(r)
                     })
                     .await
-                    .map(drop);
+                    .map(|_| login.stacks.to_owned());
             }
             found => found?,
         };
@@ -51,7 +52,7 @@ impl Daemon {
             content: Some(content.to_pb()),
             is_deploy: false,
         };
-        self.change(request, |mut c, r| c.update_payload(r)).await.map(drop)
+        self.change(request, |mut c, r| c.update_payload(r)).await.map(|_| stacks.join(","))
     }
 
     /// Like [`Self::resolve_image`], and asks again with the cluster's login for the stack if the registry has refused.

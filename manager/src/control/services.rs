@@ -254,6 +254,8 @@ impl ControlService {
         let after = self.state_at(version).await;
         let stack = after.service(id).and_then(|service| rules::stack_of_service(service));
         let mut warnings = lock_warnings(before, &after, stack);
+        let follow = stack.and_then(|stack| after.follow(stack)).filter(|follow| follow.pause.is_empty());
+        warnings.extend(follow.map(|follow| format!("the next commit to {} undoes changes by hand", follow.spec.url)));
         warnings.extend(crate::troubles::data::warnings(before, &after, [id].into_iter()));
         Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings })
     }

@@ -219,6 +219,7 @@ fn a_service_follows_its_tag(ops: &Ops) {
     push("bad", "false");
     ops.shows("rswarm service inspect app_web", "rollback_completed");
     ops.shows("rswarm status", "app_shy: its tag has a newer image");
+    ops.sh("rswarm stack deploy -q -c app.yml app; rswarm exec app_web env | grep V=one");
     push("two", "sleep 999");
     ops.shows("rswarm exec app_web env", "V=two");
     ops.shows("rswarm exec app_shy env", "V=one");
@@ -234,4 +235,7 @@ fn a_new_leader_rolls_a_bad_commit_back_once(ops: &Ops) {
     let before = polls();
     ops.cluster.until("the new leader has polled", || polls() > before + 3);
     assert_eq!(ops.sh(history).matches(&commit).count(), 1);
+    ops.write("shop/README", "no part of the stack");
+    ops.push("shop", "command: sleep 2");
+    ops.shows("rswarm stack sync --show shop", "has the same services as commit");
 }

@@ -146,11 +146,12 @@ pub fn set_variable(source: &mut StackSource, name: &str, value: &str) -> Result
         let Ok(text) = decode(bytes) else { continue };
         match document(&text) {
             Some(tree) => names_below(&tree, &mut inserted),
-            // Quotes mean something else in each kind of file.
-            None if path.contains("env")
-                && is_simple(value)
-                && dotenv::statements(&text).iter().any(|(own, _)| own == name) =>
-            {
+
+            None if path.contains("env") && dotenv::statements(&text).iter().any(|(own, _)| own == name) => {
+                // Quotes mean something else in each kind of file.
+                if !is_simple(value) {
+                    return Err(format!("this value of {name} may need quotes in {path}; edit that file instead"));
+                }
                 *bytes = replace_statement(&text, &|own| (own == name).then(|| value.to_owned())).into_bytes();
                 is_listed = true;
             }
@@ -171,7 +172,5 @@ pub fn set_variable(source: &mut StackSource, name: &str, value: &str) -> Result
     };
     let is_set =
         inserted.contains(name) || change_services(source, &find) || is_listed || source.variables.contains_key(name);
-    is_set
-        .then_some(())
-        .ok_or_else(|| format!("the files have no variable {name} that can take this value; edit them instead"))
+    is_set.then_some(()).ok_or_else(|| format!("the files have no variable {name}; edit them instead"))
 }

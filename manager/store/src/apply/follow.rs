@@ -139,6 +139,19 @@ impl Draft {
         if self.state.token(attempt.token).is_none_or(|token| token.holder != holder) {
             return Err(Refusal::Denied(format!("the roles of {} have changed during the deploy", follow.author)));
         }
+        // In a shared repository, most commits leave this stack as broken as it was.
+        let now: Vec<_> = self.state.services_labelled_with_stack(stack).filter(|own| !own.removing).collect();
+        let last =
+            self.state.deploys_of(stack).into_iter().rfind(|old| old.origin == rswarm_types::history::Origin::Deploy);
+        let failed = last.filter(|old| follow.failed.contains(&old.commit));
+        if let Some(old) =
+            failed.filter(|old| old.services.len() == now.len() && now.iter().all(|own| old.has(&own.spec)))
+        {
+            return Err(Refusal::Conflict(format!(
+                "it has the same services as commit {}, which has failed; to try again: rswarm stack sync {stack}",
+                rswarm_types::follow::short_commit(&old.commit)
+            )));
+        }
         self.state.put_follow(Follow {
             commit: commit.clone(),
             refusal: String::new(),

@@ -131,7 +131,7 @@ pub async fn planned(
     }
     let present = daemon.services().await?;
     // An edit of one value must not bring new versions of all images.
-    let lookup = if opened.is_some() { Lookup::Changed } else { Lookup::Always };
+    let lookup = if opened.is_some() { Lookup::Changed } else { Lookup::Unfollowed };
     let options = Options { prune: flags.prunes, lookup, source, built: None, login: &no_login, sends_logins: false };
     let (mut change, mut notes) = daemon.stack_change(stack, &present, options).await?;
     (change.rolls_back_on_failure, change.basis) = (flags.rolls_back, opened.unwrap_or_default());
