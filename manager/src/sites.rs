@@ -162,7 +162,12 @@ pub async fn enter(
     // Constraints may name the site that this host had for itself before it left.
     let mut earlier = former.iter().filter_map(|id| state.node(*id)).map(|old| &old.site);
     let earlier = earlier.find(|name| state.nodes_at(name).all(|other| former.contains(&other.id)));
-    let name = request.site.or(earlier.cloned()).unwrap_or_else(|| free_name(&state, &request.hostname, &former));
+    let is_chosen = !request.data_path.is_empty();
+    let name = earlier
+        .filter(|_| !is_chosen)
+        .cloned()
+        .or(request.site)
+        .unwrap_or_else(|| free_name(&state, &request.hostname, &former));
     let site = check_site(&state, &name, &[&former[..], &[id]].concat(), request.data_path.parse().ok())
         .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
     let mut changes = Vec::new();

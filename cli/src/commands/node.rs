@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
-use rswarm_types::site::{SiteChange, is_on_link, shown};
+use rswarm_types::site::{OF_OWNER, SiteChange, is_on_link, shown};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NodeSpec, Role};
 use tokio::time::{Instant, sleep};
@@ -129,12 +129,14 @@ async fn change_site(client: &Client, args: &Update) -> Result<()> {
         rswarm_types::constraint::Constraint::parse(text)
             .is_ok_and(|own| text.contains("node.site") && own.matches(&node) && !own.matches(&moved))
     };
+    let has_others = nodes(client).await?.iter().any(|other| other.node.id != node.id && other.node.site == moved.site);
+    let is_relative = |text: &str| has_others && text.contains("node.site") && text.ends_with(OF_OWNER);
     let question = pb::ListClusterVolumesRequest { skips_nodes: true };
     for view in client.read(question, async |mut c, r| c.list_cluster_volumes(r).await).await?.volumes {
         let standby = view.settings.and_then(|settings| settings.standby).unwrap_or_default();
-        if let Some(text) = standby.constraints.iter().find(is_lost) {
+        if let Some(text) = standby.constraints.iter().find(|text| is_lost(text) || is_relative(text)) {
             note(&format!(
-                "warning: volume {} has the constraint {text}, so its standby leaves this node\n",
+                "warning: volume {} has the constraint {text}, so it may lose a standby; look at: rswarm status\n",
                 view.name
             ));
         }
@@ -144,7 +146,7 @@ async fn change_site(client: &Client, args: &Update) -> Result<()> {
             note(&format!("warning: service {} has the constraint {text}, so its tasks leave this node\n", spec.name));
         }
     }
-    if nodes(client).await?.iter().any(|other| other.node.id != node.id && shown(&other.node.site) == site) {
+    if has_others {
         note(&format!(
             "Nodes of site {site} use each other's own addresses, without encryption. Check that they can: rswarm doctor\n"
         ));

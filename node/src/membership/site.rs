@@ -171,8 +171,9 @@ pub async fn enter(
     };
     if let Some((name, node)) = wanted.zip(nodes.first()).filter(|_| neighbour.is_none()) {
         return Err(MembershipError::Refused(format!(
-            "{} at site {name} does not answer; start or remove that node, open {GOSSIP_PORT}/udp between the nodes, or choose another site",
-            node.address
+            "{} at site {name} does not answer; start or remove node {}, open {GOSSIP_PORT}/udp between the nodes, or choose another site",
+            node.address,
+            node.id.short()
         )));
     }
     let request = pb::EnterSiteRequest {
@@ -195,7 +196,7 @@ pub async fn enter(
         given.note(router, &there);
     }
     let mut warnings = Vec::new();
-    if let Some(other) = neighbour.map(|node| node.address) {
+    if let Some(other) = neighbour.filter(|node| node.site == reply.site).map(|node| node.address) {
         // A node that was upgraded from 0.4.0 answers no pings until its netd restarts.
         if answered.is_none()
             && !matches!(timeout(PROBE_TIMEOUT, TcpStream::connect((other, GOSSIP_PORT))).await, Ok(Ok(_)))
