@@ -111,17 +111,9 @@ pub const DATABASE: &[Package] = &[package("postgresql-15", "/usr/lib/postgresql
 /// Additional packages for the benchmark of volumes.
 pub const VOLUME_BENCH: &[Package] = &[package("btrfs-progs", "mkfs.btrfs"), package("time", "/usr/bin/time")];
 
-/// Programs that the benchmark compares rswarm with. Debian has no Traefik; it must be in `PATH`.
-pub const PEERS: &[Package] = &[
-    package("crun", "crun"),
-    package("dnsmasq-base", "dnsmasq"),
-    package("etcd-server", "etcd"),
-    package("haproxy", "haproxy"),
-    package("nginx", "nginx"),
-    package("openssl", "openssl"),
-    package("rsync", "rsync"),
-    package("runc", "runc"),
-];
+/// Programs that the benchmark compares rswarm with, unless it finds newer ones.
+pub const PEERS: &[Package] =
+    &[package("crun", "crun"), package("openssl", "openssl"), package("rsync", "rsync"), package("runc", "runc")];
 
 /// Packages for building rswarm's own packages.
 pub const PACKAGING: &[Package] =
@@ -165,14 +157,8 @@ pub const VAGRANT: &[Package] = &[
 ];
 
 /// Services in these packages. They must not start automatically at the next boot.
-const SERVICES: &[(&str, &[&str])] = &[
-    ("docker-registry", &["docker-registry"]),
-    ("etcd-server", &["etcd"]),
-    ("haproxy", &["haproxy"]),
-    ("nginx", &["nginx"]),
-    ("postgresql-15", &["postgresql"]),
-    ("prometheus", &["prometheus"]),
-];
+const SERVICES: &[(&str, &[&str])] =
+    &[("docker-registry", &["docker-registry"]), ("postgresql-15", &["postgresql"]), ("prometheus", &["prometheus"])];
 
 /// Installs missing packages without starting their services.
 ///

@@ -54,6 +54,8 @@ cargo xtask COMMAND
                       measure three managers with N hollow workers [default: 5000] and 30
                       tasks for each; the phases after the join are start, idle, lists,
                       latency, update, kill, restart, cut, starve and check [default: all]
+  bench ageing        run 50,000 short tasks, and check that memory, descriptors and disk use
+                      level off
   bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N]
                       measure the release build [default: all groups of measurements];
                       --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,

@@ -1,15 +1,17 @@
 //! `cargo xtask bench`: measures the release build, and optionally other systems on the same machine in the same run.
 
 mod measure;
+mod peers;
 mod rows;
 mod scale;
 mod table;
+mod turns;
 
-use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 
 use measure::Measure;
+use turns::Player;
 
 use crate::npm::Node;
 use crate::rights::Rights;
@@ -39,6 +41,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     // rsync and restic need the same data as rswarm, so one program measures all three.
     ("volumes", &[]),
     ("scheduler", &[]),
+    ("ageing", &[]),
 ];
 
 /// Options that set the sizes for the group `volumes`.
@@ -72,15 +75,9 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     }
     Rights::Hosts.require("the benchmark")?;
     install::ensure(&[install::DEMO, install::BENCH])?;
-    if has_peers {
-        install::ensure(&[install::PEERS])?;
-        docker::unpack()?;
-    }
+    let versions = if has_peers { peers::unpack()? } else { Vec::new() };
     if names.is_empty() || names.contains(&"build") || names.contains(&"up") {
         docker::unpack_clients()?;
-        if has_peers {
-            docker::unpack_daemon()?;
-        }
     }
     images::build()?;
     if has_volumes {
@@ -88,23 +85,23 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         images::build_postgres()?;
     }
     build()?;
-    let mut report = Report::default();
+    let mut report = Report { notes: versions, ..Report::default() };
     let disk = measured(&mut report, "disk", "disk");
     note_failure(&mut report, "disk", "disk", disk);
-    for (group, peers) in GROUPS.iter().filter(|(group, _)| names.is_empty() || names.contains(group)) {
+    for (group, peers) in
+        GROUPS.iter().filter(|(group, _)| names.is_empty() && *group != "ageing" || names.contains(group))
+    {
         eprintln!("\n== {group}");
         let ours = match *group {
             "scheduler" => scheduler(&mut report),
-            "writes" => raft(&mut report).and_then(|()| measured(&mut report, group, "rswarm")),
             "volumes" => measured_with(&mut report, bench(&[&["volumes", "rswarm"][..], &options].concat())),
             "dashboard" => dashboard(&mut report),
-            _ => measured(&mut report, group, "rswarm"),
+            _ => {
+                take_turns(&mut report, group, if has_peers { peers } else { &[] });
+                if *group == "writes" { raft(&mut report) } else { Ok(()) }
+            }
         };
         note_failure(&mut report, group, "rswarm", ours);
-        for peer in peers.iter().filter(|_| has_peers) {
-            let theirs = measured(&mut report, group, peer);
-            note_failure(&mut report, group, peer, theirs);
-        }
     }
     print(&report, args)?;
     Ok(if report.not_measured.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -113,7 +110,8 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
 /// Builds all programs with one command, so that cargo uses the same features for all of them.
 fn build() -> Result<()> {
     let mut command = sh::command("cargo", &["build", "--release"]);
-    for package in ["rswarm", "rswarm-cluster-tests", "rswarm-copier", "rswarm-raft", "rswarm-scheduler"] {
+    for package in ["rswarm", "rswarm-cluster-tests", "rswarm-copier", "rswarm-lab", "rswarm-raft", "rswarm-scheduler"]
+    {
         command.args(["--package", package]);
     }
     command.args(["--bin", "rswarm", "--bin", "bench", "--example", "writes", "--example", "place"]);
@@ -140,44 +138,51 @@ fn dashboard(report: &mut Report) -> Result<()> {
 fn bench(args: &[&str]) -> Command {
     let mut command = sh::command(program("bench"), args);
     command.env("RSWARM_BIN", program("rswarm")).env("RSWARM_IMAGES", images::dir());
+    command.env("PATH", format!("{}:{}", peers::folder().display(), std::env::var("PATH").unwrap_or_default()));
     command
 }
 
-fn measured_with(report: &mut Report, mut command: Command) -> Result<()> {
-    read_lines(&mut command, |line| {
-        if let Some(measure) = Measure::parse(line) {
-            report.measures.push(measure);
-        } else if let Some(note) = line.strip_prefix("note\t") {
-            report.notes.push(note.to_owned());
-        }
-    })
+fn measured_with(report: &mut Report, command: Command) -> Result<()> {
+    read_lines(command, |line| record(report, line))
+}
+
+fn record(report: &mut Report, line: &str) {
+    report.measures.extend(Measure::parse(line));
+    report.notes.extend(line.strip_prefix("note\t").map(str::to_owned));
+}
+
+/// Measures one group for rswarm and its peers.
+fn take_turns(report: &mut Report, group: &str, peers: &[&str]) {
+    let mut players: Vec<_> =
+        ["rswarm"].iter().chain(peers).map(|who| (who, Player::new(bench(&[group, who])))).collect();
+    while !players.is_empty() {
+        players.retain_mut(|(who, player)| {
+            player.play(|line| record(report, line)).unwrap_or_else(|error| {
+                note_failure(report, group, who, Err(error));
+                false
+            })
+        });
+    }
 }
 
 /// Measures the consensus engine without the rest of rswarm, and how many groups of writes the disk can store per
 /// second.
 fn raft(report: &mut Report) -> Result<()> {
     // Use the same disk as the labs' hosts.
-    let mut command = sh::command(program("examples/writes"), &["/var/lib"]);
-    read_lines(&mut command, |line| report.measures.extend(measure::raft_line(line)))
+    let command = sh::command(program("examples/writes"), &["/var/lib"]);
+    read_lines(command, |line| report.measures.extend(measure::raft_line(line)))
 }
 
 fn scheduler(report: &mut Report) -> Result<()> {
-    let mut command = sh::command(program("examples/place"), &[]);
-    read_lines(&mut command, |line| report.scheduler.push(line.to_owned()))
+    let command = sh::command(program("examples/place"), &[]);
+    read_lines(command, |line| report.scheduler.push(line.to_owned()))
 }
 
 /// Runs a program that must succeed, and passes each line of its standard output to `take`.
-fn read_lines(command: &mut Command, mut take: impl FnMut(&str)) -> Result<()> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let start_error = |e: std::io::Error| format!("cannot run {name}: {e}");
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(start_error)?;
-    if let Some(stdout) = child.stdout.take() {
-        for line in BufReader::new(stdout).lines() {
-            take(&line?);
-        }
-    }
-    let status = child.wait()?;
-    if status.success() { Ok(()) } else { Err(format!("ended with {status}: see above").into()) }
+fn read_lines(command: Command, mut take: impl FnMut(&str)) -> Result<()> {
+    let mut player = Player::new(command);
+    while player.play(&mut take)? {}
+    Ok(())
 }
 
 fn note_failure(report: &mut Report, group: &str, who: &str, result: Result<()>) {

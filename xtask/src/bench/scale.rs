@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use super::{Report, measured_with, note_failure, print, program};
 use crate::rights::Rights;
-use crate::{Result, images, install, lab, sh};
+use crate::{Result, images, install, sh};
 
 const OPTIONS: [&str; 3] = ["--nodes=", "--phases=", "--workload="];
 
@@ -18,10 +18,9 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     Rights::Hosts.require("the benchmark")?;
     install::ensure(&[install::DEMO])?;
     images::build()?;
-    // The program `bench` mostly waits, so its debug build is enough. Selecting the workspace reuses the tests' build.
-    sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bin=bench"]))?;
-    sh::run(&mut sh::command("cargo", &["build", "--release", "--package=rswarm", "--package=rswarm-hollow"]))?;
-    let mut command = sh::command(lab::binary("bench"), &["scale", "rswarm"]);
+    let mut build = sh::command("cargo", &["build", "--release", "--bin=rswarm", "--bin=hollow", "--bin=bench"]);
+    sh::run(build.args(["--package=rswarm", "--package=rswarm-hollow", "--package=rswarm-cluster-tests"]))?;
+    let mut command = sh::command(program("bench"), &["scale", "rswarm"]);
     let daemon = std::env::var_os("RSWARM_BIN").map_or_else(|| Ok(program("rswarm")), std::path::absolute)?;
     command.args(options).env("RSWARM_BIN", &daemon).env("RSWARM_HOLLOW", program("hollow"));
     command.env("RSWARM_IMAGES", images::dir());

@@ -84,6 +84,7 @@ impl Builder<'_> {
         let settings = ["env", "DOCKER_HOST=unix:///run/rswarm/docker.sock", "BUILDX_GIT_INFO=0", &config];
         let context = context.display().to_string();
         let words = [&settings[..], &[&buildx, "build", "--progress", "plain", "--tag", "app", &context]].concat();
+        crate::turn()?;
         let began = Instant::now();
         let output = self.host.exec_within(&words, BUILD_WITHIN)?;
         let (took, progress) = (began.elapsed(), output.stderr.clone());

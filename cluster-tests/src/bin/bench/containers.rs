@@ -21,6 +21,8 @@ use tempfile::TempDir;
 use crate::{OURS, note, times, values};
 
 const ROUNDS: usize = 50;
+/// The further rounds run beside 400 MB that another program has not flushed.
+const ALL_ROUNDS: usize = ROUNDS + 9;
 /// Number of further rounds whose system calls are counted. Counting makes them slow, so their time is not used.
 const COUNTED_ROUNDS: usize = 10;
 const KEY: &str = "container";
@@ -36,7 +38,7 @@ pub fn ours() -> Result<()> {
     for hierarchy in std::fs::read_dir("/sys/fs/cgroup")?.flatten().map(|entry| entry.path()) {
         let _ = std::fs::remove_dir(hierarchy.join(parent.trim_start_matches('/')));
     }
-    times(KEY, OURS, &measured?);
+    report(OURS, &measured?);
     Ok(())
 }
 
@@ -63,19 +65,23 @@ async fn cycles(folder: &Path, root: &Path, parent: &str) -> Result<Vec<Duration
     let volumes = folder.join("volumes");
     let mut exits = runtime.exits();
     let (mut measured, mut counter) = (Vec::new(), None);
-    for round in 0..=ROUNDS + COUNTED_ROUNDS {
-        if round == ROUNDS + 1 {
+    for round in 0..=ALL_ROUNDS + COUNTED_ROUNDS {
+        if round == ALL_ROUNDS + 1 {
             counter = Some(Counter::start(folder)?);
         }
+        let _other = (round <= ALL_ROUNDS).then(|| prepare(folder, round)).transpose()?;
         let id = format!("true{round}");
         let layers = [root.to_path_buf()];
         let node = NodePaths { volumes: &volumes, payloads: folder };
         let began = Instant::now();
-        let plan = container_plan(&id, &service, &ImageConfig::default(), &layers, &sandbox, node, runtime.defaults())?;
+        let mut plan =
+            container_plan(&id, &service, &ImageConfig::default(), &layers, &sandbox, node, runtime.defaults())?;
+        // As for the task of a service.
+        plan.host.is_volatile = true;
         runtime.start(plan).await?;
         while exits.recv().await?.id != id {}
         runtime.delete(&id, true).await?;
-        if (1..=ROUNDS).contains(&round) {
+        if (1..=ALL_ROUNDS).contains(&round) {
             measured.push(began.elapsed());
         }
     }
@@ -106,17 +112,34 @@ pub fn theirs(program: &str) -> Result<()> {
         hide_unified()?;
         note(&format!("crun refuses hosts with both versions of cgroups, so it ran without {UNIFIED}"));
     }
-    for round in 0..=ROUNDS {
+    for round in 0..=ALL_ROUNDS {
+        let _other = prepare(folder.path(), round)?;
         let began = Instant::now();
         cycle(round)?;
         if round > 0 {
             measured.push(began.elapsed());
         }
     }
-    times(KEY, program, &measured);
+    report(program, &measured);
     let counter = Counter::start(folder.path())?;
-    (1..=COUNTED_ROUNDS).try_for_each(|round| cycle(ROUNDS + round))?;
+    (1..=COUNTED_ROUNDS).try_for_each(|round| cycle(ALL_ROUNDS + round))?;
     counter.report(program)
+}
+
+/// Waits for a round's turn. Returns the other program's file, if the round has one.
+fn prepare(folder: &Path, round: usize) -> Result<Option<std::fs::File>> {
+    crate::turn()?;
+    if round <= ROUNDS {
+        return Ok(None);
+    }
+    let (mut file, megabyte) = (tempfile::tempfile_in(folder)?, vec![1; 1_000_000]);
+    (0..400).try_for_each(|_| std::io::Write::write_all(&mut file, &megabyte))?;
+    Ok(Some(file))
+}
+
+fn report(who: &str, measured: &[Duration]) {
+    times(KEY, who, &measured[..ROUNDS]);
+    times("container-beside", who, &measured[ROUNDS..]);
 }
 
 /// Counts the system calls of this process and of all processes that it starts.

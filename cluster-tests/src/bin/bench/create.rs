@@ -24,6 +24,7 @@ pub fn run(swarm: &dyn Swarm) -> Result<()> {
         let mut measured = Vec::new();
         // Do not count the first round, in which caches are cold and the host does not have the network yet.
         for round in 0..=*rounds {
+            crate::turn()?;
             let service = format!("{key}-{round}");
             let began = Instant::now();
             swarm.create(&service, &["--network", network, "--replicas", &count])?;

@@ -4,7 +4,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -14,9 +14,9 @@ use rswarm_lab::{Host, Lab, NameServer, until, within};
 use crate::{OURS, note, values};
 
 const CLIENTS: [usize; 2] = [1, 8];
-const WARM_UP: Duration = Duration::from_secs(1);
-const WINDOW: Duration = Duration::from_secs(2);
-const WINDOWS: usize = 3;
+const WARM_UP: Duration = Duration::from_millis(100);
+const WINDOW: Duration = Duration::from_millis(500);
+const WINDOWS: usize = 7;
 const RESOLVER: ([u8; 4], u16) = ([127, 0, 0, 11], 53);
 /// Time limit for an answer. A lost query makes the measurement fail.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,7 +99,13 @@ fn measure(who: &str, network: &Path, server: SocketAddr, question: Question) ->
         Question::Outside => "outside",
     };
     for count in CLIENTS {
-        let (rates, times) = within(network, move || load(server, question, count))?;
+        let (mut rates, mut times) = (Vec::new(), Vec::new());
+        for _ in 0..WINDOWS {
+            crate::turn()?;
+            let (rate, more) = within(network, move || load(server, question, count))?;
+            rates.push(rate);
+            times.extend(more);
+        }
         eprintln!("{who}: {kind}: {count} clients: {rates:.0?}");
         values(&format!("dns-{kind}-{count}-rate"), who, "/s", rates.into_iter());
         // Print only a part of the values. It is enough for a 99th percentile.
@@ -110,12 +116,15 @@ fn measure(who: &str, network: &Path, server: SocketAddr, question: Question) ->
     Ok(())
 }
 
-/// Returns the rate in several time windows, and the time of each query. Must run in the clients' network namespace.
-fn load(server: SocketAddr, question: Question, count: usize) -> Result<(Vec<f64>, Vec<Duration>)> {
+/// Returns the rate in one time window, and the time of each query. Must run in the clients' network namespace.
+fn load(server: SocketAddr, question: Question, count: usize) -> Result<(f64, Vec<Duration>)> {
     let answered = Arc::new(AtomicU32::new(0));
     let is_over = Arc::new(AtomicBool::new(false));
     let clients: Vec<_> = (0..count)
-        .map(|number| {
+        .map(|_| {
+            // The number is part of the external names, which no window may repeat.
+            static CLIENTS_SO_FAR: AtomicUsize = AtomicUsize::new(0);
+            let number = CLIENTS_SO_FAR.fetch_add(1, Ordering::Relaxed);
             let (answered, is_over) = (Arc::clone(&answered), Arc::clone(&is_over));
             std::thread::spawn(move || -> Result<Vec<Duration>> {
                 let mut client = Client::connect(server)?;
@@ -134,18 +143,15 @@ fn load(server: SocketAddr, question: Question, count: usize) -> Result<(Vec<f64
         })
         .collect();
     std::thread::sleep(WARM_UP);
-    let mut rates = Vec::new();
-    for _ in 0..WINDOWS {
-        let (began, before) = (Instant::now(), answered.load(Ordering::Relaxed));
-        std::thread::sleep(WINDOW);
-        rates.push(f64::from(answered.load(Ordering::Relaxed) - before) / began.elapsed().as_secs_f64());
-    }
+    let (began, before) = (Instant::now(), answered.load(Ordering::Relaxed));
+    std::thread::sleep(WINDOW);
+    let rate = f64::from(answered.load(Ordering::Relaxed) - before) / began.elapsed().as_secs_f64();
     is_over.store(true, Ordering::Relaxed);
     let mut times = Vec::new();
     for client in clients {
         times.append(&mut client.join().ok().context("a client panicked")??);
     }
-    Ok((rates, times))
+    Ok((rate, times))
 }
 
 /// Client that sends one query at a time.

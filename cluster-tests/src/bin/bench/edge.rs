@@ -9,9 +9,7 @@ use rswarm_lab::{Host, until};
 
 use crate::{OURS, note, values};
 
-const WINDOWS: usize = 3;
-/// Clock ticks per second in `/proc/PID/stat`.
-const TICKS: f64 = 100.0;
+const WINDOWS: usize = 7;
 const TASK: &str = "nginx:1.22 sh -c 'head -c 1024 /dev/zero > /var/www/html/page; \
                     sed -i \"s/access_log .*/access_log off; keepalive_requests 100000000;/\" /etc/nginx/nginx.conf; \
                     exec nginx -g \"daemon off;\"'";
@@ -50,20 +48,22 @@ pub fn run(who: &str) -> Result<()> {
     let fetch = ["curl", "-fsk", "--connect-to", &through, "https://bench.test/page"];
     until("the proxy answers", Duration::from_secs(60), || client.exec(&fetch).is_ok_and(|o| o.stdout.len() == 1_024))?;
     let pid = proxy_pid(host, who)?;
-    values("edge-memory", who, "MB", [memory_mb(pid)?].into_iter());
+    values("edge-memory", who, "MB", [crate::status_mb(pid, "VmRSS:")?].into_iter());
     let (proxy, log) = (format!("--connect-to={}:443", host.address()), host.log("requests"));
     for (key, protocol) in [("edge-http1", "--h1"), ("edge-http2", "--npn-list=h2")] {
         let mut rates = Vec::new();
         for _ in 0..WINDOWS {
-            let before = cpu_seconds(pid)?;
-            let count = h2load(client, &[protocol, "-c64", "-D3", &proxy, "https://bench.test/page"])?;
-            rates.push(count / (cpu_seconds(pid)? - before));
+            crate::turn()?;
+            let before = crate::cpu_time(pid)?;
+            let count = h2load(client, &[protocol, "-c64", "-D1", &proxy, "https://bench.test/page"])?;
+            rates.push(count / (crate::cpu_time(pid)? - before).as_secs_f64());
         }
         values(key, who, "/s", rates.into_iter());
     }
     let median_us = |target: &[&str]| {
+        crate::turn()?;
         std::fs::write(&log, "")?;
-        h2load(client, &[&["--h1", "-c1", "-n5000", &format!("--log-file={}", log.display())], target].concat())?;
+        h2load(client, &[&["--h1", "-c1", "-n1000", &format!("--log-file={}", log.display())], target].concat())?;
         let text = std::fs::read_to_string(&log)?;
         let mut times: Vec<u32> = text.lines().filter_map(|line| line.split('\t').nth(2)?.parse().ok()).collect();
         times.sort_unstable();
@@ -117,16 +117,4 @@ fn h2load(client: &Host, args: &[&str]) -> Result<f64> {
     let codes = text.lines().find_map(|line| line.strip_prefix("status codes: ")).unwrap_or_default();
     ensure!(codes.ends_with(" 2xx, 0 3xx, 0 4xx, 0 5xx") && text.contains(" 0 failed"), "requests failed:\n{text}");
     Ok(codes.split(' ').next().unwrap_or_default().parse()?)
-}
-
-fn cpu_seconds(pid: u32) -> Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields = stat.rsplit_once(") ").context("invalid stat file")?.1.split(' ');
-    Ok(fields.skip(11).take(2).map(str::parse::<f64>).sum::<Result<f64, _>>()? / TICKS)
-}
-
-fn memory_mb(pid: u32) -> Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
-    Ok(resident.context("the proxy has ended")?.parse::<f64>()? * 1_024.0 / 1e6)
 }

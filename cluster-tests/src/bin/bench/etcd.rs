@@ -1,4 +1,4 @@
-//! Three members of etcd without TLS, one on each host of a lab.
+//! Three members of etcd with TLS between them, one on each host of a lab.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub struct Etcd {
 impl Etcd {
     pub fn new() -> Result<Etcd> {
         // The lab requires a binary for its daemons, but no daemon is started. `start` runs etcd separately.
-        let lab = Lab::builder().hosts(HOSTS).binary("/usr/bin/etcd").build()?;
+        let lab = Lab::builder().hosts(HOSTS).build()?;
         let runtime = Runtime::new()?;
         let mut channels = BTreeMap::new();
         {
@@ -79,7 +79,9 @@ impl Etcd {
     }
 
     pub fn writes(&self) -> Result<()> {
-        note("etcd: 3 members without TLS, 1 KiB values, asked over gRPC at the leader's unix socket; so is rswarm");
+        note(
+            "etcd: 3 members with TLS between them, 1 KiB values, asked over gRPC at the leader's unix socket; so is rswarm",
+        );
         let leader = self.leader(HOSTS[0])?;
         let members: Vec<u32> = HOSTS.iter().map(|host| self.lab.find(host)?.pid(PROCESS)).collect::<Result<_>>()?;
         for count in CLIENTS {
@@ -94,7 +96,7 @@ impl Etcd {
                         let put = Put { key: format!("k{number}").into_bytes(), value: vec![7; VALUE_BYTES] };
                         loop {
                             let _: Nothing = call(channel.clone(), "/etcdserverpb.KV/Put", put.clone()).await?;
-                            if !meter.count() {
+                            if !meter.count().await {
                                 return Ok(());
                             }
                         }
@@ -169,16 +171,17 @@ impl Quorum for Etcd {
     fn start(&self, name: &str) -> Result<()> {
         let host = self.lab.find(name)?;
         std::fs::create_dir_all(host.data_dir().join("etcd"))?;
-        let own = format!("http://{}:2380", host.address());
+        let own = format!("https://{}:2380", host.address());
         let mut cluster = Vec::new();
         for other in HOSTS {
-            cluster.push(format!("{other}=http://{}:2380", self.lab.find(other)?.address()));
+            cluster.push(format!("{other}=https://{}:2380", self.lab.find(other)?.address()));
         }
         let (cluster, client) = (cluster.join(","), format!("http://{}:2379", host.address()));
         let line = "cd /var/lib/rswarm/etcd && exec etcd \"$@\"";
         let mut words = vec!["sh", "-c", line, "etcd", "--name", name, "--data-dir", "/var/lib/rswarm/etcd/data"];
         words.extend(["--listen-client-urls", "unix://client:1", "--advertise-client-urls", &client]);
         words.extend([
+            "--peer-auto-tls",
             "--listen-peer-urls",
             &own,
             "--initial-advertise-peer-urls",

@@ -24,6 +24,7 @@ pub fn run(swarm: &dyn Swarm) -> Result<()> {
         let mut measured = Vec::new();
         // Do not count the first round, in which caches are cold.
         for round in 0..=ROUNDS {
+            crate::turn()?;
             let began = Instant::now();
             let mut command = swarm.command()?;
             let mut child = command.args(["exec", &container, "echo", "x"]).stdout(Stdio::piped()).spawn()?;

@@ -13,6 +13,7 @@ use crate::times;
 pub fn leader(quorum: &dyn Quorum, rounds: usize) -> Result<()> {
     let mut measured = Vec::new();
     for round in 0..rounds {
+        crate::turn()?;
         quorum.await_whole()?;
         let members = quorum.members();
         let leader = quorum.leader(members[0])?;
@@ -71,6 +72,7 @@ pub fn node(swarm: &dyn Swarm, rounds: usize) -> Result<()> {
     let count = TASKS.to_string();
     let mut measured = Vec::new();
     for round in 0..rounds {
+        crate::turn()?;
         swarm.await_whole()?;
         let service = format!("node-{round}");
         let flags = ["--network", NETWORK, "--constraint", "node.role == worker", "--replicas", &count];

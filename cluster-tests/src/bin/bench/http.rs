@@ -13,6 +13,14 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Sends a request. The answer must be successful and contain JSON.
 pub fn ask(socket: &Path, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
+    match fetch(socket, method, path, body)?.trim_ascii() {
+        [] => Ok(Value::Null),
+        text => serde_json::from_slice(text).with_context(|| format!("{method} {path}: no JSON")),
+    }
+}
+
+/// Like [`ask`], without parsing the answer.
+pub fn fetch(socket: &Path, method: &str, path: &str, body: Option<&Value>) -> Result<Vec<u8>> {
     let mut stream = UnixStream::connect(socket).with_context(|| format!("cannot connect to {}", socket.display()))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let body = body.map(Value::to_string).unwrap_or_default();
@@ -24,16 +32,13 @@ pub fn ask(socket: &Path, method: &str, path: &str, body: Option<&Value>) -> Res
     stream.write_all(&[head.as_bytes(), body.as_bytes()].concat())?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").context("the answer ends within its head")?;
+    let end = answer.windows(4).position(|part| part == b"\r\n\r\n").context("the answer ends within its head")?;
+    let head: String = answer.drain(..end).map(char::from).collect();
     let status = head.split(' ').nth(1).unwrap_or_default();
     if !status.starts_with('2') {
-        bail!("{method} {path}: {status}: {}", body.trim());
+        bail!("{method} {path}: {status}: {}", String::from_utf8_lossy(&answer).trim());
     }
-    if body.trim().is_empty() {
-        return Ok(Value::Null);
-    }
-    serde_json::from_str(body).with_context(|| format!("{method} {path}: no JSON"))
+    Ok(answer)
 }
 
 /// Encodes a value for the query of a URL.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::rswarm::Rswarm;
 use crate::swarm::{NETWORK, Quorum as _, Swarm as _};
@@ -37,13 +37,9 @@ pub fn run(swarm: &Rswarm) -> Result<()> {
     ensure!(swarm.leader("m1")? == leader, "the leader has changed while the cluster was idle");
     values("idle-leader", OURS, "%", of_leader.into_iter());
     values("idle-follower", OURS, "%", of_others.into_iter());
-    let memory: Vec<f64> = daemons.iter().map(|pid| resident_megabytes(*pid)).collect::<Result<_>>()?;
-    values("idle-memory", OURS, "MB", memory.into_iter());
+    for (key, line) in [("idle-memory", "VmRSS:"), ("idle-private", "RssAnon:")] {
+        let memory: Vec<f64> = daemons.iter().map(|pid| crate::status_mb(*pid, line)).collect::<Result<_>>()?;
+        values(key, OURS, "MB", memory.into_iter());
+    }
     Ok(())
-}
-
-fn resident_megabytes(pid: u32) -> Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? * 1_024.0 / 1e6)
 }

@@ -26,6 +26,7 @@ pub fn run(swarm: &dyn Swarm, services: usize) -> Result<()> {
     for (key, words) in [("list-services", &["service", "ls"][..]), ("list-tasks", &["service", "ps", &middle])] {
         let mut measured = Vec::new();
         for round in 0..=ROUNDS {
+            crate::turn()?;
             let began = Instant::now();
             swarm.cli(words)?;
             if round > 0 {
@@ -48,8 +49,9 @@ pub fn run(swarm: &dyn Swarm, services: usize) -> Result<()> {
     ] {
         let mut measured = Vec::new();
         for round in 0..=ROUNDS {
+            crate::turn()?;
             let began = Instant::now();
-            http::ask(&socket, "GET", &path, None)?;
+            http::fetch(&socket, "GET", &path, None)?;
             if round > 0 {
                 measured.push(began.elapsed());
             }

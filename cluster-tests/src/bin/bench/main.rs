@@ -5,6 +5,7 @@
 //! tabs. Lines that start with `note` are notes.
 #![expect(clippy::print_stdout, reason = "its output is read by cargo xtask bench")]
 
+mod ageing;
 mod build;
 mod containers;
 mod create;
@@ -45,11 +46,14 @@ use self::rswarm::Rswarm;
 /// Name of this project in the results.
 const OURS: &str = "rswarm";
 
+/// With this variable, the programs for all systems of a group run at once; see [`turn`].
+const TAKES_TURNS: &str = "RSWARM_TAKES_TURNS";
+
 /// Measures one group of values for one system
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, sites, wake, dashboard, volumes, scale or disk
+    /// Group: create, update, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -65,6 +69,9 @@ struct Arguments {
     /// Number of services, with ten tasks each, for the group lists
     #[arg(long, default_value_t = 1_000)]
     services: usize,
+    /// Number of tasks for the group ageing
+    #[arg(long, default_value_t = 50_000)]
+    tasks: usize,
     #[command(flatten)]
     scale: scale::Sizes,
     #[command(flatten)]
@@ -84,6 +91,10 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result<()> {
     let (row, who) = (arguments.row.as_str(), arguments.who.as_str());
+    // The harness shares the cores with the measured programs, and contains the container runtime.
+    if cfg!(debug_assertions) && std::env::var_os(TAKES_TURNS).is_some() {
+        bail!("a comparison needs the release build: cargo xtask bench");
+    }
     match (row, who) {
         ("density", "rswarm") => density::run(&Rswarm::new(1, 0)?, arguments.containers),
         ("create", "rswarm") => create::run(&Rswarm::new(1, 0)?),
@@ -120,9 +131,28 @@ fn run(arguments: &Arguments) -> Result<()> {
         }
         ("volumes", "rswarm") => volumes::run(&arguments.volumes),
         ("scale", "rswarm") => scale::run(&arguments.scale),
+        ("ageing", "rswarm") => ageing::run(arguments.tasks),
         ("disk", _) => disk::run(),
         _ => bail!("nothing is measured for row {row:?} of {who:?}"),
     }
+}
+
+/// Waits while each other system has one turn, so that all meet the same changes in the machine's speed.
+fn turn() -> Result<()> {
+    if std::env::var_os(TAKES_TURNS).is_some() {
+        println!("turn");
+        anyhow::ensure!(std::io::stdin().read_line(&mut String::new())? > 0, "the benchmark has ended");
+    }
+    Ok(())
+}
+
+/// Returns a size from a process's status, such as `VmRSS:`.
+fn status_mb(pid: u32, key: &str) -> Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let Some(line) = status.lines().find_map(|line| line.strip_prefix(key)) else {
+        bail!("process {pid} has no {key}")
+    };
+    Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? * 1_024.0 / 1e6)
 }
 
 /// Returns the CPU time that all threads of a process have used so far.

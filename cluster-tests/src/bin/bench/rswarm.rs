@@ -125,7 +125,7 @@ async fn relabel(mut control: ControlApiClient<Channel>, name: String, meter: Me
             ..pb::UpdateServiceRequest::default()
         };
         version = control.update_service(change(update)?).await?.into_inner().version;
-        if !meter.count() {
+        if !meter.count().await {
             break;
         }
     }

@@ -26,6 +26,7 @@ pub fn run(swarm: &dyn Swarm, services: usize) -> Result<()> {
     let mut measured = Vec::new();
     // Do not count the first round, in which the host does not have the network yet.
     for round in 0..=rounds {
+        crate::turn()?;
         let began = Instant::now();
         swarm.deploy(path, STACK)?;
         for number in 0..services {
@@ -51,6 +52,7 @@ pub fn unchanged(swarm: &dyn Swarm, services: usize) -> Result<()> {
     let project = ["-f", path.to_str().context("a path that is no text")?, "-p", STACK];
     let (mut measured, mut first) = (Vec::new(), None);
     for _ in 0..=UP_ROUNDS {
+        crate::turn()?;
         let mut command = swarm.command()?;
         if swarm.name() == OURS {
             command.arg("up").args(project);

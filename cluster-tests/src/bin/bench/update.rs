@@ -28,6 +28,7 @@ pub fn run(swarm: &dyn Swarm, replicas: usize) -> Result<()> {
         swarm.await_running(key, replicas, None)?;
         let mut measured = Vec::new();
         for _ in 0..rounds {
+            crate::turn()?;
             let began = Instant::now();
             swarm.cli(&["service", "update", "--detach", "--quiet", "--no-resolve-image", "--force", key])?;
             while !swarm.is_updated(key)? {

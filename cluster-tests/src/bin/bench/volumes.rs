@@ -31,7 +31,7 @@ pub struct Options {
     #[arg(long, default_value_t = 20)]
     scale: u32,
     /// Number of small files for the group volumes
-    #[arg(long, default_value_t = 200_000)]
+    #[arg(long, default_value_t = 50_000)]
     files: u64,
     /// Size of the sparse file for the group volumes, in GB
     #[arg(long, default_value_t = 100)]
@@ -276,11 +276,31 @@ fn memory(host: &Host, options: &Options) -> Result<()> {
     };
     measure("memory-few", &|folder| small_files(folder, 1_000))?;
     measure("memory-many", &|folder| small_files(folder, options.files))?;
+    unchanged(host, &format!("{WORK}/memory-many"), options)?;
     measure("memory-sparse", &|folder| {
         let file = File::create(folder.join("sparse"))?;
         (1..=options.sparse_gb).try_for_each(|gb| file.write_all_at(&[1; 65_536], gb * 1_000_000_000 - 65_536))?;
         Ok(())
     })
+}
+
+/// Measures the CPU time of a standby copy that finds no change.
+fn unchanged(host: &Host, work: &str, options: &Options) -> Result<()> {
+    let copy = copier("paused", &format!("{work}/data"), work)?;
+    // The copier trusts the times of a file only after a draft that has begun a few seconds later.
+    cost(host, &format!("sync; sleep 4; {copy}"))?;
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for _ in 0..3 * ROUNDS {
+        ours.push(cost(host, &copy)?.cpu);
+        if options.peer {
+            theirs.push(cost(host, &format!("{RSYNC} {work}/data/ {work}/rsync/"))?.cpu);
+        }
+    }
+    times("copy-unchanged", OURS, &ours);
+    if options.peer {
+        times("copy-unchanged", "rsync", &theirs);
+    }
+    Ok(())
 }
 
 /// Creates files of a few bytes, a thousand in each folder.

@@ -14,20 +14,25 @@ pub const CLIENTS: [usize; 3] = [1, 64, 256];
 /// Size of the written values.
 pub const VALUE_BYTES: usize = 1024;
 const WARM_UP: Duration = Duration::from_secs(2);
-const WINDOW: Duration = Duration::from_secs(3);
-const WINDOWS: usize = 3;
+const WINDOW: Duration = Duration::from_secs(1);
+/// Time in which the open requests end after a window, and in which the clients reach their pace before the next.
+const RAMP: Duration = Duration::from_millis(250);
+const WINDOWS: usize = 7;
 
 /// State that all clients of a run share.
 #[derive(Clone, Default)]
 pub struct Meter {
     written: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
+    /// Locked for writing during the turns of other systems.
+    gate: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl Meter {
     /// Counts a change. Returns whether the client should continue.
-    pub fn count(&self) -> bool {
+    pub async fn count(&self) -> bool {
         self.written.fetch_add(1, Ordering::Relaxed);
+        drop(self.gate.read().await);
         !self.is_over.load(Ordering::Relaxed)
     }
 }
@@ -39,6 +44,11 @@ pub async fn measure(who: &str, members: &[u32], mut clients: JoinSet<Result<()>
     let spent = || members.iter().map(|pid| cpu_time(*pid)).sum::<Result<Duration>>();
     let (mut rates, mut costs) = (Vec::new(), Vec::new());
     for _ in 0..WINDOWS {
+        let closed = meter.gate.write().await;
+        tokio::time::sleep(RAMP).await;
+        crate::turn()?;
+        drop(closed);
+        tokio::time::sleep(RAMP).await;
         let (began, before) = (Instant::now(), meter.written.load(Ordering::Relaxed));
         let spent_before = spent()?;
         tokio::time::sleep(WINDOW).await;

@@ -1,0 +1,91 @@
+//! Runs many short tasks with deploys, logs and `exec`, and checks that memory, descriptors and disk use level off.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use rswarm_lab::Host;
+use rswarm_lab::cluster::{BUSYBOX, Cluster};
+
+use crate::{note, status_mb};
+
+const TASKS_PER_ROUND: usize = 250;
+/// Size of a variable that each deploy changes. The worker's ledger stores it.
+const LARGE_BYTES: usize = 100_000;
+/// The peak of the last quarter may exceed that of the first half by this share, and by this many MB or descriptors.
+const GROWTH_MAX: f64 = 0.05;
+const SLACK: f64 = 3.0;
+
+/// The value of each figure after each round.
+type Series = BTreeMap<String, Vec<f64>>;
+
+pub fn run(tasks: usize) -> Result<()> {
+    let rounds = tasks / TASKS_PER_ROUND;
+    ensure!(rounds >= 4, "--tasks must be at least {}", 4 * TASKS_PER_ROUND);
+    let (cluster, mut series) = (Cluster::new(1, 1), Series::new());
+    for number in 0..rounds {
+        round(&cluster, number)?;
+        cluster.names().try_for_each(|name| sample(cluster.host(name), &mut series))?;
+        let latest: Vec<_> =
+            series.iter().filter_map(|(name, all)| Some(format!("{name} {:.1}", all.last()?))).collect();
+        eprintln!("{} tasks: {}", (number + 1) * TASKS_PER_ROUND, latest.join("; "));
+    }
+    let mut growing = Vec::new();
+    for (name, all) in &series {
+        // Logs grow until their next snapshot, so only peaks can be compared.
+        let [early, late] =
+            [&all[..all.len() / 2], &all[all.len() * 3 / 4..]].map(|part| part.iter().copied().fold(0.0, f64::max));
+        note(&format!("ageing: {name}: at most {early:.1} in the first half, and {late:.1} in the last quarter"));
+        growing.extend((late > early * (1.0 + GROWTH_MAX) + SLACK).then_some(name.as_str()));
+    }
+    ensure!(growing.is_empty(), "still growing: {}", growing.join("; "));
+    Ok(())
+}
+
+fn round(cluster: &Cluster, number: usize) -> Result<()> {
+    let (file, large) = (cluster.manager().log("stack"), "x".repeat(LARGE_BYTES));
+    let on_worker = "placement: {constraints: [node.role==worker]}";
+    let network = if number.is_multiple_of(4) { "default" } else { "host" };
+    let text = format!(
+        "networks: {{host: {{external: true}}}}
+services:
+  web:
+    image: {BUSYBOX}
+    command: httpd -f -h /www
+    stop_signal: SIGKILL
+    environment: {{LARGE: {large}{number}}}
+    x-rswarm: {{domain: ['web.localhost:80,tls=off']}}
+    deploy: {{{on_worker}, update_config: {{monitor: 1ms}}}}
+  job:
+    image: {BUSYBOX}
+    command: echo {number}
+    networks: [{network}]
+    deploy: {{{on_worker}, mode: replicated-job, replicas: {TASKS_PER_ROUND}}}
+"
+    );
+    std::fs::write(&file, text)?;
+    let script = "rswarm stack deploy -q --resolve-image never -c $0 old
+        rswarm service logs old_job; rswarm exec old_web true; curl -s http://web.localhost/";
+    let words = ["sh", "-ec", script, file.to_str().context("a path that is no text")?];
+    cluster.manager().exec_within(&words, Duration::from_secs(600))?.text().map(drop)
+}
+
+fn sample(host: &Host, series: &mut Series) -> Result<()> {
+    let mut add = |what: String, value| series.entry(format!("{} {what}", host.name())).or_default().push(value);
+    let daemon = host.daemon_pid()?.to_string();
+    for name in ["daemon", "netd", "edge"] {
+        let found =
+            host.exec(&["pgrep", "-o", "--ns", &daemon, "--nslist", "uts", "-f", &format!("^[^ ]* {name} ")])?;
+        let pid = if name == "daemon" { daemon.parse()? } else { found.text()?.trim().parse()? };
+        add(format!("{name} MB"), status_mb(pid, "RssAnon:")?);
+        add(format!("{name} descriptors"), std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as f64);
+    }
+    for (name, folder) in
+        [("ledger", "/var/lib/rswarm/ledger"), ("disk", "/var/lib/rswarm"), ("run folder", "/run/rswarm")]
+    {
+        // Files come and go meanwhile, so the exit code says nothing.
+        let said = host.exec(&["du", "-sxB1", folder])?.stdout;
+        add(format!("{name} MB"), said.split('\t').next().unwrap_or_default().parse::<f64>()? / 1e6);
+    }
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Unpacks the newest builds of the compared programs that Debian 13 and conda-forge have.
+
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::PathBuf;
+
+use crate::{Result, docker, install, sh, unpacked};
+
+/// Debian's packages with their programs.
+const OF_DEBIAN: [(&str, &str); 4] = [
+    ("dnsmasq-base", "sbin/dnsmasq"),
+    ("etcd-server", "bin/etcd"),
+    ("haproxy", "sbin/haproxy"),
+    ("nginx", "sbin/nginx"),
+];
+const OF_CONDA: [&str; 5] = ["crun", "nginx", "rsync", "runc", "traefik"];
+
+/// Returns the folder that comes first in the benchmark's `PATH`.
+pub fn folder() -> PathBuf {
+    sh::target_dir().join("unpacked/peers")
+}
+
+/// Fills [`folder`], and returns the programs' versions.
+pub fn unpack() -> Result<Vec<String>> {
+    install::ensure(&[install::PEERS])?;
+    docker::unpack_clients()?;
+    docker::unpack_daemon()?;
+    if folder().exists() {
+        std::fs::remove_dir_all(folder())?;
+    }
+    std::fs::create_dir_all(folder())?;
+    let conda = sh::target_dir().join("unpacked/peers-conda");
+    if sh::has("micromamba") && !conda.join("bin/traefik").exists() {
+        let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"];
+        sh::run(sh::command("micromamba", &create).arg(&conda).args(OF_CONDA))?;
+    }
+    for name in OF_CONDA {
+        if let Some(program) = ["sbin", "bin"].map(|bin| conda.join(bin).join(name)).iter().find(|path| path.exists()) {
+            symlink(program, folder().join(name))?;
+        }
+    }
+    let root = unpacked::system_of("trixie", "peers-debian", &OF_DEBIAN.map(|(package, _)| package))?.join("usr");
+    let libraries = format!("{}/lib/{}-linux-gnu", root.display(), std::env::consts::ARCH);
+    for program in OF_DEBIAN.map(|(_, program)| root.join(program)) {
+        let script = folder().join(program.file_name().unwrap_or_default());
+        if !script.exists() {
+            // These programs need the C library of their own release.
+            let line = format!("'{libraries}'/ld-linux* --library-path '{libraries}' '{}'", program.display());
+            std::fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n"))?;
+            std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o755))?;
+        }
+    }
+    let script = "PATH=$0:$PATH; for line in 'crun -V' 'dnsmasq -v' 'etcd --version' 'haproxy -v' 'nginx -v' 'rsync -V' \
+                  'runc -v' 'traefik version'; do echo $line: $($line 2>&1 | head -1); done";
+    Ok(sh::output(sh::command("sh", &["-c", script]).arg(folder()))?.lines().map(str::to_owned).collect())
+}
