@@ -174,12 +174,9 @@ async fn until_empty(client: &Client, name: &str, moving: &mut BTreeSet<String>)
 /// Maximum time to wait for the replacements of a drained node's tasks. The node is empty even if this time runs out.
 const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Part of the reason with which managers stop the tasks of a drained node.
-const IS_DRAINED: &str = " is drained";
-
 /// Waits until the replacements of these tasks run, and warns about those that cannot start.
 async fn until_replaced(client: &Client, ended: &[Task]) -> Result<()> {
-    let was_moved = |task: &&Task| matches!(task.slot, Slot::Number(_)) && task.desired_reason.contains(IS_DRAINED);
+    let was_moved = |task: &&Task| matches!(task.slot, Slot::Number(_)) && task.stop_reason().is_drain();
     let moved: BTreeSet<(ServiceId, Slot)> =
         ended.iter().filter(was_moved).map(|task| (task.service, task.slot)).collect_tree();
     let deadline = Instant::now() + REPLACED_WITHIN;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use rswarm_client::service::{Action, promote_command};
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::UPDATE_MONITOR_MS;
-use rswarm_types::service::{ROLLED_BACK, Service, UpdateState, UpdateStatus};
+use rswarm_types::service::{Service, UpdateState, UpdateStatus};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Dependency, ServiceMode, ServiceSpec};
-use rswarm_types::task::{ON_LOST_NODE, Slot, Task};
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use crate::view::{NodeNames, Progress, ServiceView};
@@ -336,7 +336,7 @@ fn is_being_updated(service: &Service) -> bool {
 /// Returns the status of an automatic rollback that happened after this version of the service.
 fn rolled_back(service: &Service, version: Option<u64>) -> Option<&UpdateStatus> {
     let is_later = version.is_some_and(|version| version < service.spec_version);
-    service.update.as_ref().filter(|status| is_later && status.message.starts_with(ROLLED_BACK))
+    service.update.as_ref().filter(|status| is_later && status.is_automatic_rollback())
 }
 
 /// The newest task of a slot with the current spec, and whether it is in its desired state.
@@ -358,7 +358,7 @@ fn slots<'a>(view: &ServiceView, tasks: &'a [Task]) -> BTreeMap<Slot, SlotView<'
         let earlier = slots.get(&task.slot).map_or("", |slot| slot.error);
         let is_wanted = task.desired <= DesiredState::Running;
         // If a node is down, the last state that it reported is out of date.
-        let is_lost = is_wanted && task.desired_reason.starts_with(ON_LOST_NODE);
+        let is_lost = is_wanted && task.stop_reason().is_node_unavailable();
         let is_running = task.status.state == TaskState::Running && is_wanted && !is_lost;
         // A completed task is in its desired state if the restart policy does not replace it. The same applies to the
         // last run of a periodic service.
@@ -395,7 +395,7 @@ fn slots<'a>(view: &ServiceView, tasks: &'a [Task]) -> BTreeMap<Slot, SlotView<'
         slots.retain(|_, slot| {
             let has_failed = view.service.spec.mode.is_job() && slot.task.status.state == TaskState::Failed;
             let is_wanted = slot.task.desired <= DesiredState::Running;
-            is_wanted && !slot.task.desired_reason.starts_with(ON_LOST_NODE) || slot.is_good || has_failed
+            is_wanted && !slot.task.stop_reason().is_node_unavailable() || slot.is_good || has_failed
         });
     }
     slots

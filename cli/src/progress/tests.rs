@@ -1,8 +1,8 @@
 use rswarm_api::pb;
 
 use super::*;
+use rswarm_types::message::WAITS_FOR_DATA;
 use rswarm_types::spec::DependencyCondition;
-use rswarm_types::task::WAITS_FOR_DATA;
 
 const RUNNING: u32 = 512;
 const PREPARING: u32 = 320;

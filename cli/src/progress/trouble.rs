@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::STOP_GRACE_MS;
+use rswarm_types::message::{Cause, StopReason, bare_error};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FailureAction, UpdateConfig};
-use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA, WAITS_FOR_SERVICES};
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::{SlotView, Verdict, is_being_updated};
@@ -17,9 +18,6 @@ use crate::view::ServiceView;
 
 /// Number of consecutive short runs that count as a problem.
 const ENDS_IN_A_ROW: usize = 3;
-/// Part of the error for a program that does not exist in the image. Retries cannot fix this, neither for the
-/// container's program nor for its health check.
-const HAS_NO_PROGRAM: &str = ": executable file not found in ";
 /// A task that ran longer than this has started successfully.
 const SHORT_RUN: Duration = Duration::from_secs(30);
 /// Ended tasks only count as a series if each one ended less than this time before the next one was created.
@@ -60,7 +58,7 @@ pub(super) fn of(
 /// Returns a problem if a task stays on an unavailable node because its volumes are there, and no other task makes
 /// progress. The task may still have the previous spec, because no new task has replaced it.
 pub(super) fn held(slots: &BTreeMap<Slot, SlotView<'_>>, tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
-    let is_held = |task: &Task| task.desired <= DesiredState::Running && task.desired_reason.ends_with(WAITS_FOR_DATA);
+    let is_held = |task: &Task| task.desired <= DesiredState::Running && task.stop_reason() == StopReason::WaitsForData;
     let task = tasks.iter().find(|task| is_held(task))?;
     let is_all = slots.values().all(|slot| slot.is_good || is_held(slot.task));
     let (name, look) = (task.short_name(), format!("look at: rswarm service ps --explain {}", task.spec.name));
@@ -70,12 +68,14 @@ pub(super) fn held(slots: &BTreeMap<Slot, SlotView<'_>>, tasks: &[&Task], since:
 
 /// Returns a problem if the service's tasks wait for its dependencies.
 pub(super) fn blocked(view: &ServiceView, tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
-    let remark = |task: &&&Task| task.is_live() && task.desired_reason.contains(WAITS_FOR_SERVICES);
-    let task = tasks.iter().find(remark).filter(|_| !view.service.spec.depends_on.is_empty())?;
-    let (_, others) = task.desired_reason.split_once(WAITS_FOR_SERVICES)?;
+    let others = tasks.iter().filter(|task| task.is_live()).find_map(|task| match task.stop_reason() {
+        StopReason::WaitsForServices(others) | StopReason::UpdateWaitsForServices(others) => Some(others),
+        _ => None,
+    });
+    let others = others.filter(|_| !view.service.spec.depends_on.is_empty())?;
     // `others` looks like `db (service_healthy), queue (service_started)`.
     let names: Vec<&str> = others.split(", ").filter_map(|one| one.split(' ').next()).collect();
-    let why = format!("{WAITS_FOR_SERVICES}{others}\n       look at: rswarm service ps --explain {}", names.join(" "));
+    let why = format!("waits for {others}\n       look at: rswarm service ps --explain {}", names.join(" "));
     Some(Verdict::Blocked { since, why })
 }
 
@@ -127,7 +127,7 @@ fn judged_by_managers(view: &ServiceView) -> Option<UpdateConfig> {
 
 /// Returns why a task ended, without Docker's prefix `task: `.
 fn reason(task: &Task) -> String {
-    let error = task.status.error.strip_prefix("task: ").unwrap_or(&task.status.error);
+    let error = bare_error(&task.status.error);
     match (error, task.status.state) {
         ("", TaskState::Complete) => "its program exited with 0, but a service's program must keep running".into(),
         ("", _) => task.status.message.clone(),
@@ -199,7 +199,8 @@ fn ends_again_and_again(view: &ServiceView, slot: Slot, tasks: &[&Task], now: Ti
     });
     ends.drain(..ends.len() - in_a_row.count());
     let (first, last) = (ends.first()?, ends.last()?);
-    let is_sure = last.status.state == TaskState::Failed && last.status.error.contains(HAS_NO_PROGRAM);
+    // Retries cannot bring a missing program into the image.
+    let is_sure = last.status.state == TaskState::Failed && Cause::NoProgram.is_in(&last.status.error);
     if !is_sure && ends.len() < ENDS_IN_A_ROW {
         return None;
     }

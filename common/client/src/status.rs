@@ -1,10 +1,11 @@
 //! Describes the state and the problems of nodes and services.
 
 use rswarm_api::pb;
+use rswarm_types::message::StopReason;
 use rswarm_types::node::NodeState;
 use rswarm_types::service::UpdateState;
 use rswarm_types::spec::{Availability, Role, ServiceMode};
-use rswarm_types::task::{ON_LOST_NODE, Task, WAITS_FOR_DATA, WAITS_FOR_SERVICES};
+use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 
 use crate::view::{NodeView, ServiceView};
@@ -21,11 +22,9 @@ pub fn is_short(view: &ServiceView) -> bool {
 /// Returns why a service lacks tasks: what a task waits for, why it cannot be placed, or the state of the next task. If
 /// there is no next task, returns the error of the last one.
 pub fn reason(tasks: &[Task]) -> Option<String> {
-    let waits = |remark: &str| {
-        remark.starts_with(ON_LOST_NODE) || remark.starts_with(WAITS_FOR_SERVICES) || remark.ends_with(WAITS_FOR_DATA)
-    };
+    let waits = |why: StopReason<'_>| why.is_node_unavailable() || matches!(why, StopReason::WaitsForServices(_));
     let live = || tasks.iter().filter(|task| task.is_live());
-    if let Some(held) = live().find(|task| waits(&task.desired_reason)) {
+    if let Some(held) = live().find(|task| waits(task.stop_reason())) {
         return Some(held.desired_reason.clone());
     }
     let is_unplaced = |task: &&Task| task.status.state <= TaskState::Pending && !task.status.error.is_empty();

@@ -47,6 +47,7 @@ pub mod ipam;
 pub mod level;
 pub mod load;
 pub mod log;
+pub mod message;
 pub mod parse;
 pub mod refusal;
 pub mod session;

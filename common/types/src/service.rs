@@ -7,6 +7,7 @@ use crate::cluster::Meta;
 use crate::command::Change;
 use crate::id::{NetworkId, ServiceId};
 use crate::limits::CANARY_REQUESTS_MIN;
+use crate::message::UpdateResult;
 use crate::network::Addresses;
 use crate::spec::{Canary, CanaryTasks, PortConfig, ServiceSpec};
 use crate::task::Slot;
@@ -40,9 +41,6 @@ impl fmt::Display for UpdateState {
     }
 }
 
-/// Start of [`UpdateStatus::message`] after an automatic rollback.
-pub const ROLLED_BACK: &str = "update rolled back";
-
 /// Status of the current or last update.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpdateStatus {
@@ -64,6 +62,11 @@ pub struct UpdateStatus {
 }
 
 impl UpdateStatus {
+    /// Returns whether the managers have rolled the update back because it failed.
+    pub fn is_automatic_rollback(&self) -> bool {
+        UpdateResult::of(&self.message) == UpdateResult::RolledBack
+    }
+
     /// Ends the trial of the canaries, so that the update replaces the old tasks. `now` is the cluster time.
     pub fn promote(&mut self, now: TimestampMs) {
         let Some(trial) = &mut self.trial else { return };

@@ -5,23 +5,13 @@ use std::sync::Arc;
 
 use crate::cluster::Meta;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::message::StopReason;
 use crate::network::Addresses;
 use crate::node::Node;
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::task_state::{DesiredState, TaskState};
 use crate::template::{self, Subject};
 use crate::units::TimestampMs;
-
-/// Error of a task whose container was lost because its host restarted. It does not count as a fault of the service.
-pub const HOST_RESTARTED: &str = "the host restarted";
-/// End of the remark about a task that stays on an unavailable node because its volumes are there.
-pub const WAITS_FOR_DATA: &str = " for it, since its data is there";
-/// Start of the remark about a task whose node is down, although the task should run. The command line recognises the
-/// remark by this text.
-pub const ON_LOST_NODE: &str = "node ";
-/// Start of the remark about a task that waits for other services because of `depends_on`. The command line recognises
-/// the remark by this text.
-pub const WAITS_FOR_SERVICES: &str = "waits for ";
 
 /// Position of a task within its service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -158,6 +148,11 @@ impl Task {
     pub fn ended_by_itself(&self) -> bool {
         let is_own = matches!(self.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
         is_own && (self.desired <= DesiredState::Running || self.desired_reason.is_empty())
+    }
+
+    /// Returns the meaning of `desired_reason`.
+    pub fn stop_reason(&self) -> StopReason<'_> {
+        StopReason::of(&self.desired_reason)
     }
 
     /// Returns whether managers found no node or no address for the task. Its error contains the reason.

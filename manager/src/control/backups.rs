@@ -8,8 +8,9 @@ use rswarm_api::pb::enter_order::What;
 use rswarm_api::pb::repository_order::Action;
 use rswarm_store::State;
 use rswarm_types::command::Body;
+use rswarm_types::message::Cause;
 use rswarm_types::payload::{Content, PayloadKind};
-use rswarm_types::volume::{BackupTarget, NO_REPOSITORY, VolumeChange};
+use rswarm_types::volume::{BackupTarget, VolumeChange};
 use rswarm_types::{NodeId, Refusal, RequestId, level, validate};
 use tonic::{Request, Status};
 
@@ -144,7 +145,7 @@ impl ControlService {
         let (mut all, mut missing) = (pb::StoredBackupList::default(), None);
         for name in names {
             match self.run_restic(state, target, Repository::Volumes(&name), action, node).await {
-                Err(status) if !(is_used && name == own) && status.message().ends_with(NO_REPOSITORY) => {
+                Err(status) if !(is_used && name == own) && Cause::NoRepository.is_in(status.message()) => {
                     missing = Some(status)
                 }
                 Err(status) => return Err(status),

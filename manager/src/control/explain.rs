@@ -9,12 +9,13 @@ use std::time::Duration;
 use rswarm_api::pb;
 use rswarm_scheduler::{Cluster, Refusal, Shortage};
 use rswarm_store::State;
+use rswarm_types::message::{Cause, StopReason, bare_error};
 use rswarm_types::node::{Node, NodeState, PortProblem};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::Service;
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Availability, ServiceMode};
-use rswarm_types::task::{Slot, Task, WAITS_FOR_DATA};
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, TimestampMs};
 use tonic::{Request, Status};
@@ -30,42 +31,36 @@ use crate::troubles;
 const SHORT_TASKS_MAX: usize = 100;
 const SHORT_NODES_MAX: usize = 50;
 
-/// Pairs of a text in a task's error message and the matching advice.
-const REMEDIES: [(&str, &str); 8] = [
-    ("ran out of memory", "raise the memory limit: rswarm service update --limit-memory SIZE SERVICE"),
+/// The advice for each cause of a task's error.
+const REMEDIES: [(Cause, &str); 8] = [
+    (Cause::OutOfMemory, "raise the memory limit: rswarm service update --limit-memory SIZE SERVICE"),
     (
-        "No such image",
+        Cause::NoImage,
         "correct the image's name: rswarm service update --image IMAGE SERVICE; or load the image on a node: rswarm image load -i FILE",
     ),
-    ("exec: \"-", "put flags before the image; everything after the image is the container's command"),
+    (Cause::FlagAsProgram, "put flags before the image; everything after the image is the container's command"),
     (
-        "No space left on device",
+        Cause::DiskFull,
         "free up disk space on the node: df -h shows the full disk, and rswarm system prune removes unused data",
     ),
-    ("bind source path does not exist", "create the folder on every node that may run the task, or use a volume"),
-    (
-        "executable file not found",
-        "use a program that exists in the image: rswarm service update --args COMMAND SERVICE",
-    ),
-    (
-        "no such file or directory",
-        "use a program that exists in the image: rswarm service update --args COMMAND SERVICE",
-    ),
-    ("health check", "run the health check by hand: rswarm exec SERVICE COMMAND"),
+    (Cause::NoBindSource, "create the folder on every node that may run the task, or use a volume"),
+    (Cause::NoProgram, "use a program that exists in the image: rswarm service update --args COMMAND SERVICE"),
+    (Cause::NoFile, "use a program that exists in the image: rswarm service update --args COMMAND SERVICE"),
+    (Cause::HealthCheck, "run the health check by hand: rswarm exec SERVICE COMMAND"),
 ];
 
 /// Like `REMEDIES`, but more specific: if one of these matches, no other advice is shown.
-const ONLY_REMEDIES: [(&str, &str); 1] = [(
-    "unhealthy container: exec: ",
+const ONLY_REMEDIES: [(Cause, &str); 1] = [(
+    Cause::HealthCheckCannotStart,
     "use a program that exists in the image for the health check: rswarm service update --health-cmd COMMAND SERVICE",
 )];
 
 /// Returns advice for a task's error message.
 fn remedies(why: &str) -> Vec<String> {
-    if let Some((_, help)) = ONLY_REMEDIES.iter().find(|(words, _)| why.contains(words)) {
+    if let Some((_, help)) = ONLY_REMEDIES.iter().find(|(cause, _)| cause.is_in(why)) {
         return vec![(*help).to_owned()];
     }
-    REMEDIES.iter().filter(|(words, _)| why.contains(words)).map(|(_, help)| (*help).to_owned()).collect()
+    REMEDIES.iter().filter(|(cause, _)| cause.is_in(why)).map(|(_, help)| (*help).to_owned()).collect()
 }
 
 impl ControlService {
@@ -276,7 +271,7 @@ impl About<'_> {
         let node = self.node(task.node);
         if let Some(remark) = home::remark(self.state, task, self.now) {
             let is_lost = task.node.and_then(|id| self.state.node(id)).is_some_and(|node| node.is_lost());
-            if remark.ends_with(WAITS_FOR_DATA) {
+            if StopReason::of(&remark) == StopReason::WaitsForData {
                 let advice = format!(
                     "bring node {node} back, or start on another node with empty volumes: rswarm node rm {node}"
                 );
@@ -376,7 +371,7 @@ impl About<'_> {
         if !has_failed(task) {
             return None;
         }
-        let why = match status.error.strip_prefix("task: ").unwrap_or(&status.error) {
+        let why = match bare_error(&status.error) {
             "" if status.state == TaskState::Complete => {
                 "the program exited with code 0, but a service must keep running"
             }

@@ -9,6 +9,7 @@ use rswarm_store::{State, rules};
 use rswarm_types::Refusal;
 use rswarm_types::access::audit::AuthorKind;
 use rswarm_types::access::{AccessRole, hide};
+use rswarm_types::message::before_rollback_refusal;
 use rswarm_types::network::Network;
 use rswarm_types::parse::nearest;
 use rswarm_types::payload::{Payload, PayloadKind};
@@ -98,7 +99,7 @@ impl Permit {
     /// Returns a text without the reason why an automatic rollback was refused, if the caller may not see it. The
     /// reason can name any stack's service. A deploy's history shortens it, so the names cannot be found reliably.
     pub(super) fn without_rollback_refusal(&self, text: &str) -> Option<String> {
-        let (start, _) = text.split_once("; it cannot be rolled back: ").filter(|_| !self.sees(None))?;
+        let start = before_rollback_refusal(text).filter(|_| !self.sees(None))?;
         Some(format!("{start}; it cannot be rolled back automatically: try rswarm service rollback, which says why"))
     }
 

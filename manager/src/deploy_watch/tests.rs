@@ -3,7 +3,7 @@
 use rswarm_types::ServiceId;
 use rswarm_types::command::{Record, StackChange, StackService};
 use rswarm_types::parse::parse_canary;
-use rswarm_types::service::{ROLLED_BACK, RegistryAuth};
+use rswarm_types::service::RegistryAuth;
 use rswarm_types::spec::{Dependency, RestartCondition, STACK_LABEL, UpdateConfig};
 use rswarm_types::volume::DrainPolicy;
 
@@ -170,7 +170,7 @@ fn a_job_may_take_long_but_waiting_for_nothing_has_a_limit() {
     let (deploy, seconds) = outcome(&mut lab, vec![ServiceSpec { depends_on: vec![on], ..service("web", "2") }]);
     assert_eq!((deploy.state, seconds / 10), (DeployState::RolledBack, DEPLOY_DEADLINE_MS / 10_000));
     let status = lab.state.find_service("shop_web").unwrap().update.clone().unwrap();
-    assert!(status.message.starts_with(ROLLED_BACK) && status.message.contains("db (service_healthy)"), "{status:?}");
+    assert!(status.is_automatic_rollback() && status.message.contains("db (service_healthy)"), "{status:?}");
 }
 
 #[test]

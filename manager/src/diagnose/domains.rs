@@ -6,6 +6,7 @@ use std::time::Duration;
 use rswarm_domains::probe::{Probed, Reach};
 use rswarm_domains::status::{self, Condition, Status};
 use rswarm_types::TimestampMs;
+use rswarm_types::message::Cause;
 use rswarm_types::node::Node;
 
 use super::{Check, Diagnosis, Finding, Observed, count, shorten};
@@ -59,7 +60,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         });
     };
     for (problem, nodes) in problems {
-        let (code, advice) = match problem.contains(" has port ") {
+        let (code, advice) = match Cause::EdgePortTaken.is_in(problem) {
             true => ("edge-port-taken", "free the port, or exclude the node: rswarm swarm update --edge-constraint …"),
             false => ("edge-error", "see the daemon's log on the node: journalctl -u rswarm"),
         };

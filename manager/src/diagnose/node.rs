@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::examination::{DiskProbe, Examination, KernelDifference, KernelKind, Validity};
+use rswarm_types::message::Cause;
 use rswarm_types::sort::SortExt;
 
 use super::{Check, Diagnosis, Examined, Finding, Observed, count};
@@ -197,12 +198,6 @@ const PORT_TAKEN: (&str, &str) = (
     "another program uses a UDP port that container networks need; stop it, or change its port: ss -lunp",
 );
 
-/// Returns whether the kernel refused the repair because a UDP port is in use. Kernel versions report this error
-/// differently.
-pub(super) fn lacks_vxlan_port(refused: &str) -> bool {
-    refused.contains("whose UDP port") || refused.contains("Address already in use")
-}
-
 fn kernel(differences: &[KernelDifference], name: &str) -> Vec<Finding> {
     let mut by_kind: BTreeMap<(KernelKind, &str), Vec<&KernelDifference>> = BTreeMap::new();
     for difference in differences {
@@ -211,8 +206,8 @@ fn kernel(differences: &[KernelDifference], name: &str) -> Vec<Finding> {
     let finding = |((kind, refused), all): ((KernelKind, &str), Vec<&KernelDifference>)| {
         let (code, advice) = match refused {
             "" => kernel_words(kind),
-            _ if lacks_vxlan_port(refused) => PORT_TAKEN,
-            _ if refused.contains("owns the table") => {
+            _ if Cause::VxlanPortTaken.is_in(refused) => PORT_TAKEN,
+            _ if Cause::FirewallTableOwned.is_in(refused) => {
                 (REFUSED.0, "let the firewall forward the packets of the interfaces rswarm_*")
             }
             _ => REFUSED,

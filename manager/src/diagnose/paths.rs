@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use rswarm_types::NodeId;
 use rswarm_types::examination::{Echo, Echoes, Examination, PathProbe};
 use rswarm_types::limits::GOSSIP_PORT;
+use rswarm_types::message::Cause;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::CollectExt;
 
-use super::node::lacks_vxlan_port;
 use super::{Check, Diagnosis, Finding, Observed, count};
 
 /// The minimum MTU of IPv6 links, which every path should support.
@@ -59,7 +59,8 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                 );
             }
         }
-        let lacks_port = |e: &Examination| e.kernel.iter().any(|difference| lacks_vxlan_port(&difference.refused));
+        let lacks_port =
+            |e: &Examination| e.kernel.iter().any(|difference| Cause::VxlanPortTaken.is_in(&difference.refused));
         if lacks_port(found) || lacks_port(there) {
             // Another program uses the VXLAN port on one of the nodes. Do not blame a firewall for this.
             findings.retain(|finding| finding.code != "vxlan-blocked");

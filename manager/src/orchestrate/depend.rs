@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
+use rswarm_types::message::WAITS_FOR_SERVICES;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Dependency, DependencyCondition, ServiceMode};
-use rswarm_types::task::{Task, WAITS_FOR_SERVICES};
+use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 
 /// Returns what a service must wait for. `None`: all conditions are met, a task of the current version has already

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::{FAULT_THRESHOLD, MOVE_WAIT_MS};
+use rswarm_types::message::{FOR_NODE, IS_DRAINED};
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Availability, RestartCondition, ServiceMode};
@@ -20,7 +21,7 @@ use super::{heal, home};
 
 /// Returns the reason for replacing the tasks on this node, if it is drained.
 pub(crate) fn reason(node: &Node) -> Option<String> {
-    (node.spec.availability == Availability::Drain).then(|| format!("node {} is drained", node.display_name()))
+    (node.spec.availability == Availability::Drain).then(|| format!("{FOR_NODE}{}{IS_DRAINED}", node.display_name()))
 }
 
 /// Returns the reason for stopping a task, if its node is drained.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::level::HEALING_LEVEL;
 use rswarm_types::limits::UPDATE_STALL_MS;
+use rswarm_types::message::StopReason;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::service::{Revision, Service, UpdateState};
 use rswarm_types::spec::{FileRef, NetworkAttachment, ServiceSpec};
@@ -16,7 +17,7 @@ use rswarm_types::task_state::DesiredState;
 use super::proposal::{Birth, Proposal};
 use super::restart::{self, Verdict};
 use super::slots::{SlotView, TaskView};
-use super::update::{self, Rollout};
+use super::update::Rollout;
 
 /// Returns whether replacements must not rely on the service's current version: it waits for other services, its update
 /// is paused or tries canaries, none of its tasks has run yet, or one of them is stuck.
@@ -67,7 +68,7 @@ pub(super) fn former(p: &Proposal<'_>, service: &Service, slot: &SlotView<'_>) -
     let at = slot.views.iter().rposition(is_candidate)?;
     let task = slot.views[at].task;
     // If the update has stopped the task, the slot belongs to the new version, unless that may not start at all.
-    let is_replaced = update::is_reason(&task.desired_reason) && p.waits_for.is_none();
+    let is_replaced = task.stop_reason() == StopReason::Replaced && p.waits_for.is_none();
     (!is_replaced && is_usable(p.state, &task.spec)).then_some(at)
 }
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use rswarm_types::command::Change;
 use rswarm_types::limits::ORPHAN_AFTER_MS;
+use rswarm_types::message::FOR_NODE;
 use rswarm_types::node::{Node, NodeState};
-use rswarm_types::task::{ON_LOST_NODE, Task};
+use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs};
 
@@ -19,7 +20,7 @@ pub(super) fn may_return(node: &Node) -> bool {
 
 /// Returns the reason for replacing the tasks on this node, if it is lost.
 pub(super) fn reason(node: &Node) -> Option<String> {
-    node.is_lost().then(|| format!("{ON_LOST_NODE}{} is {}", node.display_name(), node.status.state))
+    node.is_lost().then(|| format!("{FOR_NODE}{} is {}", node.display_name(), node.status.state))
 }
 
 /// Marks the tasks of a node as orphaned if it has been lost for a day. Otherwise, returns the time of the next check.

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::command::Change;
+use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE};
 use rswarm_types::parse::format_duration;
-use rswarm_types::service::{ROLLED_BACK, Service, SlotFailure, UpdateState, UpdateStatus};
+use rswarm_types::service::{Service, SlotFailure, UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FailureAction, UpdateConfig, UpdateOrder};
 use rswarm_types::task::{Slot, Task};
@@ -19,17 +20,9 @@ use super::proposal::{Birth, Proposal};
 use super::restart::{self, Verdict};
 use super::slots::{SlotView, TaskView};
 
-const BY_UPDATE: &str = "replaced by an update of the service";
-const BY_ROLLBACK: &str = "replaced by a rollback of the service";
-
 /// Returns the reason for stopping the old task of an updated slot.
 pub(super) fn reason(service: &Service) -> &'static str {
     if is_rollback(service) { BY_ROLLBACK } else { BY_UPDATE }
-}
-
-/// Returns whether a task with this reason was stopped by an update or a rollback.
-pub(super) fn is_reason(text: &str) -> bool {
-    [BY_UPDATE, BY_ROLLBACK].contains(&text)
 }
 
 pub(super) fn is_rollback(service: &Service) -> bool {
@@ -349,7 +342,7 @@ impl<'a> Rollout<'a> {
         };
         let mut message = match self.failed.len() {
             // Keep the reason for the rollback, because users want to know it.
-            0 if status.message.starts_with(ROLLED_BACK) => status.message.clone(),
+            0 if status.is_automatic_rollback() => status.message.clone(),
             0 => format!("{word} completed"),
             failed => format!("{word} completed, {failed} of {} tasks failed", slots.len()),
         };

@@ -7,6 +7,7 @@ use rswarm_scheduler::{Cluster, Decision, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::Change;
 use rswarm_types::level::VOLUMES_LEVEL;
+use rswarm_types::message::{FOR_VOLUME, StopReason};
 use rswarm_types::node::Node;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Availability, ServiceSpec};
@@ -20,9 +21,6 @@ use super::proposal::Proposal;
 use super::{drain, health};
 use crate::volumes::adopt::{self, Adoptions};
 use crate::volumes::drain::{What, outlook, policy};
-
-/// Start of each reason for stopping a task because of its volumes.
-const FOR_VOLUME: &str = "its volume ";
 
 /// The managed volumes of a slot.
 pub(super) struct Tie<'a> {
@@ -132,16 +130,12 @@ fn waits_for(state: &State, name: &str, group: &VolumeGroup) -> Option<String> {
     Some(format!("waits until its volume {name} {until}"))
 }
 
-/// Returns whether a task with this reason was stopped because its volumes moved or were replaced.
-pub(super) fn is_reason(text: &str) -> bool {
-    text.starts_with(FOR_VOLUME)
-}
-
 /// Returns whether a task has the data of its slot because its volumes are managed, or were when they came to its node.
 pub(super) fn has_its_data(state: &State, task: &Task) -> bool {
     let away = state.tasks_of_slot(task.service, task.slot).filter(|other| other.has_run() && other.node != task.node);
     let last_away = away.max_by_key(|other| other.running_since);
-    last_away.is_some_and(|other| is_reason(&other.desired_reason)) || Tie::of(state, task).is_some()
+    last_away.is_some_and(|other| matches!(other.stop_reason(), StopReason::Volume { .. }))
+        || Tie::of(state, task).is_some()
 }
 
 /// Creates and extends groups, if these changed nodes or the services on the agenda may need that.

@@ -12,12 +12,13 @@ use std::time::Duration;
 use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
+use rswarm_types::message::{StopReason, TaskFailure, bare_error};
 use rswarm_types::parse::format_duration;
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::service::{ROLLED_BACK, Service, UpdateState};
+use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, ServiceSpec};
-use rswarm_types::task::{HOST_RESTARTED, Slot, Task, WAITS_FOR_DATA};
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs, shell};
 
@@ -46,7 +47,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service));
         let left = left_data(state, service).or_else(|| data::left_folder(state, service));
- let left = left.or_else(|| data::left_unnamed(state, service));
+        let left = left.or_else(|| data::left_unnamed(state, service));
         [left, update(state, service, now), old_secret(state, service), ended, crate::follow::of_service(service)]
     };
     let stacks: BTreeSet<&String> =
@@ -104,7 +105,7 @@ pub(crate) fn failing(
     });
     let counts = |task: &&&Arc<Task>| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-            && !task.status.error.ends_with(HOST_RESTARTED)
+            && TaskFailure::of(&task.status.error) != TaskFailure::HostRestarted
             && wall.since(task.status.at) < FAILING
             && (task.spec_version == service.spec_version || live.contains(&task.spec_version))
     };
@@ -156,7 +157,8 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
         return None;
     }
     let held = |task: &Arc<Task>| {
-        let remark = home::remark(state, task, now).filter(|remark| remark.ends_with(WAITS_FOR_DATA))?;
+        let remark =
+            home::remark(state, task, now).filter(|remark| StopReason::of(remark) == StopReason::WaitsForData)?;
         Some(format!("{} cannot be replaced: {remark}", task.short_name()))
     };
     let runs = |slot: Slot| {
@@ -206,9 +208,7 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
         _ if !status.failures.is_empty() && state.tasks_of_service(service.id).any(is_old) => {
             ("update-incomplete", format!("{}; the previous version still runs", status.message))
         }
-        UpdateState::RollbackCompleted
-            if status.message.starts_with(ROLLED_BACK) && !is_told_by_stack(state, service) =>
-        {
+        UpdateState::RollbackCompleted if status.is_automatic_rollback() && !is_told_by_stack(state, service) => {
             let advice = format!("find out why: rswarm service logs {name}; then update the service again");
             return Some(finding("update-rolled-back", false, service, &status.message, advice));
         }
@@ -345,7 +345,7 @@ fn name_of(state: &State, node: Option<NodeId>) -> String {
 
 /// Returns why a task ended.
 pub(crate) fn cause(task: &Task) -> String {
-    let error = task.status.error.strip_prefix("task: ").unwrap_or(&task.status.error);
+    let error = bare_error(&task.status.error);
     match task.status.state {
         _ if !task.desired_reason.is_empty() => format!("it was stopped: {}", task.desired_reason),
         _ if !error.is_empty() => error.to_owned(),

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use rswarm_types::MemberId;
+use rswarm_types::message::Cause;
 use rswarm_types::spec::Role;
 
 use super::backoff::Backoff;
@@ -17,8 +18,6 @@ const HEALTHY_AFTER_MS: u64 = 60_000;
 /// recreated without this manager while the host was off. Its new managers then announce themselves within this time.
 /// Without the pause, this manager would start tasks that are running elsewhere.
 const REST_MS: u64 = 3_000;
-/// Error message for a full disk.
-const DISK_FULL: &str = "no space left on device";
 
 /// Attempts to take on the assigned role.
 #[derive(Clone, Debug, Default)]
@@ -124,7 +123,7 @@ impl Life {
             return Vec::new();
         }
         // Wait for enough free disk space. Otherwise, the manager would start, fill the disk and stop again and again.
-        let is_full = self.role.trouble.as_ref().is_some_and(|why| why.contains(DISK_FULL)) && !files.has_room;
+        let is_full = self.role.trouble.as_ref().is_some_and(|why| Cause::RaftDiskFull.is_in(why)) && !files.has_room;
         if is_full {
             self.role.backoff.fail(facts.now_ms, PAUSES_MS);
             self.wake_at(self.role.backoff.at_ms);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rswarm_types::task::HOST_RESTARTED;
+use rswarm_types::message::HOST_RESTARTED;
 
 use super::{ContainerState, Entry, Inner, OpenError, Outcome, RuntimeConfig, is_good_id, remove, watch};
 use crate::state::{AGAIN, HELD, LAID_OUT, Order, ProcessId, StateDir};

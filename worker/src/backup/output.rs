@@ -22,7 +22,7 @@ const MESSAGE_CHARS_MAX: usize = 300;
 /// Why restic failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResticError {
-    #[error("{}", rswarm_types::volume::NO_REPOSITORY)]
+    #[error("{}", rswarm_types::message::NO_REPOSITORY)]
     Missing,
     #[error("the recovery key does not fit the backups at this address")]
     WrongKey,

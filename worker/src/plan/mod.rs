@@ -12,6 +12,7 @@ use rswarm_overlay::desired::{Isolation, isolation};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::limits::{DRAIN_WAIT_MS, STOP_GRACE_MS};
+use rswarm_types::message::{EXITED, OUT_OF_MEMORY, UNHEALTHY};
 use rswarm_types::session::Settled;
 use rswarm_types::spec::PortConfig;
 use rswarm_types::task::TaskStatus;
@@ -455,17 +456,15 @@ fn advance(id: TaskId, local: &Local, state: TaskState, message: &str, outlook: 
 fn ended(task: &AssignedTask, local: &Local, code: i32, oom: bool) -> TaskStatus {
     let status = match (&local.wellness, code) {
         _ if task.desired >= DesiredState::Shutdown => shut_down(local),
-        (Wellness::Unhealthy(words), _) if !task.is_standalone() => {
-            failed(local, format!("unhealthy container: {words}"))
-        }
+        (Wellness::Unhealthy(words), _) if !task.is_standalone() => failed(local, format!("{UNHEALTHY}{words}")),
         (_, 0) => TaskStatus {
             state: TaskState::Complete,
             message: "finished".into(),
             error: String::new(),
             ..final_status(local)
         },
-        _ if oom => failed(local, format!("task: ran out of memory (exit {code})")),
-        _ => failed(local, format!("task: non-zero exit ({code})")),
+        _ if oom => failed(local, format!("{EXITED}{OUT_OF_MEMORY} (exit {code})")),
+        _ => failed(local, format!("{EXITED}non-zero exit ({code})")),
     };
     TaskStatus { exit_code: Some(code), ..status }
 }

@@ -8,6 +8,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::limits::{MAX_PAUSE_MS, STANDBY_EVERY_MS};
+use rswarm_types::message::Cause;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::{
     BackupResult, Consistency, CopyLabel, Hook, Phase, Progress, Purpose, VolumeGroup, VolumeOrders,
@@ -25,8 +26,6 @@ use crate::limits::{
 
 /// Number of interrupted attempts after which users learn of them. The receiver often gets its orders a moment later.
 const QUIET_ATTEMPTS: u32 = 3;
-/// Part of the copier's error for a pause that reached its limit. Errors cross processes and nodes as text.
-const PAUSE_TOO_LONG: &str = "within the maximum pause";
 /// Longest delay after such pauses, unless the interval is longer. Each attempt freezes the tasks in vain.
 const PAUSE_BACKOFF_MAX: Duration = Duration::from_secs(1_800);
 
@@ -123,7 +122,7 @@ impl Run {
             // Measuring takes at most a hundredth of the time.
             (Job::Measure, _) => Some(now + MEASURE_PERIOD.max((now - began) * 100)),
             (Job::Standby { .. }, Err(TransferError::Interrupted(_))) => Some(now + backoff.min(every)),
-            (Job::Standby { .. }, Err(error)) if error.to_string().contains(PAUSE_TOO_LONG) => Some(
+            (Job::Standby { .. }, Err(error)) if Cause::PauseTooLong.is_in(&error.to_string()) => Some(
                 now + every
                     .saturating_mul(1 << self.failures.saturating_sub(1).min(16))
                     .min(PAUSE_BACKOFF_MAX)

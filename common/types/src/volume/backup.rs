@@ -9,8 +9,6 @@ use crate::units::{Bytes, TimestampMs};
 pub const RECOVERY_KEY_DIGITS: usize = 64;
 /// Path of the empty repository that `backup-target create` makes in a target.
 pub const CHECK_REPOSITORY: &str = "check";
-/// A node's answer if a target has no such repository.
-pub const NO_REPOSITORY: &str = "the repository does not exist";
 
 /// A place for backups. Each group has its own restic repository there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

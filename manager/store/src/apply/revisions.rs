@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use rswarm_types::level::{ALERTS_LEVEL, ROLLBACK_LEVEL};
 use rswarm_types::limits::REVISIONS_KEPT;
-use rswarm_types::service::{ROLLED_BACK, Revision, Service, UpdateState, UpdateStatus};
+use rswarm_types::message::{ROLLBACK_REFUSED, ROLLED_BACK};
+use rswarm_types::service::{Revision, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 use rswarm_types::{Refusal, ServiceId};
@@ -178,7 +179,7 @@ impl Draft {
         if self.state.level() >= ALERTS_LEVEL
             && let Some(status) = &mut service.update
             && status.state == UpdateState::RollbackCompleted
-            && status.message.starts_with(ROLLED_BACK)
+            && status.is_automatic_rollback()
         {
             status.message = "rollback completed".into();
             self.put_service(service);
@@ -201,7 +202,7 @@ impl Draft {
             // Drop the failed spec, so that a later rollback cannot return to it.
             (Ok(_), Ok(changed)) => self.put_service(Service { previous: None, ..changed }),
             (Err(refusal), _) => {
-                let message = format!("update paused {reason}; it cannot be rolled back: {refusal}");
+                let message = format!("update paused {reason}{ROLLBACK_REFUSED}{refusal}");
                 let status = UpdateStatus { state: UpdateState::Paused, message, ..status.clone() };
                 self.put_service(Service { update: Some(status), ..service });
             }

@@ -11,9 +11,10 @@ use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::level::{ROLLBACK_LEVEL, SLEEP_LEVEL};
 use rswarm_types::limits::SCALINGS_KEPT;
+use rswarm_types::message::UpdateResult;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::service::{ROLLED_BACK, Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
+use rswarm_types::service::{Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceMode, ServiceSpec, TaskSpec};
 use rswarm_types::{Refusal, ServiceId, TimestampMs};
 
@@ -212,7 +213,7 @@ impl Draft {
         auth: Option<&RegistryAuth>,
         rollback: Option<&str>,
     ) -> Result<bool, Refusal> {
-        if !rollback.is_some_and(|reason| reason.starts_with(ROLLED_BACK)) {
+        if rollback.map(UpdateResult::of) != Some(UpdateResult::RolledBack) {
             self.accept_rollback(id)?;
         }
         if rollback.is_some() {

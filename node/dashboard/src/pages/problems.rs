@@ -10,10 +10,11 @@ use rswarm_client::human::{capital, ellipsis};
 use rswarm_client::{shell, status};
 use rswarm_types::TimestampMs;
 use rswarm_types::examination::DiskProbe;
+use rswarm_types::message::{Summary, TaskFailure, bare_error};
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt as _;
 use rswarm_types::spec::ServiceSpec;
-use rswarm_types::task::{HOST_RESTARTED, Task};
+use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use serde::Serialize;
 
@@ -189,7 +190,7 @@ fn of_services(scene: &Scene<'_>, mut explanations: usize, problems: &mut Vec<Pr
 /// Returns whether a task of a service with this spec has ended although it should run.
 pub fn has_failed(task: &Task, spec: &ServiceSpec) -> bool {
     match task.status.state {
-        TaskState::Failed | TaskState::Rejected => !task.status.error.ends_with(HOST_RESTARTED),
+        TaskState::Failed | TaskState::Rejected => TaskFailure::of(&task.status.error) != TaskFailure::HostRestarted,
         TaskState::Complete => task.ended_by_itself() && !spec.runs_to_an_end(),
         _ => false,
     }
@@ -231,17 +232,19 @@ fn failing(scene: &Scene<'_>, view: &ServiceView) -> Option<Problem> {
 /// Returns why a task has ended, with the output of its health check as code.
 pub fn failure(task: &Task) -> Text {
     let error = ellipsis(&task.status.error, CAUSE_CHARS_MAX);
-    match error.strip_prefix("unhealthy container: ") {
-        Some(words) if words.starts_with("the health check") => match words.split_once(": ") {
-            Some((how, output)) => text(format!("{}: ", capital(how))).code(output),
-            None => text(capital(words)),
-        },
-        Some(words) => text("The health check failed: ").code(words),
-        None if !error.is_empty() => text(sentence(error.strip_prefix("task: ").unwrap_or(&error))),
-        None if task.status.state == TaskState::Complete => {
+    match TaskFailure::of(&error) {
+        TaskFailure::Unhealthy { verdict, output } => {
+            let verdict = capital(verdict.unwrap_or("the health check failed"));
+            match output {
+                Some(output) => text(format!("{verdict}: ")).code(output),
+                None => text(verdict),
+            }
+        }
+        _ if !error.is_empty() => text(sentence(bare_error(&error))),
+        _ if task.status.state == TaskState::Complete => {
             text("The program exited with code 0, but a service must keep running")
         }
-        None => text(sentence(&task.status.message)),
+        _ => text(sentence(&task.status.message)),
     }
 }
 
@@ -255,7 +258,7 @@ fn waiting(scene: &Scene<'_>, view: &ServiceView, explains: bool) -> Option<Prob
     if explains {
         let answer = super::service::explanations(scene, &view.service);
         let task = first.short_name();
-        let is_its = |one: &&pb::Explanation| one.task == task && one.summary.starts_with("waits");
+        let is_its = |one: &&pb::Explanation| one.task == task && Summary::of(&one.summary) == Summary::Waits;
         if let Some(explanation) = answer.get().and_then(|list| list.explanations.iter().find(is_its)) {
             summary.clone_from(&explanation.summary);
             if !explanation.details.is_empty() {

@@ -297,7 +297,7 @@ mod tests {
         let mut task = Task::default();
         task.status.state = TaskState::Failed;
         assert_eq!(cell(&task).shape, "failed");
-        task.status.error = rswarm_types::task::HOST_RESTARTED.into();
+        task.status.error = rswarm_types::message::HOST_RESTARTED.into();
         assert_eq!(cell(&task).shape, "waiting");
     }
 

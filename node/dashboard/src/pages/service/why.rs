@@ -7,6 +7,7 @@ use std::time::Duration;
 use rswarm_api::pb;
 use rswarm_client::human::capital;
 use rswarm_client::shell;
+use rswarm_types::message::{Summary, TaskFailure};
 use rswarm_types::parse::split_words;
 use rswarm_types::service::Service;
 use rswarm_types::sort::{CollectExt as _, SortExt as _};
@@ -124,9 +125,8 @@ impl Why {
 
 /// Splits the summary of a failed task into the event and the error.
 fn failure(one: &pb::Explanation) -> Option<(&str, &str)> {
-    one.summary
-        .split_once(": ")
-        .filter(|(event, _)| event.starts_with("failed on ") || event.starts_with("was rejected "))
+    let Summary::Failed { event, error } = Summary::of(&one.summary) else { return None };
+    Some((event, error))
 }
 
 /// Returns what tasks with the same problem have in common.
@@ -146,7 +146,7 @@ fn is_current(scene: &Scene<'_>, one: &pb::Explanation, slot: &[Arc<TaskRow>]) -
         && newest.status.state != TaskState::Running
         && !newest.is_unplaced()
         && scene.now.since(newest.meta.created_at) < USUAL_START;
-    !(one.summary.starts_with("was moved ") || is_on_its_way && one.advice.is_empty())
+    !(Summary::of(&one.summary) == Summary::Moved || is_on_its_way && one.advice.is_empty())
 }
 
 fn explained(one: &pb::Explanation, spec: &ServiceSpec, slot: &[Arc<TaskRow>], task_memory: Bytes) -> Why {
@@ -162,7 +162,7 @@ fn explained(one: &pb::Explanation, spec: &ServiceSpec, slot: &[Arc<TaskRow>], t
         let failed = slot.iter().find(|row| has_failed(&row.task, spec) && row.task.status.state == TaskState::Failed);
         why.logs = failed.map(|row| href_with("logs", &[("task", &row.task.id.to_string())]));
         let test = spec.task.container.healthcheck.as_ref().and_then(|check| check.test.get(1..)).unwrap_or_default();
-        if error.starts_with("unhealthy container") && !test.is_empty() {
+        if matches!(TaskFailure::of(error), TaskFailure::Unhealthy { .. }) && !test.is_empty() {
             why.reasons.push(Reason { text: "The health check runs".into(), code: test.join(" "), fits: Vec::new() });
         }
     }

@@ -1,0 +1,215 @@
+//! The meaning of messages that are stored, replicated or sent to other nodes as plain text.
+//!
+//! Other releases write and read the same texts, so they must not change. Callers match on these enums, not on words.
+
+/// Docker's start of the error of a task whose program has exited.
+pub const EXITED: &str = "task: ";
+/// Start of the error of a task whose health check has failed.
+pub const UNHEALTHY: &str = "unhealthy container: ";
+/// End of the error of a task whose container was lost in a reboot.
+pub const HOST_RESTARTED: &str = "the host restarted";
+
+/// How a task has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskFailure<'a> {
+    /// The container was lost in a reboot, which is not a fault of the service.
+    HostRestarted,
+    /// The health check has failed. `verdict` has the worker's words, and `output` those of the check.
+    Unhealthy {
+        verdict: Option<&'a str>,
+        output: Option<&'a str>,
+    },
+    Other,
+}
+
+impl<'a> TaskFailure<'a> {
+    /// Classifies a task's error.
+    pub fn of(error: &'a str) -> Self {
+        match error.strip_prefix(UNHEALTHY) {
+            Some(words) if words.starts_with("the health check") => {
+                let (verdict, output) = words.split_once(": ").unzip();
+                Self::Unhealthy { verdict: verdict.or(Some(words)), output }
+            }
+            Some(output) => Self::Unhealthy { verdict: None, output: Some(output) },
+            None if error.ends_with(HOST_RESTARTED) => Self::HostRestarted,
+            None => Self::Other,
+        }
+    }
+}
+
+/// Returns a task's error without Docker's prefix.
+pub fn bare_error(error: &str) -> &str {
+    error.strip_prefix(EXITED).unwrap_or(error)
+}
+
+/// Part of the error for [`Cause::OutOfMemory`].
+pub const OUT_OF_MEMORY: &str = "ran out of memory";
+/// End of the error for [`Cause::NoRepository`].
+pub const NO_REPOSITORY: &str = "the repository does not exist";
+
+/// A cause of an error. One error can name several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    OutOfMemory,
+    NoImage,
+    /// The container's command starts with a dash.
+    FlagAsProgram,
+    /// The image lacks the program of the container or of its health check.
+    NoProgram,
+    NoFile,
+    NoBindSource,
+    HealthCheck,
+    HealthCheckCannotStart,
+    DiskFull,
+    /// A manager's log or snapshot does not fit on its disk.
+    RaftDiskFull,
+    /// A backup target has no such repository.
+    NoRepository,
+    /// A copy of a volume needs more than the maximum pause.
+    PauseTooLong,
+    EdgePortTaken,
+    VxlanPortTaken,
+    /// Only another program can change a table of the firewall.
+    FirewallTableOwned,
+}
+
+impl Cause {
+    /// Returns whether an error names this cause.
+    pub fn is_in(self, error: &str) -> bool {
+        let has = |words: &str| error.contains(words);
+        match self {
+            Self::OutOfMemory => has(OUT_OF_MEMORY),
+            Self::NoImage => has("No such image"),
+            Self::FlagAsProgram => has("exec: \"-"),
+            Self::NoProgram => has(": executable file not found in "),
+            Self::NoFile => has("no such file or directory"),
+            Self::NoBindSource => has("bind source path does not exist"),
+            Self::HealthCheck => has("health check"),
+            Self::HealthCheckCannotStart => has(&format!("{UNHEALTHY}exec: ")),
+            Self::DiskFull => has("No space left on device"),
+            Self::RaftDiskFull => has("no space left on device"),
+            Self::NoRepository => error.ends_with(NO_REPOSITORY),
+            Self::PauseTooLong => has("within the maximum pause"),
+            Self::EdgePortTaken => has(" has port "),
+            // Kernel versions report this error at different steps.
+            Self::VxlanPortTaken => has("whose UDP port") || has("Address already in use"),
+            Self::FirewallTableOwned => has("owns the table"),
+        }
+    }
+}
+
+/// The texts of [`StopReason::Replaced`].
+pub const BY_UPDATE: &str = "replaced by an update of the service";
+pub const BY_ROLLBACK: &str = "replaced by a rollback of the service";
+/// Start of [`StopReason::Volume`].
+pub const FOR_VOLUME: &str = "its volume ";
+/// Start of a reason that names the task's node.
+pub const FOR_NODE: &str = "node ";
+/// The words after the name of a drained node.
+pub const IS_DRAINED: &str = " is drained";
+/// End of [`StopReason::WaitsForData`].
+pub const WAITS_FOR_DATA: &str = " for it, since its data is there";
+/// The words before a list of unmet dependencies.
+pub const WAITS_FOR_SERVICES: &str = "waits for ";
+
+/// Why the managers have stopped a task. In their answers to clients, also why a live task waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopReason<'a> {
+    /// An update or a rollback has replaced the task.
+    Replaced,
+    /// The task's volumes move or are replaced.
+    Volume {
+        is_drain: bool,
+    },
+    NodeDrained,
+    /// The node cannot run the task. For a live task, this means that the node is lost.
+    NodeUnavailable,
+    /// The task stays on a lost node, because its volumes are there.
+    WaitsForData,
+    /// The task has unmet dependencies, such as `db (service_healthy), queue (service_started)`.
+    WaitsForServices(&'a str),
+    /// The task's replacement has unmet dependencies.
+    UpdateWaitsForServices(&'a str),
+    Other,
+}
+
+impl<'a> StopReason<'a> {
+    /// Classifies a task's `desired_reason`.
+    pub fn of(reason: &'a str) -> Self {
+        match reason {
+            BY_UPDATE | BY_ROLLBACK => Self::Replaced,
+            _ if reason.starts_with(FOR_VOLUME) => Self::Volume { is_drain: reason.contains(IS_DRAINED) },
+            _ if reason.ends_with(WAITS_FOR_DATA) => Self::WaitsForData,
+            _ if reason.contains(IS_DRAINED) => Self::NodeDrained,
+            _ if reason.starts_with(FOR_NODE) => Self::NodeUnavailable,
+            _ => match reason.split_once(WAITS_FOR_SERVICES) {
+                Some(("", services)) => Self::WaitsForServices(services),
+                Some((_, services)) => Self::UpdateWaitsForServices(services),
+                None => Self::Other,
+            },
+        }
+    }
+
+    pub fn is_drain(self) -> bool {
+        matches!(self, Self::NodeDrained | Self::Volume { is_drain: true })
+    }
+
+    pub fn is_node_unavailable(self) -> bool {
+        matches!(self, Self::NodeUnavailable | Self::WaitsForData)
+    }
+}
+
+/// Start of [`UpdateResult::RolledBack`].
+pub const ROLLED_BACK: &str = "update rolled back";
+/// The words before the reason why an automatic rollback was refused.
+pub const ROLLBACK_REFUSED: &str = "; it cannot be rolled back: ";
+
+/// The result of an update, as far as its state does not show it. Replicated state depends on this result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpdateResult {
+    /// The update has failed, and the managers have rolled it back without a user's request.
+    RolledBack,
+    Other,
+}
+
+impl UpdateResult {
+    /// Classifies the message of an update's status.
+    pub fn of(message: &str) -> Self {
+        if message.starts_with(ROLLED_BACK) { Self::RolledBack } else { Self::Other }
+    }
+}
+
+/// Returns the start of a text that quotes the refusal of an automatic rollback.
+pub fn before_rollback_refusal(text: &str) -> Option<&str> {
+    text.split_once(ROLLBACK_REFUSED).map(|(start, _)| start)
+}
+
+/// What a manager's explanation says about a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Summary<'a> {
+    /// `event` says where and when the task failed or was rejected.
+    Failed {
+        event: &'a str,
+        error: &'a str,
+    },
+    Moved,
+    Waits,
+    Other,
+}
+
+impl<'a> Summary<'a> {
+    /// Classifies the summary of an explanation.
+    pub fn of(summary: &'a str) -> Self {
+        match summary.split_once(": ") {
+            Some((event, error)) if event.starts_with("failed on ") || event.starts_with("was rejected ") => {
+                Self::Failed { event, error }
+            }
+            _ if summary.starts_with("was moved ") => Self::Moved,
+            _ if summary.starts_with("waits") => Self::Waits,
+            _ => Self::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,85 @@
+//! Released versions write these texts. Add rows for new texts, but never change a row.
+
+use super::*;
+
+#[test]
+fn released_errors_of_tasks_keep_their_meaning() {
+    let unhealthy = |verdict, output| TaskFailure::Unhealthy { verdict, output };
+    let exited = Some("the health check exited with 1");
+    for (error, failure) in [
+        ("container lost: the host restarted", TaskFailure::HostRestarted),
+        ("unhealthy container: the health check exited with 1", unhealthy(exited, None)),
+        ("unhealthy container: the health check exited with 1: a: b", unhealthy(exited, Some("a: b"))),
+        ("unhealthy container: wget: refused", unhealthy(None, Some("wget: refused"))),
+        ("task: non-zero exit (1)", TaskFailure::Other),
+    ] {
+        assert_eq!(TaskFailure::of(error), failure, "{error}");
+    }
+    assert_eq!(bare_error("task: non-zero exit (1)"), "non-zero exit (1)");
+    assert_eq!(bare_error("No such image: web"), "No such image: web");
+}
+
+#[test]
+fn released_errors_keep_their_causes() {
+    for (error, cause) in [
+        ("task: ran out of memory (exit 137)", Cause::OutOfMemory),
+        ("No such image: web", Cause::NoImage),
+        ("exec: \"-p\": executable file not found in $PATH", Cause::FlagAsProgram),
+        ("exec: \"curl\": executable file not found in $PATH", Cause::NoProgram),
+        ("stat /app: no such file or directory", Cause::NoFile),
+        ("bind source path does not exist: /srv", Cause::NoBindSource),
+        ("unhealthy container: the health check exited with 1", Cause::HealthCheck),
+        ("unhealthy container: exec: \"curl\": executable file not found in $PATH", Cause::HealthCheckCannotStart),
+        ("No space left on device (os error 28)", Cause::DiskFull),
+        ("no space left on device (raft/log)", Cause::RaftDiskFull),
+        ("cannot use /srv on node n1: the repository does not exist", Cause::NoRepository),
+        ("the last changes cannot be read within the maximum pause of 1s", Cause::PauseTooLong),
+        ("nginx has port 80, so the edge does not listen on it", Cause::EdgePortTaken),
+        ("set up interface vx, whose UDP port no other program may have", Cause::VxlanPortTaken),
+        ("Address already in use (os error 98)", Cause::VxlanPortTaken),
+        ("another program owns the table", Cause::FirewallTableOwned),
+    ] {
+        assert!(cause.is_in(error) && !cause.is_in("task: non-zero exit (1)"), "{error}");
+    }
+}
+
+#[test]
+fn released_stop_reasons_keep_their_meaning() {
+    for (text, reason) in [
+        ("replaced by an update of the service", StopReason::Replaced),
+        ("replaced by a rollback of the service", StopReason::Replaced),
+        ("its volume db moves to node n3", StopReason::Volume { is_drain: false }),
+        ("its volume db moves to node n3, because node n2 is drained", StopReason::Volume { is_drain: true }),
+        ("node n2 is drained; its data stays there: db", StopReason::NodeDrained),
+        ("node n2 is down", StopReason::NodeUnavailable),
+        ("node n2 is down; waiting forever for it, since its data is there", StopReason::WaitsForData),
+        ("waits for db (service_healthy)", StopReason::WaitsForServices("db (service_healthy)")),
+        ("its update waits for db (service_healthy)", StopReason::UpdateWaitsForServices("db (service_healthy)")),
+        ("the service was scaled down", StopReason::Other),
+        ("", StopReason::Other),
+    ] {
+        assert_eq!(StopReason::of(text), reason, "{text}");
+    }
+}
+
+#[test]
+fn released_messages_of_updates_keep_their_meaning() {
+    assert_eq!(UpdateResult::of("update rolled back with deploy 2 of its stack: x"), UpdateResult::RolledBack);
+    let refused = "update paused x; it cannot be rolled back: y";
+    assert_eq!(UpdateResult::of(refused), UpdateResult::Other);
+    assert_eq!(before_rollback_refusal(refused), Some("update paused x"));
+    assert_eq!(before_rollback_refusal("update completed"), None);
+}
+
+#[test]
+fn released_explanations_keep_their_meaning() {
+    for (text, summary) in [
+        ("failed on n2 5s ago: a: b", Summary::Failed { event: "failed on n2 5s ago", error: "a: b" }),
+        ("was rejected by n2 5s ago: a", Summary::Failed { event: "was rejected by n2 5s ago", error: "a" }),
+        ("was moved from n2 to n3 5s ago: node n2 is drained", Summary::Moved),
+        ("waits for a node: none of 4 can run it", Summary::Waits),
+        ("is unavailable: node n2 is down", Summary::Other),
+    ] {
+        assert_eq!(Summary::of(text), summary, "{text}");
+    }
+}
