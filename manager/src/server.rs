@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use futures::StreamExt;
 use rswarm_api::identity::{Identity, Peer, source};
-use rswarm_api::{Wire, pb, status};
+use rswarm_api::{Reason, Wire, pb, status};
 use rswarm_types::NodeId;
 use rswarm_types::command::{self, Body, Caller};
 use rswarm_types::level::LOG_SETTINGS_LEVEL;
@@ -148,6 +148,7 @@ impl pb::ca_server::Ca for CaService {
 /// Converts the reason for rejecting a caller to a status.
 pub(crate) fn denied(why: &Denied) -> Status {
     match why {
+        Denied::NoManager => Reason::NotManager.on(Status::permission_denied(why.to_string())),
         Denied::Unheard(_) => Status::unavailable(why.to_string()),
         _ => Status::permission_denied(why.to_string()),
     }

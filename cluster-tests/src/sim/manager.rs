@@ -330,13 +330,14 @@ impl Transport for Port {
 }
 
 fn heard<T>(address: SocketAddr, answer: Result<Result<T, Denied>, CallError>) -> Result<T, PeerError> {
+    let is_disowned = matches!(answer, Ok(Err(Denied::NoManager)));
     let reason = match answer {
         Ok(Ok(answer)) => return Ok(answer),
         Ok(Err(denied)) => denied.to_string(),
         Err(CallError::Refused) => "connection refused".to_owned(),
         Err(CallError::Timeout) => "no answer in time".to_owned(),
     };
-    Err(PeerError { address, reason })
+    Err(PeerError { address, reason, is_disowned })
 }
 
 impl Peers for Port {
@@ -345,7 +346,7 @@ impl Peers for Port {
         Box::pin(async move {
             let work = async |serving: Arc<Serving>, who| serving.core.take_proposal(&who, command).await;
             let answer = heard(to, port.call(to, PROPOSE_TIMEOUT, work).await)?;
-            answer.map_err(|reason| PeerError { address: to, reason })
+            answer.map_err(|reason| PeerError::new(to, reason))
         })
     }
 

@@ -31,12 +31,14 @@ pub enum Reason {
     ContainerRunning,
     /// The image does not contain the command, or the command is not executable.
     NotExecutable,
+    /// The called manager does not accept the caller as a manager.
+    NotManager,
 }
 
-/// A reason, its name on the wire, and a test that recognizes it in the error texts of version 0.2.0.
+/// A reason, its name on the wire, and a test that recognizes it in the error texts of versions that do not send it.
 type Row = (Reason, &'static str, fn(&str) -> bool);
 
-const REASONS: [Row; 11] = [
+const REASONS: [Row; 12] = [
     (Reason::NoLeader, "no-leader", |text| text.starts_with("no leader")),
     (Reason::NotInSwarm, "not-in-swarm", |text| text.contains("not part of a swarm")),
     (Reason::Locked, "locked", |text| text.contains("rswarm unlock")),
@@ -48,6 +50,7 @@ const REASONS: [Row; 11] = [
     (Reason::LoginNeeded, "login-needed", |text| text.contains("wants authentication")),
     (Reason::ContainerRunning, "container-running", |text| text.contains("is running\n")),
     (Reason::NotExecutable, "not-executable", |text| text.contains("executable file not found")),
+    (Reason::NotManager, "not-manager", |text| text.contains("only managers of this cluster may call this")),
 ];
 
 impl Reason {
@@ -89,6 +92,7 @@ mod tests {
             ("node \"w1\" is a worker and may not read the cluster's state", Reason::WorkerDenied),
             ("this node is the swarm's only manager: leaving removes the swarm's whole state", Reason::LastManager),
             ("container web is running\n       stop it first, or remove it with --force", Reason::ContainerRunning),
+            ("only managers of this cluster may call this", Reason::NotManager),
         ] {
             assert_eq!(Reason::of(&Status::unknown(text)), Some(reason), "{text}");
         }

@@ -14,7 +14,7 @@ use prost::Message as _;
 use rswarm_api::pb::control_api_client::ControlApiClient;
 use rswarm_api::pb::managers_client::ManagersClient;
 use rswarm_api::tls::Credentials;
-use rswarm_api::{Wire, pb};
+use rswarm_api::{Reason, Wire, pb};
 use rswarm_raft::{MESSAGE_BYTES, MemberId, SLOWEST_BYTES_PER_MS, Transport, TransportError};
 use rswarm_types::command::Command;
 use rswarm_types::examination::ExamineRequest;
@@ -238,9 +238,13 @@ async fn within<T>(
 ) -> Result<T, PeerError> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) => Err(PeerError { address, reason: reason(&status) }),
-        Err(_) => Err(PeerError { address, reason: format!("no answer within {limit:?}") }),
+        Ok(Err(status)) => Err(peer_error(address, &status)),
+        Err(_) => Err(PeerError::new(address, format!("no answer within {limit:?}"))),
     }
+}
+
+fn peer_error(address: SocketAddr, status: &tonic::Status) -> PeerError {
+    PeerError { address, reason: reason(status), is_disowned: Reason::of(status) == Some(Reason::NotManager) }
 }
 
 /// Returns the text of a status, or of the connection error that caused it.
@@ -265,11 +269,11 @@ impl Peers for GrpcPeers {
             let answer = within(to, limit, client.propose(message)).await?;
             match answer.reply {
                 Some(pb::propose_reply::Reply::Result(result)) => {
-                    let result = Wire::from_pb(result).map_err(|e| PeerError { address: to, reason: e.to_string() })?;
+                    let result = Wire::from_pb(result).map_err(|e| PeerError::new(to, e.to_string()))?;
                     Ok(Proposed::Applied { index: answer.index, result })
                 }
                 Some(pb::propose_reply::Reply::NotLeader(_)) => Ok(Proposed::NotLeader),
-                None => Err(PeerError { address: to, reason: "the answer is empty".into() }),
+                None => Err(PeerError::new(to, "the answer is empty".into())),
             }
         })
     }
@@ -295,8 +299,8 @@ impl Peers for GrpcPeers {
             let sessions = facts.iter().map(fact_to_pb).collect();
             let message = pb::RelayRequest { manager: Bytes::new(), sessions };
             let answer = within(to, RELAY_TIMEOUT, client.relay(message)).await?;
-            let settled = Wire::from_pb(answer.settled.unwrap_or_default())
-                .map_err(|e| PeerError { address: to, reason: e.to_string() })?;
+            let settled =
+                Wire::from_pb(answer.settled.unwrap_or_default()).map_err(|e| PeerError::new(to, e.to_string()))?;
             let managers = answer.managers.iter().map(standing_from_pb).collect();
             Ok(answer.is_leader.then_some(RelayAnswer { settled, managers }))
         })
@@ -309,7 +313,7 @@ impl Peers for GrpcPeers {
     ) -> BoxStream<'static, Result<pb::NodeSamples, PeerError>> {
         let mut client = self.client_on(to, Lane::Long);
         let opening = async move { client.collect_load(request).await.map(tonic::Response::into_inner) };
-        opening.try_flatten_stream().map_err(move |status| PeerError { address: to, reason: reason(&status) }).boxed()
+        opening.try_flatten_stream().map_err(move |status| peer_error(to, &status)).boxed()
     }
 
     fn is_gone(&self, to: SocketAddr) -> BoxFuture<'static, bool> {

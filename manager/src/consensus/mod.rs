@@ -46,7 +46,6 @@ use crate::consensus::engine::Engine;
 use crate::consensus::machine::{Snapshot, encode};
 use crate::consensus::peers::{PeerError, Peers, Proposed};
 use crate::environment::Environment;
-use crate::trust::access::Denied;
 
 /// Capacity of the leader's queue of commands. Further callers wait until there is room.
 const QUEUE_LENGTH: usize = 4_096;
@@ -142,6 +141,13 @@ pub(crate) const STOPS: &str = "this manager is shutting down";
 /// Error text if the other managers no longer accept this node as a manager.
 const DISOWNED: &str =
     "the other managers no longer accept this node as a manager; it was demoted or removed while it was offline";
+
+/// How another manager treats a call from this one.
+enum Reply {
+    Accepts,
+    Disowns,
+    Silent,
+}
 
 struct Inner {
     engine: Arc<dyn Engine>,
@@ -556,11 +562,11 @@ impl Consensus {
             return Some(format!("this manager stopped: {fatal}"));
         }
         let mut silent = Vec::new();
-        for (name, trouble) in self.ask_others().await {
-            match trouble {
-                Some(why) if why.contains(&Denied::NoManager.to_string()) => return Some(DISOWNED.into()),
-                Some(_) => silent.push(name),
-                None => {}
+        for (name, reply) in self.ask_others().await {
+            match reply {
+                Reply::Disowns => return Some(DISOWNED.into()),
+                Reply::Silent => silent.push(name),
+                Reply::Accepts => {}
             }
         }
         let (count, all, names) = (silent.len(), status.voters.len(), silent.join(", "));
@@ -585,24 +591,23 @@ impl Consensus {
 
     /// Returns whether another manager reports that this node is no longer a manager.
     pub async fn is_disowned(&self) -> bool {
-        let asked = self.ask_others().await;
-        asked.into_iter().any(|(_, trouble)| trouble.is_some_and(|why| why.contains(&Denied::NoManager.to_string())))
+        self.ask_others().await.iter().any(|(_, reply)| matches!(reply, Reply::Disowns))
     }
 
-    /// Asks all other managers for a sign of life. Returns their names, with the error of those that did not respond.
-    async fn ask_others(&self) -> Vec<(String, Option<String>)> {
+    /// Asks all other managers for a sign of life. Returns their names and replies.
+    async fn ask_others(&self) -> Vec<(String, Reply)> {
         let status = self.inner.engine.status();
         let others = status.voters.iter().filter(|(id, _)| **id != status.member);
         let asked = others.map(async |(id, address)| {
             let name = self.name_of(*id).unwrap_or_else(|| address.clone());
-            let Ok(to) = address.parse() else { return (name, Some("its address is invalid".into())) };
+            let Ok(to) = address.parse() else { return (name, Reply::Silent) };
             let answer = tokio::time::timeout(ASK_TIMEOUT, self.inner.peers.read_index(to)).await;
-            let trouble = match answer {
-                Ok(Ok(_)) => None,
-                Ok(Err(error)) => Some(error.reason),
-                Err(_) => Some("it does not answer".into()),
+            let reply = match answer {
+                Ok(Ok(_)) => Reply::Accepts,
+                Ok(Err(error)) if error.is_disowned => Reply::Disowns,
+                _ => Reply::Silent,
             };
-            (name, trouble)
+            (name, reply)
         });
         futures::future::join_all(asked).await
     }

@@ -53,6 +53,14 @@ pub enum Proposed {
 pub struct PeerError {
     pub address: SocketAddr,
     pub reason: String,
+    /// Whether the other manager does not accept this node as a manager.
+    pub is_disowned: bool,
+}
+
+impl PeerError {
+    pub fn new(address: SocketAddr, reason: String) -> Self {
+        Self { address, reason, is_disowned: false }
+    }
 }
 
 /// Sends calls to other managers, over gRPC or over the simulator's network.
