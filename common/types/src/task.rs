@@ -5,13 +5,18 @@ use std::sync::Arc;
 
 use crate::cluster::Meta;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::message::StopReason;
+use crate::message::{StopReason, TaskFailure};
 use crate::network::Addresses;
 use crate::node::Node;
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::task_state::{DesiredState, TaskState};
 use crate::template::{self, Subject};
 use crate::units::TimestampMs;
+
+/// Number of recent failures from which a service's tasks keep failing, even if the next task runs.
+pub const FAILURES_MIN: usize = 3;
+/// How long a failure is recent, in milliseconds.
+const FAILING_MS: u64 = 5 * 60_000;
 
 /// Position of a task within its service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -153,6 +158,22 @@ impl Task {
     /// Returns the meaning of `desired_reason`.
     pub fn stop_reason(&self) -> StopReason<'_> {
         StopReason::of(&self.desired_reason)
+    }
+
+    /// Returns whether the task has ended although a service with this spec should keep it running.
+    pub fn has_failed(&self, spec: &ServiceSpec) -> bool {
+        match self.status.state {
+            TaskState::Failed | TaskState::Rejected => {
+                TaskFailure::of(&self.status.error) != TaskFailure::HostRestarted
+            }
+            TaskState::Complete => self.ended_by_itself() && !spec.runs_to_an_end(),
+            _ => false,
+        }
+    }
+
+    /// Returns whether a failure of the task still counts towards [`FAILURES_MIN`] at this wall time.
+    pub fn is_recent(&self, wall: TimestampMs) -> bool {
+        wall.0.saturating_sub(self.status.at.0) < FAILING_MS
     }
 
     /// Returns whether managers found no node or no address for the task. Its error contains the reason.

@@ -399,6 +399,8 @@ fn lost_nodes_and_managers_are_reported() {
 
 #[test]
 fn failing_or_unschedulable_services_and_taken_ports_are_reported() {
+    let exited = |o: &mut Observed| o.tasks = tasks(3, TaskState::Complete, "");
+    check(exited, "tasks-failing", true, &["n2"], &["3 tasks failed", "exited with code 0"]);
     let failed = |o: &mut Observed| o.tasks = tasks(3, TaskState::Failed, "exit code 1");
     check(failed, "tasks-failing", true, &["n2"], &["service web: 3 tasks failed", "exit code 1", "service logs web"]);
     let mut observed = healthy();

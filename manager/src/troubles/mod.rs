@@ -12,13 +12,13 @@ use std::time::Duration;
 use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::UPDATE_STALL_MS;
-use rswarm_types::message::{StopReason, TaskFailure, bare_error};
+use rswarm_types::message::{StopReason, bare_error};
 use rswarm_types::parse::format_duration;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, ServiceSpec};
-use rswarm_types::task::{Slot, Task};
+use rswarm_types::task::{FAILURES_MIN, Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TimestampMs, shell};
 
@@ -27,10 +27,6 @@ use crate::diagnose::{Check, Finding, shorten};
 use crate::jobs::runs;
 use crate::orchestrate::home::{self, LeftBehind};
 use crate::orchestrate::{depend, restart};
-
-/// Number of failed tasks of one service within [`FAILING`] that is reported as a problem.
-const FAILURES_MIN: usize = 3;
-const FAILING: Duration = Duration::from_secs(5 * 60);
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
@@ -104,15 +100,15 @@ pub(crate) fn failing(
         tasks.iter().filter(|task| task.is_live()).map(|task| task.spec_version).collect_tree()
     });
     let counts = |task: &&&Arc<Task>| {
-        matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-            && TaskFailure::of(&task.status.error) != TaskFailure::HostRestarted
-            && wall.since(task.status.at) < FAILING
+        task.has_failed(&service.spec)
+            && task.is_recent(wall)
             && (task.spec_version == service.spec_version || live.contains(&task.spec_version))
     };
     let failed: Vec<_> = tasks.iter().filter(counts).collect();
     let last = failed.iter().max_by_key(|task| task.status.at).filter(|_| failed.len() >= FAILURES_MIN)?;
     let nodes: BTreeSet<String> = failed.iter().filter_map(|task| task.node).map(name_of).collect_tree();
-    let problem = format!("{} tasks failed within 5 minutes, the last one: {}", failed.len(), last.status.error);
+    let why = if last.status.error.is_empty() { cause(last) } else { last.status.error.clone() };
+    let problem = format!("{} tasks failed within 5 minutes, the last one: {why}", failed.len());
     let advice = format!("rswarm service ps --no-trunc {0}; rswarm service logs {0}", service.spec.name);
     Some(Finding { nodes: nodes.into_iter().collect(), ..finding("tasks-failing", true, service, &problem, advice) })
 }

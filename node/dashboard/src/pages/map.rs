@@ -148,8 +148,7 @@ pub fn marks<'a>(scene: &Scene<'a>) -> Marks<'a> {
         let stack = stack_of(&spec.labels).unwrap_or_default();
         let is_named = spec.name.to_lowercase().contains(&word) || stack.to_lowercase().contains(&word);
         let is_selected = (only.is_empty() || only == stack) && is_named;
-        let has_failed =
-            |task: &Task| task.spec_version == view.service.spec_version && problems::has_failed(task, spec);
+        let has_failed = |task: &Task| task.spec_version == view.service.spec_version && task.has_failed(spec);
         for slot in mirror.tasks_of(view.service.id).chunk_by(|a, b| a.task.slot == b.task.slot) {
             for (index, row) in slot.iter().enumerate() {
                 let task = &row.task;

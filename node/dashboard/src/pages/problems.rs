@@ -13,8 +13,7 @@ use rswarm_types::examination::DiskProbe;
 use rswarm_types::message::{Summary, TaskFailure, bare_error};
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt as _;
-use rswarm_types::spec::ServiceSpec;
-use rswarm_types::task::Task;
+use rswarm_types::task::{FAILURES_MIN, Task};
 use rswarm_types::task_state::TaskState;
 use serde::Serialize;
 
@@ -24,9 +23,6 @@ use crate::mirror::{Mirror, NodeRow, ServiceView};
 use crate::scene::Scene;
 use crate::view::{Icon, Text, Tone, count, href, href_with, text};
 
-/// As in `doctor`, this many failures within five minutes are a fault even if the next task runs.
-const FAILURES_MIN: usize = 3;
-const FAILING_MS: u64 = 5 * 60_000;
 /// How long a single failure stays in the list, so that a task that crashes again and again does not flicker.
 const FAILED_MS: u64 = 60_000;
 /// How long a service may lack tasks without an error. Most tasks start within this time.
@@ -187,19 +183,10 @@ fn of_services(scene: &Scene<'_>, mut explanations: usize, problems: &mut Vec<Pr
     problems.extend(troubles.into_values().flatten().map(|finding| of_finding(mirror, finding)));
 }
 
-/// Returns whether a task of a service with this spec has ended although it should run.
-pub fn has_failed(task: &Task, spec: &ServiceSpec) -> bool {
-    match task.status.state {
-        TaskState::Failed | TaskState::Rejected => TaskFailure::of(&task.status.error) != TaskFailure::HostRestarted,
-        TaskState::Complete => task.ended_by_itself() && !spec.runs_to_an_end(),
-        _ => false,
-    }
-}
-
 /// Reports tasks that keep failing. Those of earlier versions do not count, so an update that helps ends the problem.
 fn failing(scene: &Scene<'_>, view: &ServiceView) -> Option<Problem> {
     let (service, name) = (&view.service, view.service.spec.name.as_str());
-    let is_failed = |task: &Task| task.spec_version == service.spec_version && has_failed(task, &service.spec);
+    let is_failed = |task: &Task| task.spec_version == service.spec_version && task.has_failed(&service.spec);
     let age = |task: &Task| scene.now.0.saturating_sub(task.status.at.0);
     let (mut last, mut recent, mut is_open) = (None::<&Task>, 0, false);
     for slot in scene.mirror.tasks_of(service.id).chunk_by(|a, b| a.task.slot == b.task.slot) {
@@ -207,8 +194,8 @@ fn failing(scene: &Scene<'_>, view: &ServiceView) -> Option<Problem> {
             let (task, next) = (&row.task, &slot[0].task);
             let is_retried = index == 1 && next.is_live() && next.status.state != TaskState::Running;
             is_open |= is_retried;
-            recent += usize::from(age(task) < FAILING_MS);
-            if (is_retried || age(task) < FAILING_MS) && last.is_none_or(|last| last.status.at < task.status.at) {
+            recent += usize::from(task.is_recent(scene.now));
+            if (is_retried || task.is_recent(scene.now)) && last.is_none_or(|last| last.status.at < task.status.at) {
                 last = Some(task);
             }
         }

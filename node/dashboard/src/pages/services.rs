@@ -13,7 +13,6 @@ use rswarm_types::{Bytes, ServiceId};
 use serde::Serialize;
 
 use super::map;
-use super::problems::has_failed;
 use crate::mirror::{Mirror, ServiceView, TaskRow, stack_of};
 use crate::scene::Scene;
 use crate::view::{Badge, Blank, Fact, Rows, Tone, count, grouped, href, href_with, text};
@@ -200,7 +199,7 @@ pub fn troubles<'a>(mirror: &'a Mirror, service: &str) -> Vec<(&'a pb::Finding, 
 pub fn cell(task: &Task) -> Cell {
     let (shape, tone) = match task.status.state {
         TaskState::Running if task.is_live() => ("running", Tone::Ok),
-        _ if has_failed(task, &task.spec) => ("failed", Tone::Fault),
+        _ if task.has_failed(&task.spec) => ("failed", Tone::Fault),
         _ if !task.is_live() => ("waiting", Tone::Neutral),
         _ if task.is_unplaced() => ("waiting", Tone::Warning),
         _ => ("starting", Tone::Accent),
@@ -228,7 +227,7 @@ pub fn condition(scene: &Scene<'_>, view: &ServiceView) -> Condition {
     let is_starting = trouble.is_none()
         && tasks().any(is_coming)
         && !tasks()
-            .any(|task| has_failed(task, spec) && has_just_ended(scene, task) || task.is_live() && task.is_unplaced());
+            .any(|task| task.has_failed(spec) && has_just_ended(scene, task) || task.is_live() && task.is_unplaced());
     let shortage = match status::is_short(view) {
         false => None,
         true if is_starting => Some(Badge::new(Tone::Accent, "Starting")),

@@ -14,7 +14,6 @@ use serde::Serialize;
 
 use super::tasks;
 use crate::mirror::{Mirror, ServiceView, TaskRow};
-use crate::pages::problems::has_failed;
 use crate::pages::services::{Cell, cell};
 use crate::scene::Scene;
 use crate::view::{Rows, Text, Tone, count, grouped, href_with, text};
@@ -165,7 +164,7 @@ fn step(mirror: &Mirror, service: &Service, slot: &[Arc<TaskRow>]) -> Step {
             // `running_since` is in cluster time, which only tells the distance from the creation.
             add("new", task.meta.created_at.after(task.running_since.since(task.created)));
         }
-        if has_failed(task, &service.spec) {
+        if task.has_failed(&service.spec) {
             add("failed", task.status.at);
         }
     }
@@ -184,7 +183,7 @@ fn step(mirror: &Mirror, service: &Service, slot: &[Arc<TaskRow>]) -> Step {
     };
     if runs(task) {
         cell.tone = if new.is_empty() { Tone::Neutral } else { Tone::Accent };
-    } else if new.iter().any(|task| has_failed(task, &service.spec)) {
+    } else if new.iter().any(|task| task.has_failed(&service.spec)) {
         cell = Cell { shape: "failed", tone: Tone::Fault };
     }
     if !new.is_empty() && !runs(task) && old.iter().any(|task| runs(task)) {

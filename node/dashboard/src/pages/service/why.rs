@@ -18,7 +18,6 @@ use serde::Serialize;
 
 use crate::calls::Answer;
 use crate::mirror::TaskRow;
-use crate::pages::problems::has_failed;
 use crate::pages::services::{has_just_ended, troubles};
 use crate::scene::Scene;
 use crate::view::{Icon, Tone, count, href_with};
@@ -140,7 +139,7 @@ fn is_current(scene: &Scene<'_>, one: &pb::Explanation, slot: &[Arc<TaskRow>]) -
     if failure(one).is_some() {
         // An update that helps ends the problem.
         let mut alike = slot.iter().map(|row| &row.task).filter(|task| task.spec_version == newest.spec_version);
-        return has_failed(newest, &newest.spec) || alike.any(|task| has_just_ended(scene, task));
+        return newest.has_failed(&newest.spec) || alike.any(|task| has_just_ended(scene, task));
     }
     let is_on_its_way = newest.is_live()
         && newest.status.state != TaskState::Running
@@ -159,7 +158,7 @@ fn explained(one: &pb::Explanation, spec: &ServiceSpec, slot: &[Arc<TaskRow>], t
     if let Some((event, error)) = failure(one) {
         (why.icon, why.tone) = ("fault", Tone::Fault);
         (why.title, why.output) = (format!("{} {event}", one.task), error.to_owned());
-        let failed = slot.iter().find(|row| has_failed(&row.task, spec) && row.task.status.state == TaskState::Failed);
+        let failed = slot.iter().find(|row| row.task.has_failed(spec) && row.task.status.state == TaskState::Failed);
         why.logs = failed.map(|row| href_with("logs", &[("task", &row.task.id.to_string())]));
         let test = spec.task.container.healthcheck.as_ref().and_then(|check| check.test.get(1..)).unwrap_or_default();
         if matches!(TaskFailure::of(error), TaskFailure::Unhealthy { .. }) && !test.is_empty() {
