@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -191,18 +191,7 @@ impl Config {
         }
         let next = path.with_extension(format!("json.{}", std::process::id()));
         let text = serde_json::to_string_pretty(self).unwrap_or_default();
-        let written = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&next)
-            .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
-            .and_then(|()| fs::rename(&next, path));
-        written.map_err(|e| {
-            let _ = fs::remove_file(&next);
-            failed(e)
-        })
+        rswarm_files::replace(path, &next, text.as_bytes(), rswarm_files::PRIVATE).map_err(failed)
     }
 
     /// Stores credentials that a registry has accepted.

@@ -1,8 +1,7 @@
 //! Reads and writes files for commands. A device such as `/dev/zero` has no end, so each file has a maximum size.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Read};
 use std::path::Path;
 
 /// Maximum size of a text file, in bytes. The kernel accepts at most 6 MiB of environment variables for a program.
@@ -52,17 +51,8 @@ pub fn read_password(from: impl Read) -> io::Result<String> {
 /// Returns an error if the file or its folder cannot be written.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let temporary = folder.join(format!(".{}.{}.tmp", name.to_string_lossy(), std::process::id()));
-    let write = || {
-        let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        File::open(folder)?.sync_all()
-    };
-    // Ignore errors: the temporary file may not exist, and nothing reads it.
-    write().inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+    let temporary = path.with_file_name(format!(".{}.{}.tmp", name.to_string_lossy(), std::process::id()));
+    rswarm_files::replace_exclusive(path, &temporary, bytes, mode)
 }
 
 #[cfg(test)]

@@ -464,13 +464,8 @@ fn sync_dir(path: &Path) -> Result<(), FilesError> {
 }
 
 fn replace(path: &Path, bytes: &[u8]) -> Result<(), FilesError> {
-    let temporary = path.with_extension("tmp");
-    let error = |source| FilesError::Io { path: path.to_owned(), source };
-    let mut file =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary).map_err(error)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(error)?;
-    std::fs::rename(&temporary, path).map_err(error)?;
-    sync_dir(path.parent().unwrap_or(Path::new("/")))
+    rswarm_files::replace(path, &path.with_extension("tmp"), bytes, rswarm_files::PRIVATE)
+        .map_err(|source| FilesError::Io { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
@@ -45,11 +45,13 @@ impl DeployerFolders {
         if all.len() == before {
             return Ok(());
         }
-        let new = containers.join(LIST).with_extension("tmp");
-        fs::write(&new, serde_json::to_vec(&all)?)?;
-        File::open(&new)?.sync_all()?;
-        fs::rename(new, containers.join(LIST))?;
-        File::open(containers)?.sync_all()
+        let list = containers.join(LIST);
+        rswarm_files::replace(
+            &list,
+            &list.with_extension("tmp"),
+            &serde_json::to_vec(&all)?,
+            rswarm_files::DEFAULT_MODE,
+        )
     }
 
     pub fn read(containers: &Path) -> io::Result<Self> {

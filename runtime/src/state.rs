@@ -15,7 +15,7 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
@@ -234,9 +234,7 @@ pub(crate) fn has_ended(pidfd: &OwnedFd) -> io::Result<bool> {
 pub(crate) fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut aside = path.as_os_str().to_owned();
     aside.push(".tmp");
-    let mut file = File::create(&aside)?;
-    file.write_all(content)?;
-    fs::rename(&aside, path)
+    rswarm_files::replace_unsynced(path, Path::new(&aside), content)
 }
 
 #[cfg(test)]

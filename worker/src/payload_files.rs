@@ -46,9 +46,7 @@ impl PayloadFiles {
     pub fn set(&self, name: &str, content: Option<&[u8]>) -> io::Result<()> {
         let (path, new) = (self.path(name), self.path(name).with_extension("new"));
         match content {
-            Some(content) => {
-                self.mounted().and_then(|()| fs::write(&new, content)).and_then(|()| fs::rename(&new, path))
-            }
+            Some(content) => self.mounted().and_then(|()| rswarm_files::replace_unsynced(&path, &new, content)),
             None if path.exists() => fs::remove_file(path),
             None => Ok(()),
         }

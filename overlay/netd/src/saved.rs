@@ -27,8 +27,7 @@ pub fn save(path: &Path, table: &impl Serialize) -> io::Result<()> {
     let next = path.with_extension("tmp");
     let mut line = serde_json::to_vec(table)?;
     line.push(b'\n');
-    std::fs::write(&next, line)?;
-    std::fs::rename(&next, path)
+    rswarm_files::replace_unsynced(path, &next, &line)
 }
 
 /// Appends a change to a saved table. Returns the new size of the file in bytes.

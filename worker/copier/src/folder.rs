@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -189,15 +189,7 @@ pub(crate) fn sync(path: &Path) -> Result<()> {
 /// Replaces a file durably. Only one process may write in its folder at a time.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     let new = path.with_file_name(".new");
-    let write = || {
-        let mut file = File::create(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, path)?;
-        split(path)?.0.sync_all()
-    };
-    // A failed removal of the temporary file is ignored, so that it does not hide why the write failed.
-    write().inspect_err(|_| drop(fs::remove_file(&new))).cannot("write", path.display())
+    rswarm_files::replace(path, &new, bytes, rswarm_files::DEFAULT_MODE).cannot("write", path.display())
 }
 
 pub(crate) fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>> {

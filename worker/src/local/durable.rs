@@ -1,8 +1,8 @@
 //! Writes files atomically, so that they are complete after a power failure.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 /// Extension of incomplete files.
@@ -25,12 +25,7 @@ pub fn make_private(folder: &Path) -> io::Result<()> {
 ///
 /// If the file cannot be written. It then keeps its old content.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let aside = path.with_extension(UNFINISHED);
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
-    let replaced = file.write_all(content).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&aside, path));
-    // A failed removal of the temporary file is ignored, so that it does not hide why the write failed.
-    replaced.inspect_err(|_| drop(fs::remove_file(&aside)))?;
-    sync_folder(path)
+    rswarm_files::replace(path, &path.with_extension(UNFINISHED), content, rswarm_files::PRIVATE)
 }
 
 /// Removes a file, if it exists.
@@ -41,7 +36,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => sync_folder(path),
+        _ => rswarm_files::sync_parent(path),
     }
 }
 
@@ -50,8 +45,4 @@ pub fn remove(path: &Path) -> io::Result<()> {
 pub fn shortage_in(text: &str) -> Option<io::Error> {
     let shortages = [libc::ENOSPC, libc::EDQUOT, libc::EMFILE, libc::ENFILE, libc::ENOMEM];
     shortages.map(io::Error::from_raw_os_error).into_iter().find(|one| text.contains(&one.to_string()))
-}
-
-fn sync_folder(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }

@@ -15,6 +15,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("display-more", 1),
     (FEATURES, 0),
     ("rswarm-types", 0),
+    ("rswarm-files", 0),
     ("rswarm-copier", 1),
     ("rswarm-dockerfile", 1),
     ("rswarm-api-generator", 1),

@@ -1,8 +1,7 @@
 //! Private keys of the node. They are created here, stored in a file with mode 0600, and never leave the node.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::path::Path;
 
 use boringtun::x25519::{PublicKey, StaticSecret};
@@ -59,11 +58,7 @@ impl SecretKey {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&next)?;
-        file.write_all(self.bytes().as_ref())?;
-        file.sync_all()?;
-        fs::rename(&next, path)?;
-        path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        rswarm_files::replace_exclusive(path, &next, self.bytes().as_ref(), rswarm_files::PRIVATE)
     }
 
     pub fn public(&self) -> TunnelKey {

@@ -4,7 +4,7 @@
 //! therefore be trusted.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -242,11 +242,6 @@ pub(crate) fn sync_folder(folder: &Path) -> Result<(), ImageError> {
 
 /// Replaces a file atomically: after a power failure, it has either the old or the new content.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8], unfinished: &Unfinished) -> Result<(), ImageError> {
-    let written = File::create(unfinished.path()).and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    written.map_err(ImageError::io("write", unfinished.path()))?;
-    fs::rename(unfinished.path(), path).map_err(ImageError::io("store", path))?;
-    path.parent().map_or(Ok(()), sync_folder)
+    rswarm_files::replace(path, unfinished.path(), bytes, rswarm_files::DEFAULT_MODE)
+        .map_err(ImageError::io("write", path))
 }

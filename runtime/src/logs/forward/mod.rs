@@ -50,9 +50,8 @@ impl Sent {
     }
 
     fn write(self, logs: &Path) -> io::Result<()> {
-        let unfinished = logs.join("sent.tmp");
-        std::fs::write(&unfinished, format!("{} {}\n", self.at_ns, self.known))?;
-        std::fs::rename(unfinished, logs.join(SENT))
+        let line = format!("{} {}\n", self.at_ns, self.known);
+        rswarm_files::replace_unsynced(&logs.join(SENT), &logs.join("sent.tmp"), line.as_bytes())
     }
 
     fn pass(&mut self, at_ns: u64) {

@@ -126,8 +126,7 @@ impl Cache {
         let usage = Usage { description, created: step.created, last_used: used, uses };
         let file = StepFile { layer: step.layer.id().clone(), usage: usage.clone() };
         let (path, unfinished) = (self.step_path(key), self.root.join("steps/unfinished"));
-        fs::write(&unfinished, serde_json::to_vec(&file).map_err(io::Error::from)?)?;
-        fs::rename(&unfinished, path)?;
+        rswarm_files::replace_unsynced(&path, &unfinished, &serde_json::to_vec(&file).map_err(io::Error::from)?)?;
         let replaced = steps.insert(key, (step.layer.clone(), usage));
         if replaced.is_some_and(|(layer, _)| layer.chain() != step.layer.chain()) {
             self.images.collect_later();
