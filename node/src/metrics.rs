@@ -7,8 +7,8 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use rswarm_manager::Core;
 use rswarm_metrics::{
-    Container, Engine, Folders, HostFiles, Labels, ListenError, Member, Page, Text, Usage, container_traffic,
-    host_traffic, write_cluster, write_containers, write_engine, write_host, write_member, write_process,
+    Container, Engine, HostFiles, Labels, ListenError, Member, Page, Text, Usage, container_traffic, host_traffic,
+    write_cluster, write_containers, write_engine, write_host, write_member, write_process,
 };
 use rswarm_types::examination::FrameCount;
 use rswarm_types::parse::network::is_exclusive;
@@ -117,7 +117,7 @@ impl Daemon {
 
     fn measured(&self, view: &ContainerView, host_network: Option<&PathBuf>) -> Container {
         let id = view.task.to_string();
-        let (v1, v2) = self.runtime.cgroup_folders(&id);
+        let folders = self.runtime.cgroup_folders(&id);
         let of_process = |name: &str| PathBuf::from(format!("/proc/{}/{name}", view.pid));
         // Skip shared networks, because their traffic would be counted several times.
         let is_shared = view.networks.iter().any(|network| is_exclusive(network))
@@ -126,7 +126,7 @@ impl Daemon {
         Container {
             seen_s: Some((self.environment.wall().0 / 1_000) as f64),
             started_s: Some(view.started_at_ms as f64 / 1e3),
-            usage: Usage::read(&Folders { v1, v2 }),
+            usage: Usage::read(&folders),
             traffic: container_traffic(&table),
             ..Container::new(&id, &view.name, &view.image, &view.labels)
         }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Cgroups of version 1 contain a huge number if there is no memory limit. Any number above this one means "no limit".
-const LIMIT_MAX: f64 = (1u64 << 62) as f64;
+const LIMIT_MAX: u64 = 1 << 62;
 /// Unit of processor times in version 1 and in `/proc`. It is the same on all supported processors.
 pub const TICKS_PER_S: f64 = 100.0;
 
@@ -17,10 +17,81 @@ pub struct Folders {
 }
 
 impl Folders {
-    pub(crate) fn v1(&self, controller: &str) -> Option<&Path> {
+    /// Returns the folder of a controller that uses version 1.
+    pub fn v1(&self, controller: &str) -> Option<&Path> {
         let has = |all: &str| all.split(',').any(|one| one == controller);
         self.v1.iter().find(|(all, _)| has(all)).map(|(_, folder)| folder.as_path())
     }
+
+    /// Reads a controller's file, which has a different name in each version.
+    fn read(&self, controller: &str, v1: &str, v2: &str) -> Option<String> {
+        match self.v1(controller) {
+            Some(folder) => text(folder, v1),
+            None => text(self.v2.as_deref()?, v2),
+        }
+    }
+
+    /// Reads the processor times.
+    pub fn cpu(&self) -> CpuTimes {
+        let v1 = self.v1("cpuacct");
+        let stat = v1.map_or(self.v2.as_deref(), |_| self.v1("cpu")).and_then(|folder| text(folder, "cpu.stat"));
+        let count = |key| counter(stat.as_deref()?, key);
+        let [total_ns, user_ns, system_ns, throttled_ns] = match v1 {
+            Some(folder) => {
+                let ticks = text(folder, "cpuacct.stat").unwrap_or_default();
+                let ns = |key| Some(counter(&ticks, key)? * (1e9 / TICKS_PER_S) as u64);
+                [self.cpu_ns(), ns("user"), ns("system"), count("throttled_time")]
+            }
+            None => ["usage_usec", "user_usec", "system_usec", "throttled_usec"].map(|key| Some(count(key)? * 1_000)),
+        };
+        let (periods, throttled_periods) = (count("nr_periods"), count("nr_throttled"));
+        CpuTimes { total_ns, user_ns, system_ns, periods, throttled_periods, throttled_ns }
+    }
+
+    /// Reads only the total processor time, which takes one file.
+    pub(crate) fn cpu_ns(&self) -> Option<u64> {
+        let text = self.read("cpuacct", "cpuacct.usage", "cpu.stat")?;
+        integer(&text).or_else(|| Some(counter(&text, "usage_usec")? * 1_000))
+    }
+
+    /// Reads the memory in use.
+    pub fn memory(&self) -> Memory {
+        let stat = self.read("memory", "memory.stat", "memory.stat").unwrap_or_default();
+        let bytes = self.read("memory", "memory.usage_in_bytes", "memory.current").and_then(|text| integer(&text));
+        // In version 1, `inactive_file` does not include the cgroups below this one.
+        let inactive =
+            counter(&stat, if self.v1("memory").is_some() { "total_inactive_file" } else { "inactive_file" });
+        Memory { bytes, working_set_bytes: bytes.zip(inactive).map(|(all, unused)| all.saturating_sub(unused)), stat }
+    }
+
+    /// Reads the memory limit in bytes; 0 = no limit.
+    pub fn memory_limit(&self) -> Option<u64> {
+        let text = self.read("memory", "memory.limit_in_bytes", "memory.max")?;
+        // Version 2 writes "max" for no limit, and version 1 a huge number.
+        Some(integer(&text).filter(|limit| *limit < LIMIT_MAX).unwrap_or(0))
+    }
+}
+
+/// Processor times of a cgroup since its start. `None`: the kernel does not count it here.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuTimes {
+    pub total_ns: Option<u64>,
+    pub user_ns: Option<u64>,
+    pub system_ns: Option<u64>,
+    /// Number of periods in which a limit applied, and of those in which the cgroup reached it.
+    pub periods: Option<u64>,
+    pub throttled_periods: Option<u64>,
+    pub throttled_ns: Option<u64>,
+}
+
+/// Memory that a cgroup uses. `None`: the kernel does not count it here.
+#[derive(Clone, Debug)]
+pub struct Memory {
+    pub bytes: Option<u64>,
+    /// Memory without those cached files that were not used recently.
+    pub working_set_bytes: Option<u64>,
+    /// Content of `memory.stat`.
+    pub stat: String,
 }
 
 /// Resource usage of a container since its start, or at the moment. `None`: the kernel does not count it here.
@@ -54,42 +125,28 @@ impl Usage {
     #[must_use]
     pub fn read(folders: &Folders) -> Self {
         let v2 = |file: &str| text(folders.v2.as_deref()?, file);
-        let mut usage = Self::default();
-        match folders.v1("cpuacct") {
-            Some(folder) => {
-                let times = text(folder, "cpuacct.stat").unwrap_or_default();
-                usage.cpu_s = text(folder, "cpuacct.usage").and_then(|text| number(&text)).map(|ns| ns / 1e9);
-                usage.cpu_user_s = field(&times, "user").map(|ticks| ticks / TICKS_PER_S);
-                usage.cpu_system_s = field(&times, "system").map(|ticks| ticks / TICKS_PER_S);
-                let limited = folders.v1("cpu").and_then(|folder| text(folder, "cpu.stat")).unwrap_or_default();
-                usage.take_periods(&limited, field(&limited, "throttled_time").map(|ns| ns / 1e9));
-            }
-            None => {
-                let times = v2("cpu.stat").unwrap_or_default();
-                let seconds = |key| field(&times, key).map(|us| us / 1e6);
-                usage.cpu_s = seconds("usage_usec");
-                usage.cpu_user_s = seconds("user_usec");
-                usage.cpu_system_s = seconds("system_usec");
-                usage.take_periods(&times, seconds("throttled_usec"));
-            }
-        }
-        match folders.v1("memory") {
-            Some(folder) => {
-                let parts = text(folder, "memory.stat").unwrap_or_default();
-                let limit = text(folder, "memory.limit_in_bytes");
-                usage.take_memory(text(folder, "memory.usage_in_bytes"), limit, field(&parts, "total_inactive_file"));
-                usage.memory_rss_bytes = field(&parts, "total_rss");
-                usage.memory_cache_bytes = field(&parts, "total_cache");
-                usage.oom_kills = text(folder, "memory.oom_control").and_then(|text| field(&text, "oom_kill"));
-            }
-            None => {
-                let parts = v2("memory.stat").unwrap_or_default();
-                usage.take_memory(v2("memory.current"), v2("memory.max"), field(&parts, "inactive_file"));
-                usage.memory_rss_bytes = field(&parts, "anon");
-                usage.memory_cache_bytes = field(&parts, "file");
-                usage.oom_kills = v2("memory.events").and_then(|text| field(&text, "oom_kill"));
-            }
-        }
+        let float = |value: Option<u64>| value.map(|value| value as f64);
+        let seconds = |ns| float(ns).map(|ns| ns / 1e9);
+        let (cpu, memory) = (folders.cpu(), folders.memory());
+        // Without a limit, the kernel counts no periods.
+        let periods = cpu.periods.filter(|periods| *periods > 0);
+        let (rss, cache) = if folders.v1("memory").is_some() { ("total_rss", "total_cache") } else { ("anon", "file") };
+        let events = folders.read("memory", "memory.oom_control", "memory.events").unwrap_or_default();
+        let mut usage = Self {
+            cpu_s: seconds(cpu.total_ns),
+            cpu_user_s: seconds(cpu.user_ns),
+            cpu_system_s: seconds(cpu.system_ns),
+            cpu_periods: float(periods),
+            cpu_throttled_periods: float(periods.and(cpu.throttled_periods)),
+            cpu_throttled_s: seconds(periods.and(cpu.throttled_ns)),
+            memory_bytes: float(memory.bytes),
+            memory_rss_bytes: field(&memory.stat, rss),
+            memory_cache_bytes: field(&memory.stat, cache),
+            memory_working_set_bytes: float(memory.working_set_bytes),
+            memory_limit_bytes: float(folders.memory_limit()),
+            oom_kills: field(&events, "oom_kill"),
+            ..Self::default()
+        };
         match folders.v1("blkio") {
             Some(folder) => {
                 let sums = |file: &str| text(folder, file).map(|text| (sum(&text, "Read "), sum(&text, "Write ")));
@@ -110,21 +167,6 @@ impl Usage {
         usage.threads = threads.and_then(|text| number(&text));
         usage
     }
-
-    fn take_periods(&mut self, text: &str, throttled_s: Option<f64>) {
-        // Without a limit, the kernel counts no periods.
-        let periods = field(text, "nr_periods").filter(|periods| *periods > 0.0);
-        self.cpu_periods = periods;
-        self.cpu_throttled_periods = periods.and(field(text, "nr_throttled"));
-        self.cpu_throttled_s = periods.and(throttled_s);
-    }
-
-    fn take_memory(&mut self, used: Option<String>, limit: Option<String>, inactive: Option<f64>) {
-        self.memory_bytes = used.and_then(|text| number(&text));
-        self.memory_working_set_bytes = self.memory_bytes.zip(inactive).map(|(used, unused)| (used - unused).max(0.0));
-        // Version 2 writes "max" for no limit, and version 1 a huge number.
-        self.memory_limit_bytes = limit.map(|text| number(&text).filter(|limit| *limit < LIMIT_MAX).unwrap_or(0.0));
-    }
 }
 
 pub fn text(folder: &Path, file: &str) -> Option<String> {
@@ -133,12 +175,20 @@ pub fn text(folder: &Path, file: &str) -> Option<String> {
 
 /// Parses a file that only contains a number.
 pub fn number(text: &str) -> Option<f64> {
-    text.trim().parse::<u64>().ok().map(|number| number as f64)
+    integer(text).map(|number| number as f64)
+}
+
+fn integer(text: &str) -> Option<u64> {
+    text.trim().parse().ok()
 }
 
 /// Returns the value of a key in a file with one key and value per line.
 pub fn field(text: &str, key: &str) -> Option<f64> {
-    text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')).and_then(number)
+    counter(text, key).map(|value| value as f64)
+}
+
+fn counter(text: &str, key: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')).and_then(integer)
 }
 
 /// Adds up the numbers after each `key`, over all disks.

@@ -1,6 +1,6 @@
 //! Reads only processor time and memory, for callers that do so regularly.
 
-use crate::cgroup::{Folders, TICKS_PER_S, field, number, text};
+use crate::cgroup::{Folders, TICKS_PER_S, number};
 
 /// The resource usage of a container or the host. `None`: the kernel does not count that value here.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -15,20 +15,7 @@ impl Consumption {
     /// Reads three files of a cgroup. The memory is the working set. Blocks, but does not wait for anything.
     #[must_use]
     pub fn of_cgroup(folders: &Folders) -> Self {
-        let v2 = folders.v2.as_deref();
-        let cpu_s = || match folders.v1("cpuacct") {
-            Some(folder) => Some(number(&text(folder, "cpuacct.usage")?)? / 1e9),
-            None => Some(field(&text(v2?, "cpu.stat")?, "usage_usec")? / 1e6),
-        };
-        let memory_bytes = || {
-            let (folder, used, inactive) = match folders.v1("memory") {
-                Some(folder) => (folder, "memory.usage_in_bytes", "total_inactive_file"),
-                None => (v2?, "memory.current", "inactive_file"),
-            };
-            let inactive = field(&text(folder, "memory.stat")?, inactive)?;
-            Some((number(&text(folder, used)?)? - inactive).max(0.0) as u64)
-        };
-        Self { cpu_s: cpu_s(), memory_bytes: memory_bytes() }
+        Self { cpu_s: folders.cpu_ns().map(|ns| ns as f64 / 1e9), memory_bytes: folders.memory().working_set_bytes }
     }
 
     /// Reads the counters of the whole host. Blocks, but does not wait for anything.

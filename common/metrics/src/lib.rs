@@ -17,7 +17,7 @@ mod cgroup;
 mod consumption;
 mod container;
 mod network;
-pub use cgroup::{Folders, Usage};
+pub use cgroup::{CpuTimes, Folders, Memory, Usage};
 pub use consumption::Consumption;
 pub use container::{Container, write_containers};
 pub use network::{Traffic, container_traffic, host_traffic};

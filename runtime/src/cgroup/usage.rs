@@ -7,6 +7,8 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
+use rswarm_metrics::Folders;
+
 use super::{Hierarchies, SETTLE_MAX, STEP, below};
 use crate::plan::{PlannedResources, cpu_quota};
 
@@ -128,77 +130,41 @@ pub(super) fn write(path: &Path, value: impl ToString) -> io::Result<()> {
 }
 
 impl Hierarchies {
+    /// Returns the folders of a cgroup in all hierarchies.
+    pub fn counters(&self, cgroup: &str) -> Folders {
+        let v1 = self.v1.iter().map(|(controllers, point)| (controllers.clone(), below(point, cgroup))).collect();
+        Folders { v1, v2: self.v2.as_ref().map(|point| below(point, cgroup)) }
+    }
+
     /// Returns the resource usage of the cgroup, without network traffic. Values that the kernel does not count are 0.
     pub fn usage(&self, cgroup: &str) -> Usage {
-        let v1 = |controller: &str| self.v1_with(controller).map(|point| below(point, cgroup));
-        let v2 = self.v2.as_ref().map(|point| below(point, cgroup)).unwrap_or_default();
-        let usage = match v1("memory") {
-            Some(folder) => Usage {
-                memory_whole_bytes: number(&folder.join("memory.usage_in_bytes")),
-                memory_limit_bytes: number(&folder.join("memory.limit_in_bytes")),
-                memory_max_bytes: number(&folder.join("memory.max_usage_in_bytes")),
-                memory_failures: number(&folder.join("memory.failcnt")),
-                memory_stat: values(&text(&folder.join("memory.stat"))),
-                ..self.cpu_usage(cgroup)
-            },
-            None => Usage {
-                memory_whole_bytes: number(&v2.join("memory.current")),
-                memory_limit_bytes: number(&v2.join("memory.max")),
-                memory_stat: values(&text(&v2.join("memory.stat"))),
-                ..self.cpu_usage(cgroup)
-            },
-        };
-        // Prefer `total_inactive_file`, which exists only in version 1. In that version, `inactive_file` does not
-        // include the cgroups below this one.
-        let inactive = ["total_inactive_file", "inactive_file"].iter().find_map(|key| usage.memory_stat.get(*key));
-        let devices = devices(&match v1("blkio") {
-            Some(folder) => text(&folder.join("blkio.throttle.io_service_bytes_recursive")),
-            None => text(&v2.join("io.stat")),
-        });
-        let processes = v1("pids").unwrap_or(v2);
+        let folders = self.counters(cgroup);
+        let (cpu, memory, v2) = (folders.cpu(), folders.memory(), folders.v2.clone().unwrap_or_default());
+        let v1 = |controller: &str, file: &str| folders.v1(controller).map(|folder| folder.join(file));
+        let of_processors = v1("cpuacct", "cpuacct.usage_percpu").map(|file| text(&file)).unwrap_or_default();
+        let traffic = v1("blkio", "blkio.throttle.io_service_bytes_recursive").unwrap_or_else(|| v2.join("io.stat"));
+        let devices = devices(&text(&traffic));
+        let processes = folders.v1("pids").unwrap_or(&v2);
         Usage {
-            memory_bytes: usage.memory_whole_bytes.saturating_sub(inactive.copied().unwrap_or(0)),
-            // In version 1, a huge number means that there is no limit.
-            memory_limit_bytes: if usage.memory_limit_bytes >= u64::MAX / 4 { 0 } else { usage.memory_limit_bytes },
+            cpu_ns: cpu.total_ns.unwrap_or(0),
+            user_ns: cpu.user_ns.unwrap_or(0),
+            kernel_ns: cpu.system_ns.unwrap_or(0),
+            cpus_ns: of_processors.split_whitespace().filter_map(|word| word.parse().ok()).collect(),
+            periods: cpu.periods.unwrap_or(0),
+            throttled_periods: cpu.throttled_periods.unwrap_or(0),
+            throttled_ns: cpu.throttled_ns.unwrap_or(0),
+            memory_bytes: memory.working_set_bytes.or(memory.bytes).unwrap_or(0),
+            memory_limit_bytes: folders.memory_limit().unwrap_or(0),
+            memory_whole_bytes: memory.bytes.unwrap_or(0),
+            memory_max_bytes: v1("memory", "memory.max_usage_in_bytes").map_or(0, |file| number(&file)),
+            memory_failures: v1("memory", "memory.failcnt").map_or(0, |file| number(&file)),
+            memory_stat: values(&memory.stat),
             read_bytes: devices.iter().map(|device| device.read_bytes).sum(),
             written_bytes: devices.iter().map(|device| device.written_bytes).sum(),
             devices,
             processes: number(&processes.join("pids.current")),
             processes_limit: number(&processes.join("pids.max")),
-            ..usage
-        }
-    }
-
-    /// Returns the part of the usage that concerns processors.
-    fn cpu_usage(&self, cgroup: &str) -> Usage {
-        let v1 = |controller: &str| self.v1_with(controller).map(|point| below(point, cgroup));
-        let v2 = self.v2.as_ref().map(|point| below(point, cgroup)).unwrap_or_default();
-        let stat = text(&v1("cpu").unwrap_or_else(|| v2.clone()).join("cpu.stat"));
-        let (periods, throttled_periods) = (value(&stat, "nr_periods"), value(&stat, "nr_throttled"));
-        match v1("cpuacct") {
-            Some(folder) => {
-                let ticks = text(&folder.join("cpuacct.stat"));
-                let of_processors = text(&folder.join("cpuacct.usage_percpu"));
-                Usage {
-                    cpu_ns: number(&folder.join("cpuacct.usage")),
-                    user_ns: value(&ticks, "user") * NS_PER_TICK,
-                    kernel_ns: value(&ticks, "system") * NS_PER_TICK,
-                    cpus_ns: of_processors.split_whitespace().filter_map(|word| word.parse().ok()).collect(),
-                    periods,
-                    throttled_periods,
-                    throttled_ns: value(&stat, "throttled_time"),
-                    ..Usage::default()
-                }
-            }
-            None => Usage {
-                cpu_ns: value(&stat, "usage_usec") * 1_000,
-                user_ns: value(&stat, "user_usec") * 1_000,
-                kernel_ns: value(&stat, "system_usec") * 1_000,
-                periods,
-                throttled_periods,
-                throttled_ns: value(&stat, "throttled_usec") * 1_000,
-                ..Usage::default()
-            },
+            ..Usage::default()
         }
     }
 

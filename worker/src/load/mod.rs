@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use rswarm_api::pb;
 use rswarm_edge::CountReader;
+use rswarm_metrics::Consumption;
 use rswarm_metrics::recorded::LOAD_SAMPLE;
-use rswarm_metrics::{Consumption, Folders};
 use rswarm_runtime::Runtime;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::level::SYMPTOMS_LEVEL;
@@ -129,8 +129,8 @@ fn read(
     let mut reading = Reading { uptime, wall, host: Consumption::of_host(), tasks: BTreeMap::new() };
     for task in tasks.iter().filter(|task| !task.is_standalone()) {
         let Some(Container::Running { started_at_ms, .. }) = containers.get(&task.id) else { continue };
-        let (v1, v2) = runtime.cgroup_folders(&task.id.to_string());
-        let (started, used) = (TimestampMs(*started_at_ms), Consumption::of_cgroup(&Folders { v1, v2 }));
+        let folders = runtime.cgroup_folders(&task.id.to_string());
+        let (started, used) = (TimestampMs(*started_at_ms), Consumption::of_cgroup(&folders));
         reading.tasks.insert(task.id, TaskReading { service: task.service, started, used });
     }
     reading
