@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use rswarm_api::{Reason, status};
+use rswarm_types::backoff;
 use rswarm_types::limits::CLIENT_RETRY_MS;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -83,7 +84,7 @@ impl Attempts {
         if Instant::now() + pause >= self.deadline {
             return Next::GiveUp;
         }
-        self.pause = (pause * 2).min(PAUSE.1);
+        self.pause = backoff::next(pause, PAUSE.1);
         Next::Retry(pause)
     }
 

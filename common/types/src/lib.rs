@@ -32,6 +32,7 @@ pub mod volume;
 
 pub mod arguments;
 pub mod assignment;
+pub mod backoff;
 pub mod command;
 pub mod conflict;
 pub mod constraint;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rswarm_types::TimestampMs;
 use rswarm_types::alert::{Alert, Alerts};
+use rswarm_types::{TimestampMs, backoff};
 
 /// Number of messages that may follow each other directly, and the time after which one more is allowed. With the
 /// reserve, this makes at most 250 messages a day, which is the limit of ntfy.sh.
@@ -57,7 +57,7 @@ impl Retries {
 
     /// Notes a failure. `asked` is the pause that the webhook has asked for.
     pub fn failed(&mut self, now: TimestampMs, asked: Duration) {
-        self.pause = (self.pause * 2).clamp(RETRY_FIRST, RETRY_MAX);
+        self.pause = backoff::next(self.pause, RETRY_MAX).max(RETRY_FIRST);
         self.next_at = now.after(self.pause.max(asked.min(RETRY_AFTER_MAX)));
     }
 }

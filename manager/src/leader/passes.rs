@@ -5,14 +5,15 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
 use rswarm_raft::in_step;
+use rswarm_types::backoff;
 use rswarm_types::command::Change;
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 use tokio::time::Instant;
 
-use crate::liveness::Liveness;
 use super::{commit, reigns, sleep_until};
 use crate::aside::aside;
 use crate::consensus::Consensus;
+use crate::liveness::Liveness;
 use crate::orchestrate::{self, Memory, SWEEP_PAUSE, Scope};
 
 /// Time before all objects are checked again after decisions could not be applied. It doubles with each failure.
@@ -57,7 +58,7 @@ pub(super) async fn reconcile(consensus: &Consensus, liveness: &Liveness, term: 
         } else {
             // The inbox will not report the objects of the changes that were lost. A new memory checks all objects.
             tokio::time::sleep(pause).await;
-            (memory, pause) = (Memory::paced(), (pause * 2).min(SWEEP_PAUSE));
+            (memory, pause) = (Memory::paced(), backoff::next(pause, SWEEP_PAUSE));
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rswarm_types::NodeId;
 use rswarm_types::assignment::Assignments;
 use rswarm_types::limits::FAVOURED_SIZE_FACTOR_MAX;
 use rswarm_types::session::size_factor;
 use rswarm_types::spec::Role;
+use rswarm_types::{NodeId, backoff};
 use tokio::time::Instant;
 
 use crate::limits::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN};
@@ -84,7 +84,7 @@ impl Pauses {
             return None;
         }
         let pause = self.next;
-        self.next = (pause * 2).min(RETRY_PAUSE_MAX);
+        self.next = backoff::next(pause, RETRY_PAUSE_MAX);
         Some(pause - part_of(pause / 5, random))
     }
 }

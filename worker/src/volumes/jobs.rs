@@ -13,7 +13,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::{
     BackupResult, Consistency, CopyLabel, Hook, Phase, Progress, Purpose, VolumeGroup, VolumeOrders,
 };
-use rswarm_types::{Bytes, NodeId, Table, TaskId};
+use rswarm_types::{Bytes, NodeId, Table, TaskId, backoff};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -116,23 +116,20 @@ impl Run {
         {
             ending = Err(TransferError::Failed(why.clone()));
         }
-        let backoff = TRANSFER_RETRY_MIN.saturating_mul(1 << self.failures.saturating_sub(1).min(16));
+        let delay = |first, max| backoff::nth(first, self.failures.saturating_sub(1), max);
         self.due = match (job, &ending) {
             (Job::Receive { .. }, _) => None,
             // Measuring takes at most a hundredth of the time.
             (Job::Measure, _) => Some(now + MEASURE_PERIOD.max((now - began) * 100)),
-            (Job::Standby { .. }, Err(TransferError::Interrupted(_))) => Some(now + backoff.min(every)),
-            (Job::Standby { .. }, Err(error)) if Cause::PauseTooLong.is_in(&error.to_string()) => Some(
-                now + every
-                    .saturating_mul(1 << self.failures.saturating_sub(1).min(16))
-                    .min(PAUSE_BACKOFF_MAX)
-                    .max(every),
-            ),
+            (Job::Standby { .. }, Err(TransferError::Interrupted(_))) => Some(now + delay(TRANSFER_RETRY_MIN, every)),
+            (Job::Standby { .. }, Err(error)) if Cause::PauseTooLong.is_in(&error.to_string()) => {
+                Some(now + delay(every, PAUSE_BACKOFF_MAX).max(every))
+            }
             (Job::Standby { .. }, Err(TransferError::Failed(_))) => Some(now + every),
             // Tasks get some time between two pauses, also if a copy takes longer than the interval.
             (Job::Standby { .. }, Ok(_)) => Some((began + every).max(now + every / 4)),
             (_, Err(_)) if job.is_removal() => Some(now + VOLUME_RETRY),
-            (_, Err(TransferError::Interrupted(_))) => Some(now + backoff.min(TRANSFER_RETRY_MAX)),
+            (_, Err(TransferError::Interrupted(_))) => Some(now + delay(TRANSFER_RETRY_MIN, TRANSFER_RETRY_MAX)),
             _ => None,
         };
         self.ending = Some(ending);

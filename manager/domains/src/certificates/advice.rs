@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_types::TimestampMs;
+use rswarm_types::{TimestampMs, backoff};
 
 use super::account::access;
 use super::keeper::{Keeper, Stop, record};
@@ -31,7 +31,7 @@ impl Schedule {
 impl Keeper<'_> {
     /// Moves the renewal into the authority's window, and returns when to ask again.
     pub(super) async fn follow_advice(&self, name: &str, schedule: Schedule) -> Schedule {
-        let doubled = (schedule.backoff * 2).min(PERIOD);
+        let doubled = backoff::next(schedule.backoff, PERIOD);
         let (delay, backoff) = match self.ask_advice(name).await.inspect_err(|stop| stop.log(name, "renewal advice")) {
             Ok(retry_after) => (retry_after.unwrap_or(PERIOD), MINUTE),
             Err(Stop::Failed(error)) if error.kind != ErrorKind::Transient => {

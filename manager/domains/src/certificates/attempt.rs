@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rswarm_types::TimestampMs;
 use rswarm_types::edge::certificate::{Account, EdgeChange, ManagedCertificate, Method, Order, Proof};
+use rswarm_types::{TimestampMs, backoff};
 use tokio::time::{Instant, sleep};
 
 use super::account::{access, root};
@@ -320,7 +320,7 @@ impl Keeper<'_> {
 /// Returns the time until the next question about the order.
 fn next_poll(attempt: &mut Attempt, asked: RetryAfter) -> Duration {
     let delay = attempt.poll.max(asked.unwrap_or_default());
-    attempt.poll = (attempt.poll * 2).min(POLL.1);
+    attempt.poll = backoff::next(attempt.poll, POLL.1);
     delay
 }
 

@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use rswarm_types::backoff;
 use tokio::time::{sleep, timeout};
 
 use super::wire::{End, Wire};
@@ -102,7 +103,7 @@ impl<'a> Server<'a> {
                 () = sleep(pause) => {}
                 () = unwanted(wants) => return false,
             }
-            pause = (pause * 2).min(PAUSE.1);
+            pause = backoff::next(pause, PAUSE.1);
         }
         true
     }
