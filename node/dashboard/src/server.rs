@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::header::{self, HeaderName};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -155,16 +156,23 @@ impl Dashboard {
     }
 
     /// Answers a request from the address `client`. The connection must allow upgrades.
-    pub async fn answer(self: Arc<Self>, request: Request<Incoming>, client: Option<IpAddr>) -> Response<Full<Bytes>> {
-        let (head, body) = request.into_parts();
-        let mut response = match self.route(head, body, client).await {
-            Ok(response) => response,
-            Err((status, text)) => respond(status, "text/plain; charset=utf-8", text),
-        };
-        for &(name, value) in HEADERS {
-            response.headers_mut().entry(HeaderName::from_static(name)).or_insert(HeaderValue::from_static(value));
-        }
-        response.map(Full::new)
+    pub fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        client: Option<IpAddr>,
+    ) -> BoxFuture<'static, Response<Full<Bytes>>> {
+        // The future is boxed, so that other crates do not compile the routes again.
+        Box::pin(async move {
+            let (head, body) = request.into_parts();
+            let mut response = match self.route(head, body, client).await {
+                Ok(response) => response,
+                Err((status, text)) => respond(status, "text/plain; charset=utf-8", text),
+            };
+            for &(name, value) in HEADERS {
+                response.headers_mut().entry(HeaderName::from_static(name)).or_insert(HeaderValue::from_static(value));
+            }
+            response.map(Full::new)
+        })
     }
 
     async fn route(&self, head: Parts, body: Incoming, client: Option<IpAddr>) -> Result<Response<Bytes>, Refused> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use rswarm_types::node::Naming;
 
@@ -196,11 +197,19 @@ impl ImageStore {
         self.pull_from(reference, &source, &progress).await
     }
 
-    async fn pull_from(&self, asked: &str, source: &Source<'_>, report: Report<'_>) -> Result<Image, ImageError> {
-        let activity = self.begin().await;
-        let pulled = self.pull_in(asked, source, &activity, report).await;
-        self.end(activity).await;
-        pulled
+    /// The future is boxed, so that other crates do not compile the pull again.
+    fn pull_from<'a>(
+        &'a self,
+        asked: &'a str,
+        source: &'a Source<'_>,
+        report: Report<'a>,
+    ) -> BoxFuture<'a, Result<Image, ImageError>> {
+        Box::pin(async move {
+            let activity = self.begin().await;
+            let pulled = self.pull_in(asked, source, &activity, report).await;
+            self.end(activity).await;
+            pulled
+        })
     }
 
     async fn pull_in(
