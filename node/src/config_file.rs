@@ -1,4 +1,5 @@
-//! Reads `/etc/rswarm/config.toml`, which contains the daemon's permanent settings. docs/daemon.md describes them.
+//! Reads `/etc/rswarm/config.toml`, which contains the daemon's permanent settings. docs/reference/daemon.md describes
+//! them.
 
 use std::path::{Path, PathBuf};
 
@@ -166,7 +167,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_key_and_no_other() {
-        const PAGE: &str = include_str!("../../docs/daemon.md");
+        const PAGE: &str = include_str!("../../docs/reference/daemon.md");
         let (_, reason) = DaemonOptions::parse("colour = 1").expect_err("no such key");
         let known: BTreeSet<&str> = reason.split_once("allowed: ").expect("a list").1.split(", ").collect();
         let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `"));
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     fn the_file_in_the_manual_and_the_one_in_the_packages_are_read() {
-        const PAGE: &str = include_str!("../../docs/daemon.md");
+        const PAGE: &str = include_str!("../../docs/reference/daemon.md");
         const PACKAGED: &str = include_str!("../../dist/package/config.toml");
         let example = PAGE.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example");
         DaemonOptions::parse(example).expect("the manual's");

@@ -20,7 +20,7 @@ const JOIN_AGAIN: &str = "if most managers still work, run: rswarm leave --force
 const RESTORE: &str =
     "if this is the only manager and you have a backup, run: rswarm leave --force; rswarm backup restore FILE";
 const CERTIFY: &str = "if this is the only manager, run: rswarm init --force-new-cluster";
-const OTHERWISE: &str = "otherwise, see docs/recovery.md";
+const OTHERWISE: &str = "otherwise, see docs/operations/recovery.md";
 
 /// Returns a struct or a map as JSON with a checksum. It must have at least one field.
 pub fn to_json(value: &impl Serialize) -> String {

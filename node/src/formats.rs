@@ -1,7 +1,8 @@
 //! File formats of the data folder, so that no version misreads what another one has written.
 //!
 //! `formats.json` contains the format version of each kind of file, and the release that wrote the folder. A folder without
-//! this file belongs to the first release, where every format had version 1. docs/design/formats.md describes the formats.
+//! this file belongs to the first release, where every format had version 1. docs/internals/design/formats.md describes
+//! the formats.
 //!
 //! To change a format, increase its number here, and convert the old format in [`DataDir::check_formats`], before any file is
 //! opened.

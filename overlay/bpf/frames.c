@@ -1,4 +1,4 @@
-// Programs that encapsulate and decapsulate the VXLAN frames of TCP and UDP; see docs/design/fast-path.md.
+// Programs that encapsulate and decapsulate the VXLAN frames of TCP and UDP; see docs/internals/design/fast-path.md.
 //
 //   container ══ port [port] ──▶ rswx… [leave] ──▶ uplink
 //   uplink [arrive] ──▶ rswfast [deliver] ──▶ container

@@ -1,5 +1,5 @@
 // Socket hooks that replace a virtual address with the address of a task, and port 53 of 127.0.0.11 with the port of the
-// container's DNS server; see docs/design/fast-path.md.
+// container's DNS server; see docs/internals/design/fast-path.md.
 //
 // The hooks run for every TCP and UDP socket of the machine. They change nothing outside the containers in `sandboxes`,
 // and never refuse a call.

@@ -1,4 +1,4 @@
-//! Fuzz targets for the parsers of rswarm. `docs/reliability.md` describes how to run them.
+//! Fuzz targets for the parsers of rswarm. `docs/internals/reliability.md` describes how to run them.
 //!
 //! A [`Target`] passes any bytes to a parser, and panics if the result breaks a rule. The program `fuzzer` searches for
 //! such bytes with libFuzzer. The tests of this crate run the same targets without it.

@@ -1,4 +1,5 @@
-//! Evidence that nothing is lost: long runs of numbered cases with faults. `docs/reliability.md` describes the parts.
+//! Evidence that nothing is lost: long runs of numbered cases with faults. `docs/internals/reliability.md` describes
+//! the parts.
 //!
 //! A [`Part`] is a sequence of cases. The seed, the part and the number of a case decide what the case does. Each case
 //! runs in its own process, so a panic, an abort or a hang fails only that case.

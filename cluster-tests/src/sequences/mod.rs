@@ -1,4 +1,5 @@
-//! A random administrator, who types commands while tasks write numbered rows. `docs/reliability.md` has the promises.
+//! A random administrator, who types commands while tasks write numbered rows. `docs/internals/reliability.md` has the
+//! promises.
 //!
 //! The checks know only what the user typed and was told, and what the tasks themselves report. To cover a new feature,
 //! add an [`Action`], turn it into commands in `play.rs`, and teach both stages any new [`Command`].

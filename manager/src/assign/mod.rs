@@ -1,7 +1,7 @@
 //! Computes the desired state of nodes from the replicated state. Pure.
 //!
 //! [`whole_orders`] defines what a node gets. The [`Catalog`] gives the same result to all sessions of a manager, at a
-//! cost that depends only on what has changed (`docs/design/scale.md`).
+//! cost that depends only on what has changed (`docs/internals/design/scale.md`).
 
 mod catalog;
 mod own;

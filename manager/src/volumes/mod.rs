@@ -1,4 +1,4 @@
-//! The managers' decisions about volumes. `docs/design/volumes.md` explains the protocol.
+//! The managers' decisions about volumes. `docs/internals/design/volumes.md` explains the protocol.
 
 pub(crate) mod adopt;
 pub mod backups;

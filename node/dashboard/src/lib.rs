@@ -1,6 +1,6 @@
 //! The dashboard's server. It is a client of the daemon with the rights of its user, and has none of its own.
 //!
-//! `docs/design/dashboard.md` explains how the parts work together, and how to add a page or an action.
+//! `docs/internals/design/dashboard.md` explains how the parts work together, and how to add a page or an action.
 
 mod limits;
 

@@ -23,7 +23,8 @@ const BROKEN_NETWORKS_TIMEOUT_MS: u64 = 3_000;
 const LOOK_MS: u64 = 20;
 
 const NO_MANAGER: &str = "this node has no manager's state to go on with\n       \
-                          type it on a manager that is left; if none is: rswarm backup restore FILE (docs/recovery.md)";
+                          type it on a manager that is left; if none is: rswarm backup restore FILE \
+                          (docs/operations/recovery.md)";
 
 /// A command that brings this node into a cluster.
 #[derive(Clone, Debug)]

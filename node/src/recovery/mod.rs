@@ -1,7 +1,7 @@
 //! Recovers a cluster that has lost its managers, with a remaining one or from a backup. Also helps the nodes of the old
 //! cluster.
 //!
-//! docs/recovery.md describes the commands.
+//! docs/operations/recovery.md describes the commands.
 
 pub mod backup;
 pub mod finding;

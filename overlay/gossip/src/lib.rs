@@ -6,8 +6,8 @@
 //! state with another node (`exchange.rs`). If several nodes cannot reach a member, and the member does not refute this
 //! in time, it is declared dead (`suspicion.rs`). Nodes can also withdraw their own endpoints ([`withdrawal`]).
 //!
-//! SWIM: Das, Gupta, Motivala 2002. Lifeguard: Dadgar, Phillips, Currey 2018. `docs/adr/0009-own-gossip-core.md`
-//! explains why rswarm does not use a library.
+//! SWIM: Das, Gupta, Motivala 2002. Lifeguard: Dadgar, Phillips, Currey 2018.
+//! `docs/internals/adr/0009-own-gossip-core.md` explains why rswarm does not use a library.
 
 pub mod contact;
 pub mod engine;

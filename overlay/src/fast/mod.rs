@@ -1,5 +1,5 @@
 //! The fast path: eBPF programs that carry the frames of overlay networks, and socket hooks that translate virtual
-//! addresses (`docs/design/fast-path.md`).
+//! addresses (`docs/internals/design/fast-path.md`).
 //!
 //! The bridges, VXLAN devices and nftables work without it. If the kernel rejects a part of the fast path, that part is
 //! turned off until the daemon restarts, and the next plan does without it.

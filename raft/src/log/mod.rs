@@ -90,7 +90,7 @@ pub(crate) fn rebuild(path: &str) -> String {
         "\n       if most managers still work, run: systemctl stop rswarm; \
          mv -T --backup=numbered {folder} {folder}.damaged; systemctl start rswarm\n       \
          if this is the only manager and you have a backup, run: rswarm leave --force; rswarm backup restore FILE\n       \
-         otherwise, see docs/recovery.md"
+         otherwise, see docs/operations/recovery.md"
     )
 }
 

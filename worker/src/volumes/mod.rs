@@ -1,6 +1,6 @@
 //! Managed volumes on a node: its marks, the copies that it sends and receives, and its leases.
 //!
-//! `docs/design/volumes.md` explains the protocol.
+//! `docs/internals/design/volumes.md` explains the protocol.
 
 mod host;
 pub use host::*;

@@ -11,7 +11,7 @@ use rswarm_lab::cluster::{BUSYBOX, HTTPD, load, must, refused, rswarm, start};
 use rswarm_lab::{Host, Lab, docker, image, page, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const MOVING: &str = include_str!("../../../../docs/migrate-from-swarm.md");
+const MOVING: &str = include_str!("../../../../docs/start/migrate-from-swarm.md");
 
 fn sh(host: &Host, line: &str) -> String {
     host.exec(&["sh", "-c", line]).unwrap().text().unwrap()

@@ -1,4 +1,5 @@
-//! The dashboard in Chromium. The steps are in node/dashboard/tests, and docs/design/dashboard.md explains them.
+//! The dashboard in Chromium. The steps are in node/dashboard/tests, and docs/internals/design/dashboard.md explains
+//! them.
 
 use std::path::Path;
 

@@ -130,7 +130,9 @@ fn the_only_manager_reports_a_lost_end_of_its_log_and_can_go_on_without_it() {
 
     let (_, place) = told.split_once("the raft log is damaged: ").unwrap();
     let (file, byte) = place.split_once(':').unwrap().0.split_once(" at byte ").unwrap();
-    for line in &blocks(include_str!("../../../../docs/recovery.md"), "The log of the only manager is damaged")[1] {
+    for line in
+        &blocks(include_str!("../../../../docs/operations/recovery.md"), "The log of the only manager is damaged")[1]
+    {
         type_lines(m1, &[&line.replace("BYTE", byte).replace("SEGMENT", file)]);
     }
     assert_eq!(cluster.run("config ls --format '{{.Name}}'").trim(), "kept");
@@ -186,7 +188,7 @@ fn a_manager_reports_a_full_disk_or_a_taken_port_and_recovers_by_itself() {
     assert!(refusal.stderr.contains("no space left on device"), "{}", refusal.stderr);
     assert_eq!(m1.container_processes("httpd"), before, "containers go on");
     let daemon = m1.daemon_pid().unwrap();
-    type_lines(m1, &blocks(include_str!("../../../../docs/recovery.md"), "The disk is full")[0]);
+    type_lines(m1, &blocks(include_str!("../../../../docs/operations/recovery.md"), "The disk is full")[0]);
     until("with room again it goes on", DEADLINE, || write(400).is_success()).unwrap();
     assert_eq!(m1.daemon_pid().unwrap(), daemon, "nobody started it again");
 

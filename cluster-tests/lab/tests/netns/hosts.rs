@@ -1,4 +1,4 @@
-//! Hosts whose addresses change, as described in docs/hosts.md.
+//! Hosts whose addresses change, as described in docs/operations/hosts.md.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;

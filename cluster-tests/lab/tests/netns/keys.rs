@@ -1,5 +1,5 @@
-//! Runs the commands in docs/certificates.md exactly as they are written: locked managers, and the rotation of the root
-//! certificate.
+//! Runs the commands in docs/operations/certificates.md exactly as they are written: locked managers, and the rotation
+//! of the root certificate.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -9,7 +9,7 @@ use rswarm_lab::page::{blocks, type_lines};
 use rswarm_lab::{Host, Output};
 use serde_json::Value;
 
-const PAGE: &str = include_str!("../../../../docs/certificates.md");
+const PAGE: &str = include_str!("../../../../docs/operations/certificates.md");
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 
 fn file(host: &Host, name: &str) -> String {

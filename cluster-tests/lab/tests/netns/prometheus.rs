@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// Page of the documentation. Its first YAML block is a configuration for Prometheus, and the second one contains
 /// alerting rules.
-const MANUAL: &str = include_str!("../../../../docs/metrics.md");
+const MANUAL: &str = include_str!("../../../../docs/operations/metrics.md");
 
 /// Additional jobs that only test whether Prometheus discovers their targets.
 const JOBS: &str = "

@@ -1,4 +1,4 @@
-//! Runs the recovery procedures in docs/recovery.md exactly as they are written.
+//! Runs the recovery procedures in docs/operations/recovery.md exactly as they are written.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, refused, rswarm, 
 use rswarm_lab::page::{self, type_lines};
 use rswarm_lab::{Host, Lab};
 
-const PAGE: &str = include_str!("../../../../docs/recovery.md");
+const PAGE: &str = include_str!("../../../../docs/operations/recovery.md");
 const STOPPED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Returns the command in the output of `join-token`.

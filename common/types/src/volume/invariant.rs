@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-/// An invariant of `docs/design/volumes.md`.
+/// An invariant of `docs/internals/design/volumes.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
     /// A node ignores orders that are older than its mark.

@@ -2,7 +2,7 @@
 //!
 //! Volumes that share a task form a [`VolumeGroup`]. Managers turn each record into [`VolumeOrders`] for the nodes that
 //! it names. Each node keeps a [`Mark`] on its disk and answers with a [`VolumeReport`]. All of this needs feature level
-//! 4. `docs/design/volumes.md` explains the protocol.
+//! 4. `docs/internals/design/volumes.md` explains the protocol.
 
 mod settings;
 pub use settings::*;

@@ -11,7 +11,7 @@ use super::writer::{Writer, parse};
 use super::{create_tree, has, kept, retry, sh, shows, step, tree};
 
 /// The page whose last block restores a backup without rswarm.
-const MANUAL: &str = include_str!("../../../../../docs/backups.md");
+const MANUAL: &str = include_str!("../../../../../docs/operations/backups.md");
 
 /// The backup target `offsite`.
 struct Bucket<'a> {

@@ -1,4 +1,4 @@
-//! Measures three managers with thousands of hollow workers. `docs/lab.md` describes the phases.
+//! Measures three managers with thousands of hollow workers. `docs/start/lab.md` describes the phases.
 
 mod faults;
 mod progress;

@@ -1,4 +1,4 @@
-//! Commands for managed volumes. `docs/design/volumes.md` explains the protocol and its invariants.
+//! Commands for managed volumes. `docs/internals/design/volumes.md` explains the protocol and its invariants.
 //!
 //! Reconcilers change the state in place, so every function checks everything before its first write.
 
