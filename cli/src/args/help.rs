@@ -7,7 +7,7 @@ use clap::Command as Tree;
 
 /// Common commands by topic, in the order in which new users need them.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("First steps", &["init", "join", "join-token", "up", "down", "status", "doctor", "leave"]),
+    ("First steps", &["init", "node add", "join", "join-token", "up", "down", "status", "doctor", "leave"]),
     (
         "The cluster",
         &[
@@ -80,7 +80,8 @@ pub fn template(tree: &Tree) -> String {
         // Writing to a String cannot fail.
         let _ = write!(text, "\n{title}:\n");
         for name in names {
-            let about = tree.find_subcommand(name).and_then(Tree::get_about).map(ToString::to_string);
+            let command = name.split(' ').try_fold(tree, |parent, word| parent.find_subcommand(word));
+            let about = command.and_then(Tree::get_about).map(ToString::to_string);
             let _ = writeln!(text, "  {name:<widest$}  {}", about.unwrap_or_default());
         }
     }
@@ -136,6 +137,7 @@ mod tests {
         let mut there: Vec<&str> =
             tree.get_subcommands().filter(|sub| !sub.is_hide_set()).map(Tree::get_name).collect();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        grouped.retain(|name| !name.contains(' '));
         there.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, there);

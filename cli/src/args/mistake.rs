@@ -7,7 +7,10 @@ use clap::error::{ContextKind, ContextValue};
 use rswarm_types::parse::nearest;
 
 /// Commands that users of Docker expect, by group, with the replacement. `NAME` stands for the word after the command.
-const ELSEWHERE: [(&str, &[&str], &str); 26] = [
+const ELSEWHERE: [(&str, &[&str], &str); 29] = [
+    ("", &["install"], "install rswarm on a machine with: rswarm node add USER@HOST"),
+    ("", &["upgrade"], "upgrade the nodes with: rswarm node upgrade"),
+    ("", &["uninstall"], "to remove rswarm from a host, follow docs/operations/upgrades.md"),
     ("", &["compose"], "a compose project is started with: rswarm up, and removed with: rswarm down"),
     ("", &["deploy"], "a compose file is deployed with: rswarm stack deploy -c FILE STACK"),
     ("", &["scale"], "services are scaled with: rswarm service scale SERVICE=REPLICAS"),
@@ -245,6 +248,8 @@ mod tests {
                 "error: unexpected argument '--publish' found; did you mean '--publish-add'?\n",
             ),
             ("service update -e A=1 web", "error: unexpected argument '-e' found; did you mean '--env-add'?\n"),
+            ("service update --env A=1 web", "error: unexpected argument '--env' found; did you mean '--env-add'?\n"),
+            ("uninstall", "error: to remove rswarm from a host, follow docs/operations/upgrades.md\n"),
             ("service stop web", "error: a service is stopped with: rswarm service scale web=0\n"),
             ("stack logs shop", "error: each service of a stack has a log: rswarm service logs shop_SERVICE\n"),
             ("node drain", "error: a node is emptied with: rswarm node update --availability drain NAME\n"),
