@@ -13,6 +13,8 @@ fn pages() -> Vec<(String, String)> {
     let folders = ["start", "guides", "operations", "reference", "internals"].map(|name| root.join("docs").join(name));
     let docs = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap()).map(|entry| entry.unwrap().path());
     let all = docs.filter(|path| path.extension().is_some_and(|ending| ending == "md")).chain([root.join("README.md")]);
+    // The command reference is generated from the help.
+    let all = all.filter(|path| !path.ends_with("reference/commands.md"));
     all.map(|path| (path.file_name().unwrap().to_string_lossy().into_owned(), fs::read_to_string(path).unwrap()))
         .collect()
 }
