@@ -72,8 +72,8 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
     Ok(if is_good && !skipped.is_failure() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs the tests that take too long for [`run`]: PostgreSQL under load, while it moves and its hosts fail, and
-/// `node add` with `node upgrade`.
+/// Runs the tests that take too long for [`run`]: PostgreSQL under load, while it moves and its hosts fail,
+/// `node add` with `node upgrade`, and the tutorial.
 pub fn run_long() -> Result<ExitCode> {
     require_tokio_unstable()?;
     Rights::Hosts.require("the long test")?;
@@ -83,7 +83,7 @@ pub fn run_long() -> Result<ExitCode> {
     images::build_postgres()?;
     sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
     let args = ["test", "--workspace", "--no-fail-fast", "--test", "netns", "--", "volumes::", "node_add::", "sites::"];
-    let args = [&args[..], &["--ignored", "--nocapture", "--test-threads=1"]].concat();
+    let args = [&args[..], &["readme::", "--ignored", "--nocapture", "--test-threads=1"]].concat();
     let (Counts { passed, failed }, is_good) = counted(&mut cargo("cargo", &args))?;
     println!("{passed} passed, {failed} failed");
     Ok(if is_good && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

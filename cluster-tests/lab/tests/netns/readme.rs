@@ -1,12 +1,13 @@
-//! Runs the commands that the README shows for a cluster of two machines and a first stack, exactly as they are
-//! written.
+//! Runs the commands of the README and of the tutorial that continues it, exactly as they are written.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::path::Path;
 use std::time::Duration;
 
-use rswarm_lab::{Host, Lab, image, ssh, until};
+use rswarm_lab::{Host, Lab, image, ssh};
 
 const README: &str = include_str!("../../../../README.md");
+const TUTORIAL: &str = include_str!("../../../../docs/start/tutorial.md");
 const MACHINES: &str = "\n## On your own machines\n";
 const STACK: &str = "\n## A first stack\n";
 /// Folder of the images in the README's commands. The test uses another one.
@@ -26,6 +27,19 @@ fn lines(block: &str) -> Vec<&str> {
 
 #[test]
 fn the_readme_commands_create_a_working_cluster_of_two_machines() {
+    follow(&blocks(STACK));
+}
+
+#[test]
+#[ignore = "deploys many times: cargo xtask test --long"]
+fn the_tutorial_continues_the_readme() {
+    let mut all = blocks(STACK);
+    all.extend(TUTORIAL.split("```").skip(1).step_by(2));
+    follow(&all);
+}
+
+/// Creates the README's cluster, and then follows the blocks on its first machine.
+fn follow(steps: &[&str]) {
     let all: Vec<Vec<&str>> = blocks(MACHINES).into_iter().map(lines).collect();
     let [build, cluster] = &all[..] else { panic!("two blocks are expected: {all:?}") };
     assert!(build.iter().any(|line| line.contains("cargo build --release")), "{build:?}");
@@ -43,54 +57,39 @@ fn the_readme_commands_create_a_working_cluster_of_two_machines() {
         }
     }
     assert_eq!(one.rswarm(&["node", "ls", "--quiet"]).unwrap().text().unwrap().lines().count(), 2);
-    type_stack(one, two);
+    let folder = tempfile::tempdir().unwrap();
+    let backups = folder.path().join("backups").display().to_string();
+    let project = folder.path().join("shop");
+    std::fs::create_dir(&project).unwrap();
+    assert!(steps.iter().any(|block| block.contains("# prints: ")), "no step checks a result");
+    for block in steps {
+        let block = block.replace("CHECKOUT/", "").replace(IMAGES, &images).replace("/srv/backups", &backups);
+        let block = block.replace("NODE1", one.name()).replace("NODE2", two.name());
+        let (language, text) = block.split_once('\n').unwrap();
+        if language.is_empty() {
+            for line in lines(text) {
+                type_line(one, &project, line);
+            }
+        } else {
+            // A file's first line is a comment with its name.
+            let name = text.lines().next().unwrap().strip_prefix("# ").unwrap();
+            std::fs::write(project.join(name), text).unwrap();
+        }
+    }
 }
 
-/// Builds and deploys a stack with a secret and a config, then tests a failed update, a drained node and a change.
-fn type_stack(one: &Host, two: &Host) {
-    let all = blocks(STACK);
-    let [dockerfile, file, deploy, update, drain, change] = &all[..] else {
-        panic!("six blocks are expected: {all:?}")
-    };
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("Dockerfile"), dockerfile.strip_prefix("dockerfile\n").unwrap()).unwrap();
-    std::fs::write(folder.path().join("compose.yml"), file.strip_prefix("yaml\n").unwrap()).unwrap();
-    let typed = |line: &str| {
-        let line = line.replace("SECOND", two.name());
-        one.exec(&["sh", "-c", &format!("cd {} && {line}", folder.path().display())]).unwrap()
-    };
-    let mut said = String::new();
-    for line in lines(deploy).into_iter().chain(lines(update)) {
-        let output = typed(line);
-        let fails = line.contains("# error: rolled back");
-        assert_eq!(output.is_success(), !fails, "{line}: {}{}", output.stdout, output.stderr);
-        assert!(
-            !fails || output.stderr.contains("rolled back") && output.stderr.contains("/no/such/program"),
-            "{}",
-            output.stderr
-        );
-        assert!(!line.starts_with("curl") || output.stdout == "hello\n", "{line}: {}", output.stdout);
-        assert!(!line.contains("stack deploy") || !output.stderr.contains("registry"), "{}", output.stderr);
-        said = output.stdout;
-        assert!(!line.contains("/run/secrets/password") || said == "hunter2\n", "{said}");
+/// Runs a command, and checks what its comment promises: `# prints: OUTPUT` or `# error: PART OF THE MESSAGE`.
+fn type_line(host: &Host, folder: &Path, line: &str) {
+    let script = format!("cd {} && {line}", folder.display());
+    let output = host.exec_within(&["sh", "-c", &script], Duration::from_secs(180)).unwrap();
+    let said = format!("{line}: {}{}", output.stdout, output.stderr);
+    match line.split_once("# error: ") {
+        Some((_, error)) => assert!(!output.is_success() && output.stderr.contains(error), "{said}"),
+        None => assert!(output.is_success(), "{said}"),
     }
-    assert_eq!(said, "hello\n", "after the rollback");
-    for line in lines(drain) {
-        let output = typed(line);
-        assert!(output.is_success(), "{line}: {}{}", output.stdout, output.stderr);
-        if line.contains("drain") {
-            let is_empty = || two.container_processes("nginx").is_empty();
-            until("its containers have moved", Duration::from_secs(60), is_empty).unwrap();
-            assert_eq!(typed("curl -s http://localhost:8081").stdout, "hello\n");
-        }
-    }
-    for line in lines(change) {
-        let output = typed(line);
-        assert!(output.is_success(), "{line}: {}{}", output.stdout, output.stderr);
-        if line.starts_with("curl") {
-            assert_eq!(output.stdout, "welcome\n");
-            let nodes = typed("rswarm service ps --filter desired-state=running --format {{.Node}} shop_web").stdout;
-            assert!(nodes.contains(two.name()), "the second machine runs the new image: {nodes}");
-        }
+    let has_only_built_images = line.contains("stack deploy") && !line.contains("db.yml");
+    assert!(!has_only_built_images || !output.stderr.contains("registry"), "{said}");
+    if let Some((_, expected)) = line.split_once("# prints: ") {
+        assert_eq!(output.stdout.trim(), expected, "{said}");
     }
 }
