@@ -61,6 +61,24 @@ pub const SERVICE: [&str; 51] = [
     "isolation",
 ];
 
+/// Keys under a service's `x-rswarm`.
+pub const EXTENSION: &[&str] = &[
+    "affinity",
+    "auto_update",
+    "autoscale",
+    "canary",
+    "domain",
+    "drain",
+    "parallel_start",
+    "prefer",
+    "progress_deadline",
+    "schedule",
+    "schedule_overlap",
+    "stateful",
+    "time_zone",
+    "volume_wait",
+];
+
 /// Keys of services that rswarm does not support yet. They are errors, because they would change how a container works.
 pub const LATER: [&str; 20] = [
     "blkio_config",

@@ -14,7 +14,7 @@ use crate::tree::{Node, Value};
 mod autoscale;
 pub mod build;
 pub mod canary;
-mod compose;
+pub mod compose;
 pub mod container;
 mod depend;
 mod deploy;

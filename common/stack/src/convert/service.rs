@@ -178,26 +178,10 @@ struct Extension {
 /// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL, domain: DOMAINS,
 /// drain: DURATION, autoscale: SETTINGS, canary: SETTINGS, parallel_start: BOOL}`.
 fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
-    const KEYS: &[&str] = &[
-        "affinity",
-        "auto_update",
-        "autoscale",
-        "canary",
-        "domain",
-        "drain",
-        "parallel_start",
-        "prefer",
-        "progress_deadline",
-        "schedule",
-        "schedule_overlap",
-        "stateful",
-        "time_zone",
-        "volume_wait",
-    ];
     let mut own = Extension::default();
     let mut schedule = Schedule::default();
     let mut for_domains = Vec::new();
-    for Entry { key, value, place } in report.map(path, node, KEYS) {
+    for Entry { key, value, place } in report.map(path, node, keys::EXTENSION) {
         let path = format!("{path}.{key}");
         match key.as_str() {
             "affinity" if value.value == Value::Text("cookie".into()) => for_domains.push("affinity=cookie".into()),

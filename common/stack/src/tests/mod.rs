@@ -18,6 +18,7 @@ mod files;
 mod merge;
 mod networks;
 mod payloads;
+mod reference;
 mod service;
 mod source;
 mod volume_settings;

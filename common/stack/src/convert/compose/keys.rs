@@ -49,9 +49,9 @@ const OTHERS: [&str; 11] = [
     "volumes_from",
 ];
 /// Keys that change nothing in a container on Linux.
-const HARMLESS: [&str; 6] = ["attach", "cpu_count", "cpu_percent", "develop", "expose", "pull_refresh_after"];
+pub const HARMLESS: [&str; 6] = ["attach", "cpu_count", "cpu_percent", "develop", "expose", "pull_refresh_after"];
 /// Keys that cannot work, with their alternative.
-const REFUSED: [(&[&str], &str); 8] = [
+pub const REFUSED: [(&[&str], &str); 8] = [
     (&["cpu_rt_period", "cpu_rt_runtime"], "use cpus or cpu_shares"),
     (&["credential_spec", "isolation"], "remove it, because it is for Windows"),
     (&["mac_address"], "use network_mode: host, or a standalone container: rswarm run --mac-address"),
