@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use crate::rights::Rights;
-use crate::{Result, cross, deps, fuzz, lab, npm, sh, stacks, test, tidy};
+use crate::{Result, cross, deps, docs, fuzz, lab, npm, sh, stacks, test, tidy};
 
 /// Runs all checks, even if one fails. The tests come last, so that their result is the last line.
 pub fn run() -> Result<ExitCode> {
@@ -30,6 +30,7 @@ pub fn run() -> Result<ExitCode> {
     check("fmt", &mut || cargo(&["fmt", "--all", "--check"]));
     check("tidy", &mut tidy::run);
     check("deps", &mut deps::run);
+    check("docs", &mut docs::build);
     check("web", &mut npm::check);
     check("clippy", &mut || cargo(&clippy));
     check("doc", &mut document);

@@ -138,6 +138,9 @@ pub fn cross_compiler(arch: Arch) -> &'static [Package] {
 /// libFuzzer as a static library.
 pub const LIBFUZZER: &str = "/usr/lib/llvm-14/lib/libFuzzer.a";
 
+/// Packages for the manual's site.
+pub const DOCS: &[Package] = &[package("mkdocs", "mkdocs")];
+
 /// Packages for the fuzzer.
 pub const FUZZ: &[Package] = &[package("g++", "g++"), package("libfuzzer-14-dev", LIBFUZZER)];
 

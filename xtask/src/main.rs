@@ -11,6 +11,7 @@ mod cross;
 mod demo;
 mod deps;
 mod docker;
+mod docs;
 mod fuzz;
 mod images;
 mod install;
@@ -48,7 +49,7 @@ cargo xtask COMMAND
                       skips those with whole clusters
   test --long         move PostgreSQL 20 times under load while its hosts fail, then fail it
                       over, and check each acknowledged transaction; also test `node add` and
-                      `node upgrade` with all their faults; needs root
+                      `node upgrade` with all their faults, and the tutorial; needs root
   tools               install or unpack the programs and images that the tests use
   bench scale [--nodes=N] [--phases=NAME,…] [--workload=full|published]
                       measure three managers with N hollow workers [default: 5000] and 30
@@ -67,11 +68,13 @@ cargo xtask COMMAND
   fuzz [TARGET [FILE]]
                       search for inputs that break a parser until you stop it, or repeat the
                       input in FILE; without TARGET, list the targets
-  ci                  run fmt, tidy, deps, check-web, clippy, doc, check-arm64 and
+  ci                  run fmt, tidy, deps, docs, check-web, clippy, doc, check-arm64 and
                       accept-stacks, report the program's size, then run all tests
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
                       unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
+  docs [--serve]      build the manual in target/site with MkDocs, and check its links;
+                      --serve shows it at http://127.0.0.1:8000, where search works
   tidy                check the project's rules that no compiler checks
   deps                check licences, sources and duplicates of all dependencies
   advisories          look for security advisories about the dependencies; needs the
@@ -134,6 +137,8 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["fuzz", rest @ ..] => fuzz::run(rest),
         ["check-arm64"] => cross::check_arm64(),
         ["check-web"] => npm::check(),
+        ["docs"] => docs::build(),
+        ["docs", "--serve"] => docs::serve(),
         ["tidy"] => tidy::run(),
         ["deps"] => deps::run(),
         ["advisories"] => advisories::run(),
@@ -162,6 +167,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "ci",
                 "check-arm64",
                 "check-web",
+                "docs",
                 "tidy",
                 "deps",
                 "advisories",

@@ -1,0 +1,13 @@
+# Settings for `cargo xtask docs`. The navigation comes from docs/index.md.
+site_name: rswarm
+docs_dir: ../../docs
+site_dir: ../../target/site
+use_directory_urls: false
+theme:
+  name: readthedocs
+  highlightjs: false
+  navigation_depth: 2
+extra_css: [manual.css]
+markdown_extensions:
+  - toc: {permalink: true}
+hooks: [hooks.py]
