@@ -43,7 +43,7 @@ fn accepted(path: &str) -> Vec<String> {
     match path {
         "top" => return sorted(&keys::TOP),
         "service.x-rswarm" => return sorted(keys::EXTENSION),
-        "service.x-rswarm.domain" => return sorted(&[&domain::KEYS[..], &rule::KEYS, &domain::LATER_KEYS].concat()),
+        "service.x-rswarm.domain" => return sorted(&[&domain::KEYS[..], &rule::KEYS].concat()),
         _ => {}
     }
     let (object, below) = path.split_once('.').unwrap();
