@@ -19,6 +19,9 @@ OUTSIDE = {
     ROOT / "SECURITY.md": "security-policy.md",
     ROOT / "LICENSE": "license.txt",
     HERE / "manual.css": "manual.css",
+    # The theme loads these two scripts, but Debian's package lacks them.
+    HERE / "manual.js": "js/theme_extra.js",
+    Path("/usr/share/javascript/jquery/jquery.min.js"): "js/jquery-3.6.0.min.js",
 }
 log = logging.getLogger("mkdocs.hooks")
 

@@ -10,4 +10,7 @@ theme:
 extra_css: [manual.css]
 markdown_extensions:
   - toc: {permalink: true}
+plugins:
+  # Dashes inside a word do not separate, so that a flag or a finding's code is one term.
+  - search: {separator: '\s+'}
 hooks: [hooks.py]
