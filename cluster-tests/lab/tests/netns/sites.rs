@@ -173,7 +173,7 @@ fn six_sites(bytes: usize, daemon_args: &[&str]) {
     sites.shows("the path between the providers", "sites m2 and m3: direct", || sites.doctor());
     sites.shows("the path without UDP", "sites main and w3: relayed", || sites.doctor());
     sites.shows("node ls", "w3 relayed: m2, m3, main, w1, w4", || sites.run("node ls --format '{{.Site}} {{.Paths}}'"));
-    refused(sites.lab.host("m1"), "node promote w1").says(4, &["forward 2377/tcp and 7946/tcp from 10.99.0.103"]);
+    refused(sites.lab.host("m1"), "node promote w2").says(4, &["forward 2377/tcp and 7946/tcp from 10.99.0.103"]);
     refused(sites.lab.host("m1"), "node update --site w1 w4").says(4, &["cannot be at site w1"]);
     requests_stay_at_their_site(&sites);
     paths_change(&sites);
