@@ -15,7 +15,8 @@ const TASK: &str = "nginx:1.22 sh -c 'head -c 1024 /dev/zero > /var/www/html/pag
                     exec nginx -g \"daemon off;\"'";
 
 /// Settings of the other proxies. `DIR` stands for their folder, and `TASK` for the task's published port.
-const NGINX: &str = "daemon off; master_process off; pid DIR/pid; error_log stderr; events { worker_connections 4096; }
+const NGINX: &str = "daemon off; master_process off; user root; pid DIR/pid; error_log stderr;
+    events { worker_connections 4096; }
 http { access_log off; keepalive_requests 100000000;
   client_body_temp_path DIR/t; proxy_temp_path DIR/t; fastcgi_temp_path DIR/t; uwsgi_temp_path DIR/t; scgi_temp_path DIR/t;
   upstream task { server TASK; keepalive 128; keepalive_requests 100000000; }
