@@ -220,7 +220,8 @@ fn recorded_loss(state: &State, task: &Task) -> Option<LeftBehind> {
     let own = volumes.filter_map(|(name, _)| state.location(&name, &task.spec.name, task.slot));
     let lacking: Vec<&VolumeLocation> =
         own.filter(|one| one.left.is_some() && task.desired < DesiredState::Remove).collect();
-    let first = lacking.first().filter(|_| !volumes::has_its_data(state, task))?;
+    // Managing the new volume does not bring the old data back. A move or a restore changes the record itself.
+    let first = lacking.first()?;
     Some(LeftBehind {
         runs_on: first.node,
         home: first.left.map(|id| state.host_of(id).unwrap_or(id))?,
