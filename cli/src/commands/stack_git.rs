@@ -131,7 +131,7 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, flags: &Wai
 /// Makes a checkout this process's whole file system, so that no path or link in it leads to the host. Chooses the
 /// compose files unless the user has named them.
 pub async fn enter(client: &Client, (root, folder): (&Path, &Path), files: &mut Vec<PathBuf>) -> Result<()> {
-    // This opens the connection, while its socket is within reach.
+    // Connect to the daemon now, because `chroot` hides its socket.
     client.read(pb::Empty {}, async |mut c, r| c.get_caller(r).await).await?;
     std::os::unix::fs::chroot(root).map_err(|error| Error::Failed(format!("cannot confine the deploy: {error}")))?;
     std::env::set_current_dir(folder)

@@ -10,7 +10,7 @@ const REPOSITORY: &str = "git://10.99.0.100/.git";
 pub enum Command {
     Deploy(File),
     Edit(File),
-    /// These two commit the file first.
+    /// `Follow` and `Sync` commit the file first.
     Follow(File),
     Sync(File),
     Unfollow,

@@ -12,7 +12,7 @@ pub enum Action {
     Deploy,
     /// Changes to `up` and `down` for good.
     Up,
-    /// These three update the database with `stack edit`, `stack deploy --git` and `stack sync`.
+    /// `Edit`, `Follow` and `Sync` update the database with `stack edit`, `stack deploy --git` and `stack sync`.
     Edit,
     Follow,
     Sync,

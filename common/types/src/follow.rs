@@ -59,7 +59,7 @@ pub struct Follow {
     pub owner: Option<Token>,
     /// The keys that an SSH server showed first, as in `known_hosts`.
     pub host_keys: String,
-    /// The last commit whose deploy was accepted or refused.
+    /// Id of the last commit that the cluster has deployed or refused.
     pub commit: String,
     /// Commits that were refused or rolled back, oldest first.
     pub failed: Vec<String>,

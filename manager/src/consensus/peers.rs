@@ -53,7 +53,7 @@ pub enum Proposed {
 pub struct PeerError {
     pub address: SocketAddr,
     pub reason: String,
-    /// Whether the other manager does not accept this node as a manager.
+    /// True if the peer does not accept this node as a manager.
     pub is_disowned: bool,
 }
 

@@ -101,7 +101,7 @@ impl Checker<'_> {
             .propose_asked(Body::ReportImage(Box::new(report)), Default::default(), Default::default(), None, author)
             .await;
         let Err(error) = result else { return true };
-        // This is refused too if a user has changed the service meanwhile.
+        // If a user has changed the service meanwhile, the state refuses this report too, and the check repeats.
         let failure = ImageReport {
             service: id,
             version: service.meta.version,

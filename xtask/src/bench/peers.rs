@@ -43,7 +43,7 @@ pub fn unpack() -> Result<Vec<String>> {
     for program in OF_DEBIAN.map(|(_, program)| root.join(program)) {
         let script = folder().join(program.file_name().unwrap_or_default());
         if !script.exists() {
-            // These programs need the C library of their own release.
+            // Debian 13's programs need a newer C library than the machine has.
             let line = format!("'{libraries}'/ld-linux* --library-path '{libraries}' '{}'", program.display());
             std::fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n"))?;
             std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o755))?;

@@ -76,7 +76,7 @@ async fn cycles(folder: &Path, root: &Path, parent: &str) -> Result<Vec<Duration
         let began = Instant::now();
         let mut plan =
             container_plan(&id, &service, &ImageConfig::default(), &layers, &sandbox, node, runtime.defaults())?;
-        // As for the task of a service.
+        // Workers give a volatile layer to each task without volumes.
         plan.host.is_volatile = true;
         runtime.start(plan).await?;
         while exits.recv().await?.id != id {}

@@ -112,7 +112,7 @@ pub const WAITS_FOR_DATA: &str = " for it, since its data is there";
 /// The words before a list of unmet dependencies.
 pub const WAITS_FOR_SERVICES: &str = "waits for ";
 
-/// Why the managers have stopped a task. In their answers to clients, also why a live task waits.
+/// The reason why the managers have stopped a task, or why a live task waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason<'a> {
     /// An update or a rollback has replaced the task.
@@ -184,7 +184,7 @@ pub fn before_rollback_refusal(text: &str) -> Option<&str> {
     text.split_once(ROLLBACK_REFUSED).map(|(start, _)| start)
 }
 
-/// What a manager's explanation says about a task.
+/// The kind of event that a manager's explanation reports about a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Summary<'a> {
     /// `event` says where and when the task failed or was rejected.
