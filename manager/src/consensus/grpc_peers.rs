@@ -37,9 +37,11 @@ const SHORT_BYTES: usize = 16 * 1_024;
 /// Time for which to send single calls to a manager that did not support the message stream. Then the stream is tried
 /// again, because the manager may have been upgraded.
 const BY_CALL_FOR: Duration = Duration::from_secs(10);
+/// Usual time in which the kernel closes all sockets of an exiting process.
 const CLOSED_WITHIN: Duration = Duration::from_millis(3);
-/// Maximum time to wait for a refused connection. A host that is up refuses connections to a closed port immediately.
-const GONE_TIMEOUT: Duration = Duration::from_millis(100);
+/// Maximum time for a busy host to close the port of an exiting process, or to refuse a connection.
+const GONE_TIMEOUT: Duration = Duration::from_secs(2);
+const GONE_TRIES: u32 = 3;
 /// Maximum time for a proposal. The disks of two managers may be slow.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -317,14 +319,24 @@ impl Peers for GrpcPeers {
     }
 
     fn is_gone(&self, to: SocketAddr) -> BoxFuture<'static, bool> {
-        Box::pin(async move {
-            // When a process exits, the kernel closes its sockets one after another. Wait until the listening socket is
-            // closed too.
-            tokio::time::sleep(CLOSED_WITHIN).await;
-            let asked = tokio::time::timeout(GONE_TIMEOUT, TcpStream::connect(to)).await;
-            matches!(asked, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
-        })
+        Box::pin(refuses_connections(to))
     }
+}
+
+/// Returns whether a host refuses connections to a port, now or as soon as an exiting process has closed it.
+async fn refuses_connections(to: SocketAddr) -> bool {
+    for _ in 0..GONE_TRIES {
+        tokio::time::sleep(CLOSED_WITHIN).await;
+        match tokio::time::timeout(GONE_TIMEOUT, TcpStream::connect(to)).await {
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => {}
+            // The kernel closes the sockets of an exiting process one after another. Closing the listener resets this
+            // connection, while a live manager waits silently for the handshake.
+            Ok(Ok(stream)) if tokio::time::timeout(GONE_TIMEOUT, stream.readable()).await.is_ok() => {}
+            _ => break,
+        }
+    }
+    false
 }
 
 /// Converts the result of [`Peers::relay`].
@@ -394,5 +406,23 @@ impl Transport for GrpcPeers {
             peers.lost.lock().unwrap_or_else(PoisonError::into_inner).note(to, &to_address, &answer);
             answer
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_daemon_is_gone_even_if_its_port_closes_only_after_the_first_probe() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (is_gone, _open) = tokio::join!(refuses_connections(address), listener.accept());
+        assert!(!is_gone);
+        let exit = async move {
+            let _probe = listener.accept().await.unwrap();
+            drop(listener);
+        };
+        assert!(tokio::join!(refuses_connections(address), exit).0);
     }
 }

@@ -29,9 +29,10 @@ fn a_killed_leader_costs_no_write_and_no_container_and_catches_up_when_it_is_bac
     );
     let next = cluster.leader().unwrap();
     assert_ne!(next, leader);
-    // The other managers noticed the end of the leader's daemon immediately, without waiting for a timeout.
-    let log = std::fs::read_to_string(cluster.host(&next).log("daemon")).unwrap();
-    assert!(log.contains("the leader's daemon has stopped"), "{log}");
+    let has_noticed = |name: &&str| {
+        std::fs::read_to_string(cluster.host(name).log("daemon")).unwrap().contains("the leader's daemon has stopped")
+    };
+    cluster.until("a manager notices the closed port of the leader", || others.iter().any(has_noticed));
     cluster.until("the old leader is Down", || cluster.is_down(&leader));
     assert_eq!(cluster.node(&leader).unwrap().manager, "Unreachable");
     assert_eq!(cluster.processes("httpd"), before, "no container was restarted");
