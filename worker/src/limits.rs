@@ -98,6 +98,9 @@ pub const STREAMS_MAX: usize = 256;
 pub const BATCHES_AHEAD: u32 = 8;
 /// Cache size of the ledger in bytes. It is small, because the ledger is read only once.
 pub const LEDGER_CACHE_BYTES: u64 = 1 << 20;
+/// The ledger is rebuilt when its files exceed this many bytes, plus this many times the size of the orders.
+pub const LEDGER_SLACK_BYTES: u64 = 16 << 20;
+pub const LEDGER_GROWTH_MAX: u64 = 16;
 /// Minimum total size in bytes of the changes in the ledger before the complete orders are written again.
 pub const LEDGER_CHANGES_BYTES_MIN: usize = 64 << 10;
 /// Maximum time for running work to finish when the daemon stops.

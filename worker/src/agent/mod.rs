@@ -254,9 +254,9 @@ impl Agent {
         self.mend_ledger().await;
     }
 
-    /// Rewrites the ledger if the disk has refused a write.
+    /// Rewrites the ledger if the disk has refused a write, or if the ledger has grown too large.
     async fn mend_ledger(&mut self) {
-        if !self.ledger.is_refused() {
+        if !self.ledger.needs_mending() {
             return;
         }
         let known = Remembered {

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Remembered;
 use super::flush::{Flush, LastHandle, abandon_if_stuck};
 use super::orders::Written;
-use crate::limits::LEDGER_CACHE_BYTES;
+use crate::limits::{LEDGER_CACHE_BYTES, LEDGER_GROWTH_MAX, LEDGER_SLACK_BYTES};
 use crate::local::durable::make_private;
 
 const GATEWAY: &[u8] = b"gateway";
@@ -38,6 +38,9 @@ pub struct Folder {
     statuses: sled::Tree,
     orders: Written,
     changes: Changes,
+    /// Whether the files are much larger than their content. sled forgets to delete some of the large values that it
+    /// has replaced, and keeps them even when it opens the database again.
+    pub(super) is_bloated: bool,
     /// Time of the next flush, if there are changes.
     flush_at: Option<Instant>,
     /// The flush that is running, or whose result the worker has not read yet.
@@ -69,6 +72,7 @@ impl Folder {
                 statuses: db.open_tree(STATUSES).map_err(|e| e.to_string())?,
                 orders: Written::read(&db)?,
                 changes: Changes::default(),
+                is_bloated: false,
                 flush_at: None,
                 flushing: None,
                 _last: LastHandle::of(&db),
@@ -125,6 +129,10 @@ impl Folder {
         let Changes { orders, statuses, gateway, clears_statuses } = std::mem::take(&mut self.changes);
         if let Some(orders) = orders {
             self.orders.put(&self.db, &orders)?;
+            if let Some(bytes) = self.orders.unchanged_bytes() {
+                let most = LEDGER_SLACK_BYTES + LEDGER_GROWTH_MAX * bytes;
+                self.is_bloated = self.db.size_on_disk().is_ok_and(|size| size > most);
+            }
         }
         if clears_statuses {
             self.statuses.clear()?;

@@ -15,6 +15,7 @@ use rswarm_types::TaskId;
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::errors::chain;
 use rswarm_types::task::TaskStatus;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::local::durable::{make_private, shortage_in};
 
@@ -95,6 +96,12 @@ pub struct Remembered {
     pub gateway: Option<Ipv4Net>,
 }
 
+impl Remembered {
+    fn orders_bytes(&self) -> usize {
+        self.orders.as_ref().map_or(0, |orders| without_payloads(orders).to_pb().encoded_len())
+    }
+}
+
 impl Ledger {
     /// Returns the simulator's ledger and its content.
     pub fn in_memory(memory: MemoryLedger) -> (Self, Remembered) {
@@ -111,6 +118,7 @@ impl Ledger {
     pub fn open(path: &Path, spare: &Path) -> Result<(Self, Remembered), LedgerError> {
         // Earlier releases let other users read a damaged ledger.
         let _ = fs::set_permissions(aside(path), Permissions::from_mode(0o700));
+        remove_rebuilt(path);
         Ok(match open_or_replace(path)? {
             Some((folder, remembered)) => (Self::Folder(Box::new(folder)), remembered),
             None => {
@@ -195,17 +203,47 @@ impl Ledger {
         }
     }
 
-    /// Returns whether the ledger must be recreated with [`Ledger::mend`].
+    /// Returns whether the disk has refused a write.
     pub fn is_refused(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
 
+    /// Returns whether the ledger must be recreated with [`Ledger::mend`].
+    pub fn needs_mending(&self) -> bool {
+        self.is_refused() || matches!(self, Self::Folder(folder) if folder.is_bloated)
+    }
+
+    /// Writes a new ledger beside a bloated one, and swaps their folders. A crash leaves one of them complete.
+    async fn rebuild(&mut self, path: &Path, known: &Remembered) -> io::Result<()> {
+        let new = rebuilt(path);
+        probe(path, 2 * known.orders_bytes())?;
+        let (mut folder, _) = Folder::open(&new).map_err(io::Error::other)?;
+        folder.replace(known).await?;
+        drop(folder);
+        sync_tree(&new)?;
+        self.flush().await;
+        // sled finds its large values by their paths, so neither database may be open during the swap.
+        *self = Self::Refused(path.to_owned());
+        renameat_with(CWD, &new, CWD, path, RenameFlags::EXCHANGE)?;
+        rswarm_files::sync_parent(path)?;
+        *self = Self::Folder(Box::new(Folder::open(path).map_err(io::Error::other)?.0));
+        Ok(())
+    }
+
     /// Recreates the ledger with this content, if the disk has space again. This call blocks.
     pub async fn mend(&mut self, known: &Remembered) {
+        if let Self::Folder(folder) = self
+            && std::mem::take(&mut folder.is_bloated)
+        {
+            let path = folder.path.clone();
+            if let Err(error) = self.rebuild(&path, known).await {
+                tracing::warn!(%error, "cannot shrink the ledger; retrying later");
+            }
+            remove_rebuilt(&path);
+        }
         let Self::Refused(path) = self else { return };
         // A failed write of large orders costs memory for good, so first check that they and their changes fit.
-        let orders_bytes = known.orders.as_ref().map_or(0, |orders| without_payloads(orders).to_pb().encoded_len());
-        if let Err(error) = probe(path, 2 * orders_bytes) {
+        if let Err(error) = probe(path, 2 * known.orders_bytes()) {
             return tracing::debug!(%error, "still cannot write the ledger");
         }
         let mut folder = match open_or_replace(path) {
@@ -257,6 +295,26 @@ fn open_or_replace(path: &Path) -> Result<Option<(Folder, Remembered)>, LedgerEr
 /// Returns the place of a damaged ledger.
 fn aside(path: &Path) -> PathBuf {
     path.with_extension("damaged")
+}
+
+/// Returns the place of a new ledger before the swap, and of the old one after it.
+fn rebuilt(path: &Path) -> PathBuf {
+    path.with_extension("rebuilt")
+}
+
+fn remove_rebuilt(path: &Path) {
+    if let Err(error) = fs::remove_dir_all(rebuilt(path))
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot remove an unused copy of the ledger");
+    }
+}
+
+fn sync_tree(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
+    }
+    File::open(path)?.sync_all()
 }
 
 /// Checks that the disk accepts enough data to open the ledger and add this many bytes.
@@ -317,6 +375,28 @@ mod tests {
 
     fn open(path: &Path) -> (Ledger, Remembered) {
         Ledger::open(path, &path.with_extension("spare")).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_ledger_with_forgotten_values_shrinks_and_keeps_its_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ledger");
+        let ((mut ledger, _), forgotten) = (open(&path), path.join("blobs/1"));
+        File::create(&forgotten).unwrap().set_len(2 * crate::limits::LEDGER_SLACK_BYTES).unwrap();
+        ledger.put_orders(&orders(3));
+        ledger.flush().await;
+        assert!(ledger.needs_mending());
+        let (statuses, gateway) = (vec![(TaskId(7), TaskStatus::default())], "10.0.0.0/24".parse().ok());
+        ledger.mend(&Remembered { orders: Some(orders(3)), statuses: statuses.clone(), gateway }).await;
+        assert!(!ledger.needs_mending() && !forgotten.exists() && !rebuilt(&path).exists());
+        ledger.put_orders(&orders(4));
+        ledger.flush().await;
+        drop(ledger);
+        // A crash during the next rebuild leaves this folder.
+        fs::create_dir(rebuilt(&path)).unwrap();
+        let (_, found) = open(&path);
+        assert_eq!((found.orders.unwrap().log_id.index, found.statuses, found.gateway), (4, statuses, gateway));
+        assert!(!rebuilt(&path).exists());
     }
 
     #[tokio::test]

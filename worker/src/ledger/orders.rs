@@ -76,6 +76,11 @@ impl Written {
         Ok(())
     }
 
+    /// Returns the size of the complete table, if no change follows it.
+    pub fn unchanged_bytes(&self) -> Option<u64> {
+        (self.changes == 0).then_some(self.whole_bytes as u64)
+    }
+
     fn put_whole(&mut self, db: &Db, orders: &Assignments) -> sled::Result<()> {
         let orders = Assignments { tasks: without_credentials(&orders.tasks), ..orders.clone() };
         let bytes = orders.to_pb().encode_to_vec();
