@@ -109,15 +109,16 @@ impl Sender<'_> {
         let volumes = &self.order.volumes;
         let disk_bytes = volumes.iter().map(|it| space::used_on_disk(&it.folder)).sum::<Result<u64>>()?;
         // Measuring looks at every file, and is needless while the disk is about as full as it was the last time.
-        self.sent.total_bytes = match self.state.measured()?.filter(|_| was_known) {
-            Some((bytes, on_disk)) if disk_bytes.abs_diff(on_disk) <= bytes / 10 => bytes,
-            _ => {
-                let bytes = volumes.iter().map(|it| folder::usage(&it.folder)).sum::<Result<u64>>()?;
-                self.state.set_measured(bytes, disk_bytes).map(|()| bytes)?
-            }
+        let is_current = |&(bytes, on_disk): &(u64, u64)| was_known && disk_bytes.abs_diff(on_disk) <= bytes / 10;
+        let known = self.state.measured()?.filter(is_current);
+        self.sent.total_bytes = match known {
+            Some((bytes, _)) => bytes,
+            None => volumes.iter().map(|it| folder::usage(&it.folder)).sum::<Result<u64>>()?,
         };
         self.link.say(Record::Expect(self.sent.total_bytes))?;
-        self.link.wait_until_done()
+        // After a refusal, the user may delete only a few files, which the next attempt must notice.
+        self.link.wait_until_done().inspect_err(|_| self.state.forget_measured())?;
+        if known.is_none() { self.state.set_measured(self.sent.total_bytes, disk_bytes) } else { Ok(()) }
     }
 
     /// Sends drafts until one is short, finds little, or is not much faster than the one before.

@@ -85,6 +85,11 @@ impl State {
         folder::write_atomically(&self.folder.join(MEASURED), format!("{group_bytes} {disk_bytes}").as_bytes())
     }
 
+    /// Makes the next copy measure again. Errors are ignored, because the caller already has one to report.
+    pub fn forget_measured(&self) {
+        let _ = std::fs::remove_file(self.folder.join(MEASURED));
+    }
+
     pub fn snapshots(&self, pass: PassId) -> PathBuf {
         self.folder.join(format!("{SNAPSHOTS}{pass:x}"))
     }

@@ -178,6 +178,17 @@ fn a_full_target_is_reported_and_keeps_its_complete_copy() {
 }
 
 #[test]
+fn a_refused_volume_is_measured_again_after_files_have_moved_out_of_it() {
+    let (source, target) = (Disk::new("tmpfs", 100), Disk::new("tmpfs", 8));
+    let pair = Pair::new(&source.path, &target.path);
+    pair.transfer(PAUSED, "1");
+    fs::write(pair.data.join("file"), noise(1, 9 * MIB)).unwrap();
+    assert!(matches!(pair.fail(PAUSED, &mut Writers::idle("2")).1, Error::NoSpace { .. }));
+    fs::rename(pair.data.join("file"), source.path.join("elsewhere")).unwrap();
+    pair.transfer(PAUSED, "3");
+}
+
+#[test]
 fn a_full_spool_is_reported_after_the_thaw() {
     let (source, target) = (Disk::new("tmpfs", 8), Disk::new("tmpfs", 100));
     let pair = Pair::new(&source.path, &target.path);
