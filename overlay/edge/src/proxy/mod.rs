@@ -92,7 +92,8 @@ impl Proxy {
         }))
     }
 
-    pub(crate) fn serve_on(&self, threads: Vec<Handle>) {
+    /// Deals new connections out to these runtimes. Call this before the first listener is served.
+    pub fn serve_on(&self, threads: Vec<Handle>) {
         self.threads.get_or_init(|| threads);
     }
 

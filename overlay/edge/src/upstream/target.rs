@@ -339,10 +339,14 @@ impl Target {
         }
         // A connection is not ready while it still sends the body of its last request.
         let user = (owner, Handle::current().id());
-        let position = pool
-            .idle
-            .iter()
-            .rposition(|idle| (idle.terms.owner, idle.terms.runtime) == user && idle.sender.is_ready())?;
+        let is_usable = |idle: &Idle| (idle.terms.owner, idle.terms.runtime) == user && idle.sender.is_ready();
+        let Some(position) = pool.idle.iter().rposition(is_usable) else {
+            // A server with a single thread accepts no new connection while another of our threads keeps one open.
+            if self.counters.open.get() <= 1 {
+                pool.idle.retain(|idle| idle.terms.owner != owner || idle.terms.runtime == user.1);
+            }
+            return None;
+        };
         let Idle { sender, since, terms } = pool.idle.remove(position);
         (since.elapsed() < idle_max.min(terms.idle_max)).then_some(Sender::Http1(sender))
     }

@@ -15,6 +15,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -85,8 +86,13 @@ impl Bench {
     }
 
     pub fn with_memory(timeouts: Timeouts, memory_bytes: usize) -> Self {
+        Self::on_threads(timeouts, memory_bytes, vec![Handle::current()])
+    }
+
+    pub fn on_threads(timeouts: Timeouts, memory_bytes: usize, threads: Vec<Handle>) -> Self {
         let certificate = certificate(&["shop.test", "*.shop.test", "127.0.0.2"]);
         let proxy = Proxy::new(timeouts, memory_bytes, roots(&certificate)).unwrap();
+        proxy.serve_on(threads);
         let [http, https] = Port::BOTH.map(|port| {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap();

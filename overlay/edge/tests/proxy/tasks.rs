@@ -180,3 +180,25 @@ async fn the_dashboard_is_reached_on_its_socket_with_both_protocols() {
     set_scheme(Scheme::H2c);
     assert!(bench.get("shop.test/a", &[]).await.body().contains("HTTP/2"));
 }
+
+#[test]
+fn a_task_that_serves_one_connection_at_a_time_answers_the_clients_of_all_threads() {
+    let runtimes = [(); 2].map(|()| tokio::runtime::Runtime::new().unwrap());
+    runtimes[0].block_on(async {
+        let bench = Bench::on_threads(patient(), 1 << 30, runtimes.iter().map(|it| it.handle().clone()).collect());
+        let listener = tokio::net::TcpListener::bind(("127.0.0.2", bench.port)).await.unwrap();
+        bench.set_tasks(&[(2, Ready)]);
+        bench.set_routes(vec![bench.route(Matcher::Host("shop.test".into()))]);
+        let serve = async {
+            loop {
+                crate::backend::serve(listener.accept().await.unwrap().0, "2".into()).await;
+            }
+        };
+        let ask = async {
+            for _ in 0..4 {
+                assert_eq!(task_of(&bench, &[]).await, "2");
+            }
+        };
+        tokio::select! { () = serve => {}, asked = tokio::time::timeout(LONG / 10, ask) => asked.unwrap() }
+    });
+}
