@@ -1,6 +1,6 @@
 //! State between the requests of one command: clients that wait to be attached, and commands in containers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ pub struct Exec {
 struct Known {
     /// Containers that a client is starting. The sender is dropped when the start has ended.
     starting: BTreeMap<String, watch::Receiver<()>>,
-    /// Containers whose input is closed when the first attached client disconnects.
-    closing: BTreeSet<String>,
+    /// Containers whose input is closed when the first attached client disconnects, oldest first.
+    closing: VecDeque<String>,
     /// Clients that attached to a container before its start.
     waiting: BTreeMap<String, Vec<oneshot::Sender<()>>>,
     execs: BTreeMap<String, Exec>,
@@ -97,20 +97,27 @@ impl Sessions {
     }
 
     pub fn closes_input(&self, container: &str) {
-        self.lock().closing.insert(container.to_owned());
+        let mut known = self.lock();
+        // Nobody calls `forget` for a container that removes itself.
+        if known.closing.len() >= EXECS_MAX {
+            known.closing.pop_front();
+        }
+        known.closing.push_back(container.to_owned());
     }
 
     pub fn is_input_closed(&self, container: &str) -> bool {
-        self.lock().closing.contains(container)
+        self.lock().closing.iter().any(|id| id == container)
     }
 
     /// Returns a receiver that is notified when the container was started. The sender is dropped if the start fails.
     pub fn wait(&self, container: &str) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut known = self.lock();
-        let waiting = known.waiting.entry(container.to_owned()).or_default();
-        waiting.retain(|other| !other.is_closed());
-        waiting.push(sender);
+        known.waiting.retain(|_, clients| {
+            clients.retain(|client| !client.is_closed());
+            !clients.is_empty()
+        });
+        known.waiting.entry(container.to_owned()).or_default().push(sender);
         receiver
     }
 
@@ -123,7 +130,7 @@ impl Sessions {
     /// Removes all state of a container.
     pub fn forget(&self, container: &str) {
         let mut known = self.lock();
-        known.closing.remove(container);
+        known.closing.retain(|id| id != container);
         known.waiting.remove(container);
     }
 

@@ -64,6 +64,7 @@ impl Shell {
                 let was_there = self.mirror.namespaces.remove(&key).is_some();
                 is_news |= was_there;
                 self.disturbed.extend(was_there.then_some(key));
+                self.half_done.remove(&key);
                 self.paired = None;
                 self.kernel.close(key);
             }
