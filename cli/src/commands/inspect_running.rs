@@ -9,6 +9,7 @@ use rswarm_api::Wire;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::pb::{self, ContainerUsage, ProcessesOrder, UsageOrder};
+use rswarm_types::message::Cause;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, Protocol};
 
@@ -170,11 +171,10 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
 async fn update_one(client: &Client, container: &str, change: pb::UpdateContainerRequest) -> Result<()> {
     // The container's node may still run rswarm 0.2.0. That version would silently ignore the new fields of `Update`,
     // but it rejects unknown orders. Requests with new fields therefore use `NewUpdate`.
-    const UNKNOWN_ORDER: &str = "nothing was asked for";
     let is_new = change.cpus.is_some() || change.memory_nodes.is_some();
     let order = if is_new { What::NewUpdate(change) } else { What::Update(change) };
     match ask(client, container, order).await {
-        Err(Error::Usage(text)) if is_new && text == UNKNOWN_ORDER => Err(Error::Failed(format!(
+        Err(Error::Usage(text)) if is_new && Cause::UnknownOrder.is_in(&text) => Err(Error::Failed(format!(
             "{container}: its node runs rswarm 0.2.0, which cannot change --cpuset-cpus and --cpuset-mems\n       \
              upgrade rswarm on that node"
         ))),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use rswarm_types::TimestampMs;
+use rswarm_types::message::lists_unmet;
 use rswarm_types::spec::{Dependency, DependencyCondition};
 
 use super::{Tracker, Verdict};
@@ -16,7 +17,7 @@ pub fn weigh(names: &[String], trackers: &[Option<Tracker>], asked: usize, verdi
     for at in 0..verdicts.len() {
         let (Verdict::Blocked { why, .. }, Some(tracker)) = (&verdicts[at], &trackers[at]) else { continue };
         let why = why.clone();
-        let is_unmet = |one: &&Dependency| why.contains(&format!(" {} ({})", one.service, one.condition));
+        let is_unmet = |one: &&Dependency| lists_unmet(&why, one);
         for dependency in tracker.dependencies().iter().filter(is_unmet) {
             let Some(other) = names.iter().position(|name| *name == dependency.service) else {
                 unknown.insert(dependency.service.clone());

@@ -8,6 +8,7 @@ use rswarm_types::edge::certificate::{INTERNAL, ManagedCertificate, Method};
 use rswarm_types::edge::domain::Tls;
 use rswarm_types::edge::rule::url_host;
 use rswarm_types::edge::table::{PortState, Route};
+use rswarm_types::message::HAS_PORT;
 use rswarm_types::node::Node;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
@@ -108,7 +109,7 @@ pub fn problems<'a>(state: &'a State, edge: &Edge) -> BTreeMap<String, Vec<&'a N
     for node in edge_nodes(state).filter(|_| !edge.table.is_empty()) {
         let status = &node.description.edge;
         let taken = [(80, &status.http), (443, &status.https)].into_iter().filter_map(|(number, port)| match port {
-            PortState::Taken(holder) => Some(format!("{holder} has port {number}, so the edge does not listen on it")),
+            PortState::Taken(holder) => Some(format!("{holder}{HAS_PORT}{number}, so the edge does not listen on it")),
             PortState::Open | PortState::Closed => None,
         });
         taken.chain(status.errors.iter().cloned()).for_each(|problem| problems.entry(problem).or_default().push(node));

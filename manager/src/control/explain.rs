@@ -9,7 +9,7 @@ use std::time::Duration;
 use rswarm_api::pb;
 use rswarm_scheduler::{Cluster, Refusal, Shortage};
 use rswarm_store::State;
-use rswarm_types::message::{Cause, StopReason, bare_error};
+use rswarm_types::message::{Cause, FAILED_ON, StopReason, WAS_MOVED, WAS_REJECTED, bare_error};
 use rswarm_types::node::{Node, NodeState, PortProblem};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::Service;
@@ -378,7 +378,7 @@ impl About<'_> {
             "" => status.message.as_str(),
             error => error,
         };
-        let verb = if status.state == TaskState::Rejected { "was rejected by" } else { "failed on" };
+        let verb = if status.state == TaskState::Rejected { WAS_REJECTED } else { FAILED_ON };
         let mut when = self.ago(status.applied);
         if times > 1 {
             when = format!("{times} times, the last {when}");
@@ -403,7 +403,7 @@ impl About<'_> {
         }
         let to = if next.node.is_some() { format!(" to {}", self.node(next.node)) } else { String::new() };
         let when = self.ago(next.created);
-        let summary = format!("was moved from {}{to} {when}: {}", self.node(task.node), task.desired_reason);
+        let summary = format!("{WAS_MOVED} {}{to} {when}: {}", self.node(task.node), task.desired_reason);
         Some((summary, Vec::new(), Vec::new()))
     }
 }

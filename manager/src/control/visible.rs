@@ -10,6 +10,7 @@ use rswarm_types::Refusal;
 use rswarm_types::access::audit::AuthorKind;
 use rswarm_types::access::{AccessRole, hide};
 use rswarm_types::message::before_rollback_refusal;
+use rswarm_types::message::payload_users;
 use rswarm_types::network::Network;
 use rswarm_types::parse::nearest;
 use rswarm_types::payload::{Payload, PayloadKind};
@@ -186,12 +187,9 @@ impl Permit {
                 continue;
             }
             let mut line = line.to_owned();
-            // The conflict about a secret or config lists its users without quotes, and may end with "and 2 more".
-            if let Some((start, rest)) = line.split_once(" by the following service")
-                && let Some((_, names)) = rest.split_once(": ")
-            {
-                let is_other = |name: &&str| !name.contains(' ') && !stacks().any(|stack| has_prefix(name, stack));
-                let others: Vec<String> = names.split(", ").filter(is_other).map(str::to_owned).collect();
+            if let Some((start, names)) = payload_users(&line) {
+                let is_other = |name: &&str| !stacks().any(|stack| has_prefix(name, stack));
+                let others: Vec<String> = names.into_iter().filter(is_other).map(str::to_owned).collect();
                 if !others.is_empty() {
                     hidden.extend(others);
                     lines.push(format!("{start} by a service outside your stacks"));

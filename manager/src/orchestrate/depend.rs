@@ -20,7 +20,7 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
         .depends_on
         .iter()
         .filter(|dependency| !is_met(state, dependency))
-        .map(|Dependency { service, condition }| format!("{service} ({condition})"))
+        .map(rswarm_types::message::unmet)
         .collect();
     // The history may have lost the tasks that started.
     let has_started = || {

@@ -16,6 +16,7 @@ use rswarm_raft::{
 use rswarm_store::State;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_types::command::{Body, Caller, Command, Record};
+use rswarm_types::message::MADE_ANEW;
 use rswarm_types::node::{Node, NodeDescription, NodeState};
 use rswarm_types::spec::{Availability, ClusterSpec, NodeSpec, Role};
 use rswarm_types::volume::EntryId;
@@ -23,7 +24,6 @@ use rswarm_types::{ClusterId, MemberId, NodeId, Refusal, RequestId, TimestampMs}
 
 use crate::consensus::machine::{Machine, source};
 use crate::consensus::records;
-use crate::trust::access::MADE_ANEW;
 
 /// Time that nodes have to find the new manager before their tasks are replaced.
 const FIND_WITHIN: Duration = Duration::from_secs(60);

@@ -13,6 +13,7 @@ use rswarm_api::identity::Identity;
 use rswarm_raft::MemberId as RaftMember;
 use rswarm_types::NodeId;
 use rswarm_types::cluster::Cluster;
+use rswarm_types::message::MADE_ANEW;
 use rswarm_types::node::Node;
 use rswarm_types::spec::Role;
 
@@ -43,10 +44,6 @@ fn of_this_cluster(snapshot: &Snapshot, who: &Identity) -> Result<(), Denied> {
 fn era_of(who: &Identity) -> u64 {
     who.as_of.map_or(0, |at| at.era)
 }
-
-/// The status message of each manager that was left out when the cluster was recreated. Nodes that had been demoted
-/// before do not get this message, and can return as workers even if their certificate still says "manager".
-pub const MADE_ANEW: &str = "the cluster was made anew without this manager";
 
 /// Returns whether the node was a manager of an earlier era that was left out when the cluster was recreated.
 fn is_left_behind(snapshot: &Snapshot, who: &Identity) -> bool {

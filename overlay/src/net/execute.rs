@@ -16,6 +16,7 @@ use crate::nfnl::transaction::{self, Transaction};
 use crate::nfnl::{conntrack, foreign};
 use rswarm_netd::tunnel::{SecretKey, Tap};
 use rswarm_netd::{PublishedPort, port_problem};
+use rswarm_types::message::WHOSE_UDP_PORT;
 use rswarm_types::spec::Protocol;
 
 /// A step that failed.
@@ -476,7 +477,7 @@ fn describe(change: &Change) -> String {
         Change::AddLink { name, .. } => format!("add interface {name}"),
         Change::AddVeth { name, inner_name, .. } => format!("add interfaces {name} and {inner_name}"),
         Change::SetLink { name, .. } if [names::VXLAN, names::INGRESS].contains(&name.as_str()) => {
-            format!("set up interface {name}, whose UDP port no other program may have")
+            format!("set up interface {name}, {WHOSE_UDP_PORT} no other program may have")
         }
         Change::SetLink { name, .. } => format!("set up interface {name}"),
         Change::DeleteLink { name } => format!("delete interface {name}"),

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rswarm_types::examination::{KernelDifference, KernelKind};
+use rswarm_types::message::OWNS_TABLE;
 
 use super::Shell;
 use crate::model::{ForeignChain, NamespaceKey};
@@ -36,7 +37,7 @@ impl Locked {
                 kind: KernelKind::Ruleset,
                 what: format!("chain {} of table {} drops the packets of containers", locked.chain, locked.table.name),
                 repaired_ms: None,
-                refused: format!("another program owns the table, and {remedy}"),
+                refused: format!("another program {OWNS_TABLE}, and {remedy}"),
             }
         })
     }

@@ -2,6 +2,8 @@
 //!
 //! Other releases write and read the same texts, so they must not change. Callers match on these enums, not on words.
 
+use crate::spec::Dependency;
+
 /// Docker's start of the error of a task whose program has exited.
 pub const EXITED: &str = "task: ";
 /// Start of the error of a task whose health check has failed.
@@ -46,6 +48,12 @@ pub fn bare_error(error: &str) -> &str {
 pub const OUT_OF_MEMORY: &str = "ran out of memory";
 /// End of the error for [`Cause::NoRepository`].
 pub const NO_REPOSITORY: &str = "the repository does not exist";
+/// Part of the error for [`Cause::EdgePortTaken`].
+pub const HAS_PORT: &str = " has port ";
+/// Part of the error for [`Cause::VxlanPortTaken`].
+pub const WHOSE_UDP_PORT: &str = "whose UDP port";
+/// Part of the error for [`Cause::FirewallTableOwned`].
+pub const OWNS_TABLE: &str = "owns the table";
 
 /// A cause of an error. One error can name several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +79,8 @@ pub enum Cause {
     VxlanPortTaken,
     /// Only another program can change a table of the firewall.
     FirewallTableOwned,
+    /// A node with rswarm 0.2.0 does not know an order.
+    UnknownOrder,
 }
 
 impl Cause {
@@ -90,10 +100,11 @@ impl Cause {
             Self::RaftDiskFull => has("no space left on device"),
             Self::NoRepository => error.ends_with(NO_REPOSITORY),
             Self::PauseTooLong => has("within the maximum pause"),
-            Self::EdgePortTaken => has(" has port "),
+            Self::EdgePortTaken => has(HAS_PORT),
             // Kernel versions report this error at different steps.
-            Self::VxlanPortTaken => has("whose UDP port") || has("Address already in use"),
-            Self::FirewallTableOwned => has("owns the table"),
+            Self::VxlanPortTaken => has(WHOSE_UDP_PORT) || has("Address already in use"),
+            Self::FirewallTableOwned => has(OWNS_TABLE),
+            Self::UnknownOrder => error == "nothing was asked for",
         }
     }
 }
@@ -184,6 +195,40 @@ pub fn before_rollback_refusal(text: &str) -> Option<&str> {
     text.split_once(ROLLBACK_REFUSED).map(|(start, _)| start)
 }
 
+/// The status message of each manager that was left out when the cluster was recreated. Nodes that had been demoted
+/// before do not get this message, and can return as workers even if their certificate still says "manager".
+pub const MADE_ANEW: &str = "the cluster was made anew without this manager";
+
+/// The words before the services that use a secret or config.
+pub const USED_BY: &str = " by the following service";
+
+/// Splits the refusal to remove a secret or config into its start and the services that it names.
+pub fn payload_users(line: &str) -> Option<(&str, Vec<&str>)> {
+    let (start, rest) = line.split_once(USED_BY)?;
+    // The list may end with "and 2 more".
+    Some((start, rest.split_once(": ")?.1.split(", ").filter(|name| !name.contains(' ')).collect()))
+}
+
+/// Returns a dependency as [`StopReason::WaitsForServices`] lists it.
+pub fn unmet(dependency: &Dependency) -> String {
+    format!("{} ({})", dependency.service, dependency.condition)
+}
+
+/// Returns whether a text that quotes [`StopReason::WaitsForServices`] lists this dependency.
+pub fn lists_unmet(text: &str, dependency: &Dependency) -> bool {
+    text.contains(&format!(" {}", unmet(dependency)))
+}
+
+/// Returns the service that a finding's problem is about, and the words after its name.
+pub fn service_of_problem(problem: &str) -> Option<(&str, &str)> {
+    problem.strip_prefix("service ")?.split_once(": ").filter(|(name, _)| !name.contains(' '))
+}
+
+/// The first words of [`Summary::Failed`] and [`Summary::Moved`].
+pub const FAILED_ON: &str = "failed on";
+pub const WAS_REJECTED: &str = "was rejected by";
+pub const WAS_MOVED: &str = "was moved from";
+
 /// The kind of event that a manager's explanation reports about a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Summary<'a> {
@@ -201,10 +246,10 @@ impl<'a> Summary<'a> {
     /// Classifies the summary of an explanation.
     pub fn of(summary: &'a str) -> Self {
         match summary.split_once(": ") {
-            Some((event, error)) if event.starts_with("failed on ") || event.starts_with("was rejected ") => {
+            Some((event, error)) if event.starts_with(FAILED_ON) || event.starts_with(WAS_REJECTED) => {
                 Self::Failed { event, error }
             }
-            _ if summary.starts_with("was moved ") => Self::Moved,
+            _ if summary.starts_with(WAS_MOVED) => Self::Moved,
             _ if summary.starts_with("waits") => Self::Waits,
             _ => Self::Other,
         }

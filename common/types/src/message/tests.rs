@@ -38,6 +38,7 @@ fn released_errors_keep_their_causes() {
         ("set up interface vx, whose UDP port no other program may have", Cause::VxlanPortTaken),
         ("Address already in use (os error 98)", Cause::VxlanPortTaken),
         ("another program owns the table", Cause::FirewallTableOwned),
+        ("nothing was asked for", Cause::UnknownOrder),
     ] {
         assert!(cause.is_in(error) && !cause.is_in("task: non-zero exit (1)"), "{error}");
     }
@@ -82,4 +83,16 @@ fn released_explanations_keep_their_meaning() {
     ] {
         assert_eq!(Summary::of(text), summary, "{text}");
     }
+}
+
+#[test]
+fn released_texts_about_nodes_and_services_keep_their_meaning() {
+    assert_eq!(MADE_ANEW, "the cluster was made anew without this manager");
+    let users = payload_users("secret \"key\" is in use by the following services: web, db, and 2 more");
+    assert_eq!(users, Some(("secret \"key\" is in use", vec!["web", "db"])));
+    let db = Dependency { service: "db".into(), condition: Default::default() };
+    assert!(lists_unmet("waits for queue (service_healthy), db (service_started)", &db));
+    assert!(!lists_unmet("waits for my_db (service_started), db (service_healthy)", &db));
+    assert_eq!(service_of_problem("service web: tasks fail: a"), Some(("web", "tasks fail: a")));
+    assert_eq!(service_of_problem("service web has a fault: a"), None);
 }

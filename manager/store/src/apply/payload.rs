@@ -7,6 +7,7 @@ use rswarm_types::command::{Answer, Fate, NewPayload, StackOutcome};
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::level::{KEPT_PAYLOADS_LEVEL, ROLLBACK_LEVEL};
 use rswarm_types::limits::{PAYLOAD_VERSIONS_KEPT, PAYLOAD_VERSIONS_MAX};
+use rswarm_types::message::USED_BY;
 use rswarm_types::payload::{Content, Payload, PayloadKind, Version};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{FileRef, OnUpdate, STACK_LABEL, ServiceSpec};
@@ -202,12 +203,12 @@ impl Draft {
         let users: Vec<&str> = users.map(|service| service.spec.name.as_str()).collect();
         if !users.is_empty() {
             let (kind, name) = (payload.spec.kind, &payload.spec.name);
-            let noun = if users.len() == 1 { "service" } else { "services" };
+            let plural = if users.len() == 1 { "" } else { "s" };
             let more = users.len().saturating_sub(USERS_NAMED);
             let rest = if more > 0 { format!(", and {more} more") } else { String::new() };
             let named = users[..users.len() - more].join(", ");
             return Err(Refusal::Conflict(format!(
-                "{kind} \"{name}\" is in use by the following {noun}: {named}{rest}\n       \
+                "{kind} \"{name}\" is in use{USED_BY}{plural}: {named}{rest}\n       \
                  take it off first: rswarm service update --{kind}-rm {name} {}",
                 users[0],
             )));

@@ -317,7 +317,7 @@ fn is_live(mirror: &Mirror, finding: &pb::Finding, knows_disks: bool) -> bool {
 
 /// Returns the name of the service that a finding is about, and the words after it.
 fn service_of(finding: &pb::Finding) -> Option<(&str, &str)> {
-    finding.problem.strip_prefix("service ")?.split_once(": ").filter(|(name, _)| !name.contains(' '))
+    rswarm_types::message::service_of_problem(&finding.problem)
 }
 
 fn of_finding(mirror: &Mirror, finding: &pb::Finding) -> Problem {

@@ -191,7 +191,8 @@ fn problem(mirror: &Mirror, view: &ServiceView, rows: &[Arc<TaskRow>]) -> String
 /// Returns what `rswarm status` reports about a service, each with its words after the service's name.
 pub fn troubles<'a>(mirror: &'a Mirror, service: &str) -> Vec<(&'a pb::Finding, &'a str)> {
     let own = |finding: &'a pb::Finding| {
-        Some((finding, finding.problem.strip_prefix("service ")?.strip_prefix(service)?.strip_prefix(": ")?))
+        let (name, words) = rswarm_types::message::service_of_problem(&finding.problem)?;
+        (name == service).then_some((finding, words))
     };
     mirror.troubles.troubles.iter().filter_map(own).collect()
 }
