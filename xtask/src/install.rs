@@ -160,8 +160,12 @@ pub const VAGRANT: &[Package] = &[
 ];
 
 /// Services in these packages. They must not start automatically at the next boot.
-const SERVICES: &[(&str, &[&str])] =
-    &[("docker-registry", &["docker-registry"]), ("postgresql-15", &["postgresql"]), ("prometheus", &["prometheus"])];
+const SERVICES: &[(&str, &[&str])] = &[
+    ("docker-registry", &["docker-registry"]),
+    ("knot", &["knot"]),
+    ("postgresql-15", &["postgresql"]),
+    ("prometheus", &["prometheus"]),
+];
 
 /// Installs missing packages without starting their services.
 ///
@@ -173,6 +177,8 @@ pub fn ensure(packages: &[&[Package]]) -> Result<()> {
     missing.sort_unstable();
     missing.dedup();
     if missing.is_empty() {
+        // Dropping the guard removes the file of an interrupted run.
+        drop(NoServices { is_ours: is_policy_ours() });
         return Ok(());
     }
     let names = missing.join(" ");
@@ -213,15 +219,22 @@ struct NoServices {
 }
 
 const POLICY: &str = "/usr/sbin/policy-rc.d";
+/// The comment tells the file of an interrupted run from the user's own policy.
+const POLICY_TEXT: &str =
+    "#!/bin/sh\n# Written by rswarm's xtask while it installs packages. Remove it afterwards.\nexit 101\n";
+
+fn is_policy_ours() -> bool {
+    std::fs::read_to_string(POLICY).is_ok_and(|text| text == POLICY_TEXT)
+}
 
 impl NoServices {
     fn begin() -> Result<NoServices> {
         use std::os::unix::fs::PermissionsExt as _;
-        if Path::new(POLICY).exists() {
+        if Path::new(POLICY).exists() && !is_policy_ours() {
             return Ok(NoServices { is_ours: false });
         }
         let guard = NoServices { is_ours: true };
-        std::fs::write(POLICY, "#!/bin/sh\nexit 101\n").map_err(|e| format!("cannot write {POLICY}: {e}"))?;
+        std::fs::write(POLICY, POLICY_TEXT).map_err(|e| format!("cannot write {POLICY}: {e}"))?;
         std::fs::set_permissions(POLICY, std::fs::Permissions::from_mode(0o755))?;
         Ok(guard)
     }

@@ -140,7 +140,7 @@ fn fill(name: &str, packages: &[&str], download: impl FnOnce(&Path) -> Result<()
     let root = sh::target_dir().join("unpacked").join(name);
     let list = root.with_extension("list");
     let wanted = packages.join("\n");
-    if std::fs::read_to_string(&list).is_ok_and(|found| found == wanted) {
+    if root.is_dir() && std::fs::read_to_string(&list).is_ok_and(|found| found == wanted) {
         return Ok(root);
     }
     // The file `list` is written last. If it is missing, the folder is incomplete and must be rebuilt.

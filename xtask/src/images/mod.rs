@@ -11,7 +11,7 @@ use std::process::ExitCode;
 pub use recipes::{BUSYBOX_FILES, REGISTRY};
 use recipes::{Image, Layer};
 
-use crate::{Result, install, sh};
+use crate::{Result, sh};
 
 /// Returns the folder with the archives.
 pub fn dir() -> PathBuf {
@@ -37,7 +37,6 @@ pub fn registry_config(blobs: &Path) -> String {
 
 /// Builds missing or outdated images and lists all of them.
 pub fn run() -> Result<ExitCode> {
-    install::ensure(&[install::DEMO])?;
     build()?;
     for image in recipes::all() {
         let path = archive(image.name);
