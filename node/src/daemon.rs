@@ -37,7 +37,7 @@ use crate::options::Settings;
 use crate::recovery::finding::look_up_managers;
 use crate::recovery::target::save_to_targets;
 use crate::remap::Remap;
-use crate::{DaemonOptions, open_files, serve, shutdown};
+use crate::{DaemonOptions, heap, open_files, serve, shutdown};
 
 /// Log targets of this program's crates.
 const OUR_CRATES: &str = "rswarm_node=LEVEL,rswarm_manager=LEVEL,rswarm_worker=LEVEL,rswarm_overlay=LEVEL,rswarm_edge=LEVEL,\
@@ -89,6 +89,7 @@ pub fn run_daemon(options: DaemonOptions) -> ExitCode {
         return fail(&*error, 2);
     }
     rswarm_manager::keep_in_step();
+    heap::limit_arenas();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error, 1),
@@ -198,6 +199,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         stop: stop_builds.clone(),
     })?;
     tasks.spawn(builder.keep().boxed());
+    tasks.spawn(heap::keep_small(stop.clone()).boxed());
     // The builder must be open first, because it holds the layers of its cache.
     let store = images.clone();
     tasks.spawn_blocking(move || {

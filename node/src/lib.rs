@@ -33,6 +33,7 @@ mod follow;
 mod formats;
 mod gateway;
 mod gossip;
+mod heap;
 mod kernel;
 mod leftovers;
 mod local;

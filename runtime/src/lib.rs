@@ -55,6 +55,7 @@ pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, c
 pub use state::Backend;
 #[cfg(target_env = "gnu")]
 pub use sys::use_built_in_lookups;
+pub use sys::{limit_arenas, release_free_memory};
 pub use tied::tied_main;
 pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};

@@ -48,6 +48,24 @@ pub fn use_built_in_lookups() -> io::Result<()> {
     Ok(())
 }
 
+/// Limits the number of heaps that glibc's allocator creates for threads.
+pub fn limit_arenas(count: u16) {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointers, and accepts any count.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, count.into());
+    }
+}
+
+/// Returns the allocator's free pages to the kernel. Other threads may have to wait for their allocations meanwhile.
+pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointers, and locks each heap while it works on it.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Restores the default action of all signals. Rust programs ignore SIGPIPE, glibc's `posix_spawn` makes new processes
 /// ignore signals 32 and 33, and child processes inherit both.
 pub(crate) fn default_signals() -> io::Result<()> {

@@ -9,6 +9,7 @@ use rswarm_lab::cluster::{BUSYBOX, Cluster};
 
 use crate::{note, status_mb};
 
+const PROCESSES: [&str; 3] = ["daemon", "netd", "edge"];
 const TASKS_PER_ROUND: usize = 250;
 /// Size of a variable that each deploy changes. The worker's ledger stores it.
 const LARGE_BYTES: usize = 100_000;
@@ -37,6 +38,13 @@ pub fn run(tasks: usize) -> Result<()> {
             [&all[..all.len() / 2], &all[all.len() * 3 / 4..]].map(|part| part.iter().copied().fold(0.0, f64::max));
         note(&format!("ageing: {name}: at most {early:.1} in the first half, and {late:.1} in the last quarter"));
         growing.extend((late > early * (1.0 + GROWTH_MAX) + SLACK).then_some(name.as_str()));
+        // Bursts hide a slow leak among the peaks of memory, but the leak also raises the lowest value.
+        if PROCESSES.iter().any(|process| name.ends_with(&format!("{process} MB"))) {
+            let [early, late] = [&all[all.len() / 4..all.len() / 2], &all[all.len() * 3 / 4..]]
+                .map(|part| part.iter().copied().fold(f64::MAX, f64::min));
+            note(&format!("ageing: {name}: at least {early:.1} in the second quarter, and {late:.1} in the last"));
+            growing.extend((late > early + SLACK).then_some(name.as_str()));
+        }
     }
     ensure!(growing.is_empty(), "still growing: {}", growing.join("; "));
     Ok(())
@@ -64,8 +72,18 @@ services:
 "
     );
     std::fs::write(&file, text)?;
-    let script = "rswarm stack deploy -q --resolve-image never -c $0 old
-        rswarm service logs old_job; rswarm exec old_web true; curl -s http://web.localhost/";
+    let script = &format!(
+        "rswarm stack deploy -q --resolve-image never -c $0 old
+        test $(rswarm service logs --raw old_job | grep -cx {number}) -ge {TASKS_PER_ROUND}
+        rswarm service create -qd --no-resolve-image --name brief{number} --constraint node.role==worker \\
+            --network old_default --stop-signal KILL {BUSYBOX} sleep 600
+        for each in 1 2 3 4 5; do
+            rswarm exec old_web true
+            curl -fsS --unix-socket /run/rswarm/docker.sock 'http://docker/services/old_web/logs?stdout=1'
+        done
+        curl -fsS --retry 5 --retry-all-errors http://web.localhost/
+        rswarm service rm brief{number}"
+    );
     let words = ["sh", "-ec", script, file.to_str().context("a path that is no text")?];
     cluster.manager().exec_within(&words, Duration::from_secs(600))?.text().map(drop)
 }
@@ -73,7 +91,7 @@ services:
 fn sample(host: &Host, series: &mut Series) -> Result<()> {
     let mut add = |what: String, value| series.entry(format!("{} {what}", host.name())).or_default().push(value);
     let daemon = host.daemon_pid()?.to_string();
-    for name in ["daemon", "netd", "edge"] {
+    for name in PROCESSES {
         let found =
             host.exec(&["pgrep", "-o", "--ns", &daemon, "--nslist", "uts", "-f", &format!("^[^ ]* {name} ")])?;
         let pid = if name == "daemon" { daemon.parse()? } else { found.text()?.trim().parse()? };
