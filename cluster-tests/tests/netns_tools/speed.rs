@@ -107,6 +107,21 @@ fn writes_lists_requests_and_an_idle_daemon_cost_what_is_recorded() {
     changes.assert_none();
 }
 
+#[test]
+fn the_end_of_a_task_flushes_the_disk_only_if_its_writes_outlive_it() {
+    let cluster = Cluster::new(1, 0);
+    let shows_root = "grep -m1 overlay /proc/mounts";
+    for (name, mount, is_volatile) in [
+        ("reads", "type=volume,src=data,dst=/data,ro", true),
+        ("volume", "type=volume,src=data,dst=/data", false),
+        ("bind", "type=bind,src=/run,dst=/data", false),
+    ] {
+        cluster.create(&format!("--name {name} --mount {mount} {BUSYBOX} sleep 1000"));
+        assert_eq!(cluster.run(&format!("exec {name} {shows_root}")).contains("volatile"), is_volatile, "{name}");
+    }
+    assert!(!cluster.run(&format!("run --rm {BUSYBOX} {shows_root}")).contains("volatile"));
+}
+
 struct NoWriters;
 
 impl Pause for NoWriters {
@@ -134,10 +149,13 @@ impl Pause for NoWriters {
 #[tokio::test]
 async fn an_unchanged_file_costs_a_standby_copy_what_is_recorded() {
     const FILES: u64 = 2_000;
+    level_the_machine();
     let root = tempfile::tempdir_in("/var/lib").unwrap();
     let [folder, state, copy, summary] = ["data", "state", "copy", "calls"].map(|name| root.path().join(name));
     std::fs::create_dir(&folder).unwrap();
     (0..FILES).for_each(|number| std::fs::write(folder.join(number.to_string()), "text").unwrap());
+    // The copier trusts the time stamp of a file only after this time.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     // Other tests fill this disk, so the copier may measure the volume again. The hint's file then changes.
     let measured = state.join("measured");
     let volumes = vec![Volume { name: "data".into(), folder, metadata: b"{}".to_vec() }];
