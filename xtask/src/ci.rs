@@ -43,10 +43,10 @@ pub fn run() -> Result<ExitCode> {
     }
     eprintln!("\n== test");
     if failed.is_empty() {
-        return test::run(false);
+        return test::run(test::Suite::Ci);
     }
     eprintln!("checks that failed before the tests: {}", failed.join(", "));
-    test::run(false)?;
+    test::run(test::Suite::Ci)?;
     Ok(ExitCode::FAILURE)
 }
 

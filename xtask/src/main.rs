@@ -45,11 +45,11 @@ cargo xtask COMMAND
                       create hosts, do this in a virtual machine
   demo --link         print a new link to the demo's dashboard
   demo --down         remove everything that the demo created
-  test [--quick]      run all tests that this user may run, and name the others; --quick
+  test [--quick]      run the tests that this user may run, and name the others; --quick
                       skips those with whole clusters
-  test --long         move PostgreSQL 20 times under load while its hosts fail, then fail it
-                      over, and check each acknowledged transaction; also test `node add` and
-                      `node upgrade` with all their faults, and the tutorial; needs root
+  test --long         run the slow tests: the browser, canaries, sites, 100 simulated
+                      clusters, PostgreSQL under faults, `node add`, the tutorial, `prove`
+                      and the hollow workers; needs root
   tools               install or unpack the programs and images that the tests use
   bench scale [--nodes=N] [--phases=NAME,…] [--workload=full|published]
                       measure three managers with N hollow workers [default: 5000] and 30
@@ -69,7 +69,8 @@ cargo xtask COMMAND
                       search for inputs that break a parser until you stop it, or repeat the
                       input in FILE; without TARGET, list the targets
   ci                  run fmt, tidy, deps, docs, check-web, clippy, doc, check-arm64 and
-                      accept-stacks, report the program's size, then run all tests
+                      accept-stacks, report the program's size, then run the tests,
+                      including the shorter ones of --long
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
                       unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
@@ -127,9 +128,9 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["demo", "--keep"] => demo::up(true),
         ["demo", "--link"] => demo::link(),
         ["demo", "--down"] => demo::down(),
-        ["test"] => test::run(false),
-        ["test", "--quick"] => test::run(true),
-        ["test", "--long"] => test::run_long(),
+        ["test"] => test::run(test::Suite::Usual),
+        ["test", "--quick"] => test::run(test::Suite::Quick),
+        ["test", "--long"] => test::run(test::Suite::Long),
         ["tools"] => test::tools::prepare(rights::Rights::of_this_process().0, false).map(|_| ExitCode::SUCCESS),
         ["bench", rest @ ..] => bench::run(rest),
         ["prove", rest @ ..] => prove::run(rest),

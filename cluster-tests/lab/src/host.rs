@@ -29,16 +29,13 @@ const DAEMON: &str = "daemon";
 const BOOT: &str = r#"
 mount() { command mount -n "$@"; } # no notes in /run/mount, which changes under our feet
 hostname "$1"; state=$2; disk=$3; binary=$4
-awk '$2 ~ /^\/run\/(netns|rswarm-lab)/ { print $2 }' /proc/self/mounts > "$disk/others"
+others() { awk '$2 ~ /^\/run\/(netns|rswarm-lab)/ { print $2 }' /proc/self/mounts | sort -r; }
 mount -t tmpfs -o mode=755 tmpfs "$disk/new"
 mkdir -p "$disk/new/rswarm" "$disk/new/lab/bin" "$disk/new/lock"
 ln -s "$binary" "$disk/new/lab/bin/rswarm"
 mount --bind "$state/run" "$disk/new/rswarm"
 # Another lab may go while we look: then the kernel has taken its mounts from here already.
-sort -r "$disk/others" | while read -r mount; do
-    umount -n -l "$mount" 2> "$disk/error" || ! grep -qF " $mount " /proc/self/mounts || { cat "$disk/error" >&2; exit 1; }
-done
-rm -f "$disk/others" "$disk/error"
+error=$(others | xargs -r umount -n -l -c 2>&1) || [ -z "$(others)" ] || { echo "$error" >&2; exit 1; }
 resolv=$(readlink -m /etc/resolv.conf)
 mount --move "$disk/new" /run
 mkdir -p "$(dirname "$resolv")"

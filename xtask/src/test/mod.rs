@@ -29,18 +29,49 @@ const WITH_RIGHTS_AT_ONCE: &str = "4";
 const WITHOUT_RIGHTS: &[&str] =
     &["setpriv", "--bounding-set", "-all,+dac_override,+dac_read_search,+fowner", "--inh-caps", "-all"];
 
+/// Tests that keep the machine busy for a minute or more. Beside other tests, their nodes would miss heartbeats.
+const HEAVY: &str = "binary(=netns_tools) & test(/^(prove|scale)::/) \
+    | binary(=netns) & test(/^(dashboard::|deploys::|sites::|doctor::a_healthy_cluster_of_ten)/) \
+    | binary(=sim) & test(/^seeds::(every_seed|nodes_that_leave)/)";
+/// The ignored tests that are only slow. The other two have commands of their own.
+const LONG: &str = "binary(=netns) & not test(/^(docker_builds|edge)::/)";
+
+/// Choice of tests.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Suite {
+    /// No whole clusters.
+    Quick,
+    Usual,
+    /// The usual tests and [`HEAVY`].
+    Ci,
+    /// [`LONG`] and [`HEAVY`].
+    Long,
+}
+
 /// Installs the required packages, builds everything and runs the tests. The last line of the output contains the
 /// number of passed and failed tests.
-pub fn run(is_quick: bool) -> Result<ExitCode> {
+pub fn run(suite: Suite) -> Result<ExitCode> {
     require_tokio_unstable()?;
-    let minutes = if is_quick { 6 } else { 20 };
+    let is_quick = suite == Suite::Quick;
+    let minutes = match suite {
+        Suite::Quick => 6,
+        Suite::Usual => 20,
+        Suite::Long => 30,
+        Suite::Ci => 35,
+    };
     println!(
         "On two cores, the tests take about {minutes} minutes. The first run needs 20 more to install and compile."
     );
     let (rights, reason) = Rights::of_this_process();
     let mut times = Times::default();
-    let (node, runs) =
-        times.phase("installing", || Result::Ok((tools::prepare(rights, is_quick)?, phases(rights, is_quick)?)))?;
+    let (node, runs) = times.phase("installing", || {
+        if suite == Suite::Long {
+            Rights::Hosts.require("the long test")?;
+            install::ensure(&[install::DATABASE])?;
+            images::build_postgres()?;
+        }
+        Result::Ok((tools::prepare(rights, is_quick)?, phases(rights, suite)?))
+    })?;
     let build = ["build", "--workspace", "--bins", "--examples", "--tests"];
     times.phase("compiling", || sh::run(&mut sh::command("cargo", &build)))?;
     let skipped = Skipped::new(rights, reason, is_quick)?;
@@ -64,29 +95,17 @@ pub fn run(is_quick: bool) -> Result<ExitCode> {
         return Err("not all tests could run: see above".into());
     }
     skipped.show();
+    if suite == Suite::Usual {
+        println!(
+            "The browser, the long simulations and other slow tests have a command of their own: cargo xtask test --long"
+        );
+    }
     let Counts { passed, failed } = total;
     match skipped.names.len() {
         0 => println!("{passed} passed, {failed} failed"),
         count => println!("{passed} passed, {failed} failed, {count} skipped"),
     }
     Ok(if is_good && !skipped.is_failure() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Runs the tests that take too long for [`run`]: PostgreSQL under load, while it moves and its hosts fail,
-/// `node add` with `node upgrade`, and the tutorial.
-pub fn run_long() -> Result<ExitCode> {
-    require_tokio_unstable()?;
-    Rights::Hosts.require("the long test")?;
-    tools::for_hosts()?;
-    install::ensure(&[install::DATABASE])?;
-    images::build()?;
-    images::build_postgres()?;
-    sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins"]))?;
-    let args = ["test", "--workspace", "--no-fail-fast", "--test", "netns", "--", "volumes::", "node_add::", "sites::"];
-    let args = [&args[..], &["readme::", "--ignored", "--nocapture", "--test-threads=1"]].concat();
-    let (Counts { passed, failed }, is_good) = counted(&mut cargo("cargo", &args))?;
-    println!("{passed} passed, {failed} failed");
-    Ok(if is_good && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Tests that this process has no rights for.
@@ -162,14 +181,19 @@ fn require_tokio_unstable() -> Result<()> {
 ///
 /// Tests that need no rights run without any, so that they also pass on other machines. The tests with hosts run
 /// separately at the end, because each of them starts a whole cluster, which mostly waits.
-fn phases(rights: Rights, is_quick: bool) -> Result<Vec<(&'static str, Command)>> {
+fn phases(rights: Rights, suite: Suite) -> Result<Vec<(&'static str, Command)>> {
     let nextest = tools::nextest()?.display().to_string();
     let run = |before: &[&str], filter: &str, more: &[&str]| {
         let words = [&nextest, "nextest", "run", "--workspace", "--no-fail-fast", "--filterset", filter];
         let words = [before, &words, more].concat();
         cargo(words[0], &words[1..])
     };
-    let others = format!("not ({})", Selection::by_rights(|_| true).filter());
+    let heavy = ("heavy tests", run(&[], HEAVY, &["--test-threads=1"]));
+    if suite == Suite::Long {
+        let options = ["--run-ignored=only", "--test-threads=2", "--profile=long"];
+        return Ok(vec![("long tests", run(&[], LONG, &options)), heavy]);
+    }
+    let others = format!("not ({} | {HEAVY})", Selection::by_rights(|_| true).filter());
     let can_drop = sh::output(&mut sh::command(WITHOUT_RIGHTS[0], &[&WITHOUT_RIGHTS[1..], &["true"]].concat())).is_ok();
     let mut runs = vec![("tests without rights", run(if can_drop { WITHOUT_RIGHTS } else { &[] }, &others, &[]))];
     let allowed = Selection::by_rights(|needed| needed <= rights).without(LABS);
@@ -179,8 +203,13 @@ fn phases(rights: Rights, is_quick: bool) -> Result<Vec<(&'static str, Command)>
         let filter = format!("({}) & not ({})", allowed.filter(), forbidden.filter());
         runs.push(("tests with rights", run(&[], &filter, &["--test-threads", WITH_RIGHTS_AT_ONCE])));
     }
-    if !is_quick && rights == Rights::Hosts {
-        runs.push(("tests with clusters", run(&[], &format!("binary({LABS})"), &["--test-threads", LABS_AT_ONCE])));
+    if suite != Suite::Quick && rights == Rights::Hosts {
+        let filter = format!("binary({LABS}) & not ({HEAVY})");
+        runs.push(("tests with clusters", run(&[], &filter, &["--test-threads", LABS_AT_ONCE])));
+    }
+    if suite == Suite::Ci {
+        let simulations = || (heavy.0, run(&[], &format!("({HEAVY}) & not binary({LABS})"), &["--test-threads=1"]));
+        runs.push(if rights == Rights::Hosts { heavy } else { simulations() });
     }
     Ok(runs)
 }
