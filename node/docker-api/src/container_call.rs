@@ -1,5 +1,8 @@
 //! Connects a client to a process in a container of this node, in both directions.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use rswarm_api::pb;
 use rswarm_api::pb::EnterFailure;
@@ -12,8 +15,14 @@ use tokio::sync::mpsc;
 use crate::answer::ApiError;
 use crate::handlers::logs::{Kind, frame};
 
+/// Time between two checks whether the client of a quiet container still exists.
+const PROBE_PERIOD: Duration = Duration::from_secs(5);
+
 /// A connection to a container.
-pub struct ContainerCall(ContainerStream);
+pub struct ContainerCall {
+    stream: ContainerStream,
+    is_attach: bool,
+}
 
 /// Options for a client's connection to the streams of a container.
 #[derive(Clone, Debug, Default)]
@@ -34,12 +43,13 @@ impl ContainerCall {
     ///
     /// If the container does not exist, or the node refuses the request.
     pub async fn open(daemon: &Daemon, container: &str, what: What) -> Result<Self, ApiError> {
-        Ok(Self(ContainerStream::open(daemon, container, what).await?))
+        let is_attach = matches!(what, What::Attach(_));
+        Ok(Self { stream: ContainerStream::open(daemon, container, what).await?, is_attach })
     }
 
     /// Returns the sender of messages to the container.
     pub fn sender(&self) -> mpsc::Sender<pb::EnterMessage> {
-        self.0.sender.clone()
+        self.stream.sender.clone()
     }
 
     /// Returns the next message. The last one is an [`End`], also after an error.
@@ -50,7 +60,7 @@ impl ContainerCall {
     pub async fn next(&mut self) -> Message {
         let broken =
             |error: &str| Message::End(End { code: 0, error: error.to_owned(), failure: EnterFailure::Other.into() });
-        match self.0.next().await {
+        match self.stream.next().await {
             Ok(Some(message)) => message,
             Ok(None) => broken("lost the connection to the container"),
             Err(status) => broken(status.message()),
@@ -85,6 +95,8 @@ impl ContainerCall {
         let sender = self.sender();
         let Streams { stdin, stdout, stderr, is_framed, mut keys } = streams;
         let mut has_detached = false;
+        // A call must outlive its client if the exit code is needed, or if input may still be on its way.
+        let (mut is_needed, may_probe) = (!self.is_attach, AtomicBool::new(false));
         let speak = async {
             let mut buffer = BytesMut::new();
             loop {
@@ -95,6 +107,7 @@ impl ContainerCall {
                     Ok(0) => break,
                     Ok(_) if !stdin => buffer.clear(),
                     Ok(_) => {
+                        is_needed = true;
                         let typed = buffer.split().freeze();
                         let (typed, leaves) = match &mut keys {
                             None => (typed, false),
@@ -117,11 +130,19 @@ impl ContainerCall {
                 // Ignore errors: the command may have exited.
                 let _ = sender.send(message(Message::InputEnd(Nothing {}))).await;
             }
+            may_probe.store(!is_needed, Ordering::Relaxed);
             std::future::pending::<()>().await;
         };
         let hear = async {
             loop {
-                let piece = match self.next().await {
+                let Ok(next) = tokio::time::timeout(PROBE_PERIOD, self.next()).await else {
+                    // An empty write fails if the client of a Unix socket has closed more than its input.
+                    if may_probe.load(Ordering::Relaxed) && writer.write(&[]).await.is_err() {
+                        return None;
+                    }
+                    continue;
+                };
+                let piece = match next {
                     Message::Output(bytes) if stdout => piece(Kind::Stdout, bytes, is_framed),
                     Message::Errors(bytes) if stderr => piece(Kind::Stderr, bytes, is_framed),
                     Message::End(end) => return Some(end),

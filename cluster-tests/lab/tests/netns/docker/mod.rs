@@ -179,6 +179,30 @@ fn every_api_request_gets_a_response_and_errors_are_explained() {
 
 /// Runs tests with Docker's SDK for Python, from the Debian package `python3-docker`.
 #[test]
+fn clients_that_vanish_from_a_quiet_container_leave_no_descriptors() {
+    const CLIENTS: usize = 20;
+    let cluster = Cluster::new(1, 0);
+    let host = cluster.manager();
+    must(host, &format!("run -d --name box {BUSYBOX} sleep 1000"));
+    let descriptors = || std::fs::read_dir(format!("/proc/{}/fd", host.daemon_pid().unwrap())).unwrap().count();
+    let attach = || {
+        let mut client = UnixStream::connect(host.socket().with_file_name("docker.sock")).unwrap();
+        client.set_read_timeout(Some(ANSWER_MAX)).unwrap();
+        client.write_all(b"POST /containers/box/attach?stream=1&stdout=1 HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        assert!(client.read(&mut [0; 4_096]).unwrap() > 0);
+        client.shutdown(std::net::Shutdown::Write).unwrap();
+        client
+    };
+    let (mut staying, before) = (attach(), descriptors());
+    (0..CLIENTS).for_each(|_| drop(attach()));
+    cluster.until("the descriptors are closed", || descriptors() < before + CLIENTS / 2);
+    must(host, "exec box sh -c 'echo late > /proc/1/fd/1'");
+    let mut frame = [0; 13];
+    staying.read_exact(&mut frame).unwrap();
+    assert!(frame.ends_with(b"late\n"));
+}
+
+#[test]
 fn dockers_python_sdk_works() {
     let cluster = Cluster::new(1, 0);
     let host = cluster.manager();
