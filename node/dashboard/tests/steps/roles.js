@@ -184,11 +184,14 @@ async function matrix(tab) {
   for (const [role, allowed] of roles) {
     await as(tab, role.replace(":", "-"), role, async () => {
       for (const request of resolved) {
-        // The server may learn of the previous action's change between the two requests.
+        // The server may learn of the previous action's change between the two requests, or only after them.
         const { preview, outcome } = await until(`the preview of ${request.action} is current`, async () => {
           const preview = await post(tab, "/api/preview", request);
           const outcome = await post(tab, "/api/run", { ...request, basis: preview.dialog.basis });
-          return outcome.error?.includes("since the preview") ? null : { preview, outcome };
+          const isBehind = /since the preview|invalid service "other"/.test(
+            outcome.error ?? outcome.dialog.refusal ?? "",
+          );
+          return isBehind ? null : { preview, outcome };
         });
         const refusal = outcome.error ?? outcome.dialog.refusal ?? "";
         const isRight = allowed.test(request.action) ? outcome.done : !outcome.done && DENIED.test(refusal);
