@@ -4,5 +4,5 @@ for (const table of document.querySelectorAll(".rst-content table")) table.class
 // The search library takes dashes and colons for operators, and fails on a query such as --limit-memory.
 document.addEventListener("DOMContentLoaded", () => {
   const send = searchWorker.postMessage.bind(searchWorker);
-  searchWorker.postMessage = ({ query }) => send({ query: query.replace(/[:^~+]|(^|\s)-+/g, " ").replaceAll("-", "\\-") });
+  searchWorker.postMessage = ({ query }) => send({ query: query.replace(/[:^~+/.]|(^|\s)-+/g, " ").replaceAll("-", "\\-") });
 });

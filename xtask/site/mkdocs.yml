@@ -12,5 +12,5 @@ markdown_extensions:
   - toc: {permalink: true}
 plugins:
   # Dashes inside a word do not separate, so that a flag or a finding's code is one term.
-  - search: {separator: '\s+'}
+  - search: {separator: '[\s/.]+', min_search_length: 2}
 hooks: [hooks.py]

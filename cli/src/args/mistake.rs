@@ -7,10 +7,10 @@ use clap::error::{ContextKind, ContextValue};
 use rswarm_types::parse::nearest;
 
 /// Commands that users of Docker expect, by group, with the replacement. `NAME` stands for the word after the command.
-const ELSEWHERE: [(&str, &[&str], &str); 29] = [
+const ELSEWHERE: [(&str, &[&str], &str); 31] = [
     ("", &["install"], "install rswarm on a machine with: rswarm node add USER@HOST"),
     ("", &["upgrade"], "upgrade the nodes with: rswarm node upgrade"),
-    ("", &["uninstall"], "to remove rswarm from a host, follow docs/operations/upgrades.md"),
+    ("", &["uninstall"], "to remove rswarm from a host, follow docs/operations/upgrades.md#remove-rswarm-from-a-host"),
     ("", &["compose"], "a compose project is started with: rswarm up, and removed with: rswarm down"),
     ("", &["deploy"], "a compose file is deployed with: rswarm stack deploy -c FILE STACK"),
     ("", &["scale"], "services are scaled with: rswarm service scale SERVICE=REPLICAS"),
@@ -28,6 +28,8 @@ const ELSEWHERE: [(&str, &[&str], &str); 29] = [
         &["run", "add", "deploy"],
         "a service is made with: rswarm service create IMAGE, those of a compose file with: rswarm stack deploy",
     ),
+    ("service", &["rename"], "a service keeps its name: create a new one, and then run: rswarm service rm NAME"),
+    ("secret", &["rotate"], "a secret gets a new content with: rswarm secret update NAME FILE"),
     ("service", &["delete"], "a service is removed with: rswarm service rm NAME"),
     ("service", &["status", "tasks", "top"], "a service's tasks are listed by: rswarm service ps NAME"),
     ("service", &["history"], "a service's earlier revisions are listed by: rswarm service inspect --pretty NAME"),
@@ -249,7 +251,10 @@ mod tests {
             ),
             ("service update -e A=1 web", "error: unexpected argument '-e' found; did you mean '--env-add'?\n"),
             ("service update --env A=1 web", "error: unexpected argument '--env' found; did you mean '--env-add'?\n"),
-            ("uninstall", "error: to remove rswarm from a host, follow docs/operations/upgrades.md\n"),
+            (
+                "uninstall",
+                "error: to remove rswarm from a host, follow docs/operations/upgrades.md#remove-rswarm-from-a-host\n",
+            ),
             ("service stop web", "error: a service is stopped with: rswarm service scale web=0\n"),
             ("stack logs shop", "error: each service of a stack has a log: rswarm service logs shop_SERVICE\n"),
             ("node drain", "error: a node is emptied with: rswarm node update --availability drain NAME\n"),
