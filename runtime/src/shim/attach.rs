@@ -73,6 +73,11 @@ pub(super) fn attach(dir: &StateDir, order: &Order, wanted: &AttachOrder, line: 
         ErrorKind::NotFound if init.is_some() => {
             Failure::other("the container was started by an older version, which does not support attach; restart it")
         }
+        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof
+            if matches!(init_of(dir), Ok(Some(_))) =>
+        {
+            Failure::other("too many clients are attached; the limit is 8, or 16 with a terminal")
+        }
         // The container and its reaper are just exiting.
         ErrorKind::NotFound
         | ErrorKind::ConnectionRefused

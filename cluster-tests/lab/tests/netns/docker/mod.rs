@@ -180,7 +180,6 @@ fn every_api_request_gets_a_response_and_errors_are_explained() {
 /// Runs tests with Docker's SDK for Python, from the Debian package `python3-docker`.
 #[test]
 fn clients_that_vanish_from_a_quiet_container_leave_no_descriptors() {
-    const CLIENTS: usize = 20;
     let cluster = Cluster::new(1, 0);
     let host = cluster.manager();
     must(host, &format!("run -d --name box {BUSYBOX} sleep 1000"));
@@ -194,8 +193,11 @@ fn clients_that_vanish_from_a_quiet_container_leave_no_descriptors() {
         client
     };
     let (mut staying, before) = (attach(), descriptors());
-    (0..CLIENTS).for_each(|_| drop(attach()));
-    cluster.until("the descriptors are closed", || descriptors() < before + CLIENTS / 2);
+    let leaving: Vec<UnixStream> = (0..20).map(|_| attach()).collect();
+    let refusal = rswarm_lab::cluster::rswarm(host, "attach box").stderr;
+    assert!(refusal.contains("too many clients"), "{refusal}");
+    drop(leaving);
+    cluster.until("the descriptors are closed", || descriptors() < before + 7);
     must(host, "exec box sh -c 'echo late > /proc/1/fd/1'");
     let mut frame = [0; 13];
     staying.read_exact(&mut frame).unwrap();
