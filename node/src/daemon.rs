@@ -37,7 +37,7 @@ use crate::options::Settings;
 use crate::recovery::finding::look_up_managers;
 use crate::recovery::target::save_to_targets;
 use crate::remap::Remap;
-use crate::{DaemonOptions, heap, open_files, serve, shutdown};
+use crate::{DaemonOptions, heap, open_files, process_logs, serve, shutdown};
 
 /// Log targets of this program's crates.
 const OUR_CRATES: &str = "rswarm_node=LEVEL,rswarm_manager=LEVEL,rswarm_worker=LEVEL,rswarm_overlay=LEVEL,rswarm_edge=LEVEL,\
@@ -199,6 +199,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         stop: stop_builds.clone(),
     })?;
     tasks.spawn(builder.keep().boxed());
+    tasks.spawn(process_logs::keep_short(settings.run_dir.clone(), stop.clone()).boxed());
     tasks.spawn(heap::keep_small(stop.clone()).boxed());
     // The builder must be open first, because it holds the layers of its cache.
     let store = images.clone();

@@ -41,6 +41,7 @@ mod lock;
 mod membership;
 mod metrics;
 mod open_files;
+mod process_logs;
 mod serve;
 mod shutdown;
 

@@ -20,8 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::change::TableChange;
 use super::layout::Layout;
 use super::limits::{
-    EXAMINE_TIMEOUT, GOSSIP_REQUEST_TIMEOUT, LOG_BYTES_MAX, POLL_PERIOD, REQUEST_TIMEOUT, RESTART_PAUSE, START_TIMEOUT,
-    STOP_TIMEOUT,
+    EXAMINE_TIMEOUT, GOSSIP_REQUEST_TIMEOUT, POLL_PERIOD, REQUEST_TIMEOUT, RESTART_PAUSE, START_TIMEOUT, STOP_TIMEOUT,
 };
 use super::protocol::{
     GossipTable, GossipView, Hello, NetdTable, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reached, Reply, Request,
@@ -442,11 +441,7 @@ impl Client {
     }
 
     fn open_log(&self) -> io::Result<File> {
-        let path = self.layout.log();
-        if std::fs::metadata(&path).is_ok_and(|m| m.len() > LOG_BYTES_MAX) {
-            std::fs::rename(&path, path.with_extension("log.1"))?;
-        }
-        OpenOptions::new().create(true).append(true).mode(0o600).open(&path)
+        OpenOptions::new().create(true).append(true).mode(0o600).open(self.layout.log())
     }
 
     async fn await_start(&self, state: &mut State) -> Result<Link, ClientError> {

@@ -78,7 +78,7 @@ pub const DESCRIPTORS_PER_PORT: u64 = 3;
 /// Published ports use at most this fraction of the descriptors (1/2). The rest is for DNS, without which no container
 /// starts.
 pub const PORTS_SHARE: u64 = 2;
-/// Maximum size of `netd.log`, in bytes. If the file is larger, netd rotates it when it starts.
+/// Size in bytes beyond which the daemon rotates the logs of netd, the edge and the dashboard.
 pub const LOG_BYTES_MAX: u64 = 1024 * 1024;
 /// `oom_score_adj` of netd. Only few processes have a lower value, so netd is one of the last ones to be killed.
 pub const OOM_SCORE: i32 = -900;

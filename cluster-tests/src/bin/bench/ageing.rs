@@ -13,9 +13,9 @@ const PROCESSES: [&str; 3] = ["daemon", "netd", "edge"];
 const TASKS_PER_ROUND: usize = 250;
 /// Size of a variable that each deploy changes. The worker's ledger stores it.
 const LARGE_BYTES: usize = 100_000;
-/// The peak of the last quarter may exceed that of the first half by this share, and by this many MB or descriptors.
+/// The mean of the last quarter may exceed that of the third by this share, and by this many MB or descriptors.
 const GROWTH_MAX: f64 = 0.05;
-const SLACK: f64 = 3.0;
+const SLACK: f64 = 0.5;
 
 /// The value of each figure after each round.
 type Series = BTreeMap<String, Vec<f64>>;
@@ -33,18 +33,11 @@ pub fn run(tasks: usize) -> Result<()> {
     }
     let mut growing = Vec::new();
     for (name, all) in &series {
-        // Logs grow until their next snapshot, so only peaks can be compared.
-        let [early, late] =
-            [&all[..all.len() / 2], &all[all.len() * 3 / 4..]].map(|part| part.iter().copied().fold(0.0, f64::max));
-        note(&format!("ageing: {name}: at most {early:.1} in the first half, and {late:.1} in the last quarter"));
+        // Logs grow until their next snapshot, and free memory is released in steps, so single samples say little.
+        let [early, late] = [&all[all.len() / 2..all.len() * 3 / 4], &all[all.len() * 3 / 4..]]
+            .map(|part| part.iter().sum::<f64>() / part.len() as f64);
+        note(&format!("ageing: {name}: on average {early:.1} in the third quarter, and {late:.1} in the last"));
         growing.extend((late > early * (1.0 + GROWTH_MAX) + SLACK).then_some(name.as_str()));
-        // Bursts hide a slow leak among the peaks of memory, but the leak also raises the lowest value.
-        if PROCESSES.iter().any(|process| name.ends_with(&format!("{process} MB"))) {
-            let [early, late] = [&all[all.len() / 4..all.len() / 2], &all[all.len() * 3 / 4..]]
-                .map(|part| part.iter().copied().fold(f64::MAX, f64::min));
-            note(&format!("ageing: {name}: at least {early:.1} in the second quarter, and {late:.1} in the last"));
-            growing.extend((late > early + SLACK).then_some(name.as_str()));
-        }
     }
     ensure!(growing.is_empty(), "still growing: {}", growing.join("; "));
     Ok(())

@@ -20,7 +20,7 @@ use dashboard::{Dashboard, last_line};
 use link::Link;
 pub use log::LogReader;
 use rswarm_netd::edge_sockets;
-use rswarm_netd::limits::{LOG_BYTES_MAX, POLL_PERIOD, RESTART_PAUSE};
+use rswarm_netd::limits::{POLL_PERIOD, RESTART_PAUSE};
 use rswarm_types::edge::table::{EdgeStatus, EdgeTable, PortState};
 use rswarm_types::sort::SortExt;
 use rustix::net::{RecvFlags, recv};
@@ -52,9 +52,6 @@ impl Launch {
         let folder = control::folder(&self.run_dir);
         DirBuilder::new().recursive(true).mode(0o700).create(&folder).context("cannot create its folder")?;
         let path = folder.join(format!("{kind}.log"));
-        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
-            fs::rename(&path, path.with_extension("log.1"))?;
-        }
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
         let mut command = Command::new(&self.exe);
         command.args([kind, "--run-dir"]).arg(&self.run_dir);
