@@ -38,8 +38,8 @@ pub struct Folder {
     statuses: sled::Tree,
     orders: Written,
     changes: Changes,
-    /// Whether the files are much larger than their content. sled forgets to delete some of the large values that it
-    /// has replaced, and keeps them even when it opens the database again.
+    /// The ledger needs a rebuild, because its files are much larger than their content. sled never deletes some of
+    /// the large values that it has replaced.
     pub(super) is_bloated: bool,
     /// Time of the next flush, if there are changes.
     flush_at: Option<Instant>,

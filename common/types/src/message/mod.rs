@@ -224,7 +224,7 @@ pub fn service_of_problem(problem: &str) -> Option<(&str, &str)> {
     problem.strip_prefix("service ")?.split_once(": ").filter(|(name, _)| !name.contains(' '))
 }
 
-/// The first words of [`Summary::Failed`] and [`Summary::Moved`].
+/// A manager starts the summary of a failed or moved task with these words, which [`Summary::of`] looks for.
 pub const FAILED_ON: &str = "failed on";
 pub const WAS_REJECTED: &str = "was rejected by";
 pub const WAS_MOVED: &str = "was moved from";
