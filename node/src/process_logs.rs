@@ -6,15 +6,15 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rswarm_netd::Layout;
 use rswarm_netd::limits::LOG_BYTES_MAX;
 use tokio_util::sync::CancellationToken;
 
-const LOGS: [&str; 3] = ["netd/netd.log", "edge/edge.log", "edge/dashboard.log"];
 const PERIOD: Duration = Duration::from_secs(30);
 
 pub async fn keep_short(run_dir: PathBuf, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_some() {
-        for path in LOGS.map(|name| run_dir.join(name)) {
+        for path in rswarm_edge::logs(&run_dir).into_iter().chain([Layout::new(&run_dir).log()]) {
             if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX)
                 && let Err(error) = rotate(&path)
             {

@@ -12,6 +12,8 @@ use tokio::time::Instant;
 const EXECS_MAX: usize = 4_096;
 /// Maximum number of stored commands for each token, whose holder must not be able to use up the daemon's memory.
 const TOKEN_EXECS_MAX: usize = 128;
+/// Maximum number of containers that are remembered for closing their input. The oldest one is forgotten first.
+const CLOSING_MAX: usize = 4_096;
 /// Time after its last use for which the state of a token is kept.
 const TOKEN_IDLE_MAX: Duration = Duration::from_secs(3_600);
 
@@ -99,7 +101,7 @@ impl Sessions {
     pub fn closes_input(&self, container: &str) {
         let mut known = self.lock();
         // Nobody calls `forget` for a container that removes itself.
-        if known.closing.len() >= EXECS_MAX {
+        if known.closing.len() >= CLOSING_MAX {
             known.closing.pop_front();
         }
         known.closing.push_back(container.to_owned());

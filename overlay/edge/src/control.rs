@@ -65,6 +65,16 @@ pub fn folder(run_dir: &Path) -> PathBuf {
     run_dir.join("edge")
 }
 
+/// Returns the log of the process `kind`.
+pub fn log(run_dir: &Path, kind: &str) -> PathBuf {
+    folder(run_dir).join(format!("{kind}.log"))
+}
+
+/// Returns the logs of the edge and of the process behind the dashboard's domain.
+pub fn logs(run_dir: &Path) -> [PathBuf; 2] {
+    ["edge", "dashboard"].map(|kind| log(run_dir, kind))
+}
+
 /// Returns the root folder of the edge's processes.
 pub fn root(run_dir: &Path) -> PathBuf {
     folder(run_dir).join("root")

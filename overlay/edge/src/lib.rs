@@ -34,7 +34,7 @@ mod supervisor;
 mod sys;
 
 pub use access_log::{Page, Query};
-pub use control::{decode_table, encode_table};
+pub use control::{decode_table, encode_table, logs};
 pub use counts::{Counts, ServiceCounts, SplitCounts, TaskCounts};
 pub use ports::Published;
 pub use process::main;

@@ -46,6 +46,7 @@ mod sys;
 mod tunnels;
 
 pub use client::{Client, ClientError, Launch};
+pub use layout::Layout;
 pub use listeners::{ListenError, Listeners};
 pub use mac::Mac;
 pub use process::main;

@@ -51,7 +51,7 @@ impl Launch {
     fn command(&self, kind: &str) -> io::Result<(Command, PathBuf)> {
         let folder = control::folder(&self.run_dir);
         DirBuilder::new().recursive(true).mode(0o700).create(&folder).context("cannot create its folder")?;
-        let path = folder.join(format!("{kind}.log"));
+        let path = control::log(&self.run_dir, kind);
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
         let mut command = Command::new(&self.exe);
         command.args([kind, "--run-dir"]).arg(&self.run_dir);
