@@ -251,7 +251,7 @@ impl Draft {
     fn understood(&self, description: &NodeDescription) -> NodeDescription {
         let mut known = NodeDescription { volumes: None, ..description.clone() };
         known.symptoms.truncate(if self.state.level() < level::SYMPTOMS_LEVEL { 0 } else { SYMPTOMS_MAX });
-        known.site_paths.truncate(if self.state.has_sites() { self.state.nodes().count() } else { 0 });
+        known.site_paths.truncate(if self.state.has_sites() { self.state.nodes.len() } else { 0 });
         if self.state.level() < 4 {
             known.ports_max = 0;
         }
