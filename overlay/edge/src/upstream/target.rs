@@ -83,6 +83,9 @@ struct Pool {
 
 struct Idle {
     sender: http1::SendRequest<Upload>,
+    /// The runtime that drives the connection. Others avoid it, because waking a thread costs more than a second
+    /// connection.
+    runtime: runtime::Id,
     since: Instant,
     terms: Terms,
 }
@@ -91,14 +94,12 @@ struct Idle {
 #[derive(Clone, Copy)]
 struct Terms {
     owner: Option<Owner>,
-    /// Only this runtime uses the connection, because waking another thread costs more than a second connection.
-    runtime: runtime::Id,
     /// Idle time that is safely below the one that the server has announced.
     idle_max: Duration,
 }
 
 enum Sender {
-    Http1(http1::SendRequest<Upload>),
+    Http1(http1::SendRequest<Upload>, runtime::Id),
     Http2 { sender: http2::SendRequest<Upload>, _open: Open },
 }
 
@@ -119,10 +120,10 @@ pub enum Failure {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some(Sender::Http1(sender)) = self.sender.take() else { return };
+        let Some(Sender::Http1(sender, runtime)) = self.sender.take() else { return };
         let mut pool = lock(&self.target.pool);
         if self.target.is_ready() && !sender.is_closed() && pool.idle.len() < IDLE_CONNECTIONS_MAX {
-            pool.idle.push(Idle { sender, since: Instant::now(), terms: self.terms });
+            pool.idle.push(Idle { sender, runtime, since: Instant::now(), terms: self.terms });
         }
     }
 }
@@ -265,11 +266,7 @@ impl Target {
                 sender = sender.filter(|sender| matches!(sender, Sender::Http2 { .. }));
             }
         }
-        let terms = Terms {
-            owner,
-            runtime: Handle::current().id(),
-            idle_max: announced_idle(headers).map_or(Duration::MAX, |idle| idle / 2),
-        };
+        let terms = Terms { owner, idle_max: announced_idle(headers).map_or(Duration::MAX, |idle| idle / 2) };
         self.counters.count(response.status());
         Ok(Answer { response, lease: Lease { target: Arc::clone(self), sender, terms, _open: open } })
     }
@@ -294,7 +291,7 @@ impl Target {
         request: Request<Upload>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
         match sender {
-            Sender::Http1(sender) => sender.try_send_request(request).await,
+            Sender::Http1(sender, _) => sender.try_send_request(request).await,
             Sender::Http2 { sender, .. } => sender.try_send_request(with_authority(request, self.scheme)).await,
         }
     }
@@ -338,17 +335,19 @@ impl Target {
             return None;
         }
         // A connection is not ready while it still sends the body of its last request.
-        let user = (owner, Handle::current().id());
-        let is_usable = |idle: &Idle| (idle.terms.owner, idle.terms.runtime) == user && idle.sender.is_ready();
-        let Some(position) = pool.idle.iter().rposition(is_usable) else {
-            // A server with a single thread accepts no new connection while another of our threads keeps one open.
-            if self.counters.open.get() <= 1 {
-                pool.idle.retain(|idle| idle.terms.owner != owner || idle.terms.runtime == user.1);
+        let is_usable = |idle: &Idle| idle.terms.owner == owner && idle.sender.is_ready();
+        let here = Handle::current().id();
+        let mut position = pool.idle.iter().rposition(|idle| idle.runtime == here && is_usable(idle));
+        // A server with a single thread accepts no new connection while another of our threads keeps one open. So a
+        // lone request uses that connection, or closes it if it is not ready.
+        if position.is_none() && self.counters.open.get() <= 1 {
+            position = pool.idle.iter().rposition(is_usable);
+            if position.is_none() {
+                pool.idle.retain(|idle| idle.terms.owner != owner || idle.runtime == here);
             }
-            return None;
-        };
-        let Idle { sender, since, terms } = pool.idle.remove(position);
-        (since.elapsed() < idle_max.min(terms.idle_max)).then_some(Sender::Http1(sender))
+        }
+        let Idle { sender, runtime, since, terms } = pool.idle.remove(position?);
+        (since.elapsed() < idle_max.min(terms.idle_max)).then_some(Sender::Http1(sender, runtime))
     }
 
     async fn connect(&self, connector: &Connector, needs_http1: bool) -> io::Result<Sender> {
@@ -402,7 +401,7 @@ impl Target {
                 .allow_obsolete_multiline_headers_in_responses(true);
             let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
             connector.tasks.spawn(connection.with_upgrades());
-            return Ok(Sender::Http1(sender));
+            return Ok(Sender::Http1(sender, Handle::current().id()));
         }
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // The connection has room for all its streams, so that slow clients cannot hold up the responses of others.

@@ -182,23 +182,29 @@ async fn the_dashboard_is_reached_on_its_socket_with_both_protocols() {
 }
 
 #[test]
-fn a_task_that_serves_one_connection_at_a_time_answers_the_clients_of_all_threads() {
+fn lone_requests_of_all_threads_share_the_one_connection_that_a_task_serves() {
+    const REQUESTS: usize = 40;
     let runtimes = [(); 2].map(|()| tokio::runtime::Runtime::new().unwrap());
     runtimes[0].block_on(async {
         let bench = Bench::on_threads(patient(), 1 << 30, runtimes.iter().map(|it| it.handle().clone()).collect());
         let listener = tokio::net::TcpListener::bind(("127.0.0.2", bench.port)).await.unwrap();
         bench.set_tasks(&[(2, Ready)]);
         bench.set_routes(vec![bench.route(Matcher::Host("shop.test".into()))]);
+        let mut connections = 0;
         let serve = async {
             loop {
-                crate::backend::serve(listener.accept().await.unwrap().0, "2".into()).await;
+                let (stream, _) = listener.accept().await.unwrap();
+                connections += 1;
+                crate::backend::serve(stream, "2".into()).await;
             }
         };
         let ask = async {
-            for _ in 0..4 {
+            for _ in 0..REQUESTS {
                 assert_eq!(task_of(&bench, &[]).await, "2");
             }
         };
         tokio::select! { () = serve => {}, asked = tokio::time::timeout(LONG / 10, ask) => asked.unwrap() }
+        // A request may come before the other thread has finished the last one.
+        assert!(connections < REQUESTS / 2, "{connections} connections");
     });
 }
