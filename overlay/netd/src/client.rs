@@ -599,7 +599,8 @@ fn file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Clie
     move |source| ClientError::File { what, path, source }
 }
 
-fn last_line(log: &Path) -> String {
+/// Returns the last line of a process's log that is not blank.
+pub fn last_line(log: &Path) -> String {
     const TAIL_BYTES: u64 = 4096;
     let read = || -> io::Result<String> {
         let mut file = File::open(log)?;

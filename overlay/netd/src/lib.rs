@@ -45,7 +45,7 @@ mod sockets;
 mod sys;
 mod tunnels;
 
-pub use client::{Client, ClientError, Launch};
+pub use client::{Client, ClientError, Launch, last_line};
 pub use layout::Layout;
 pub use listeners::{ListenError, Listeners};
 pub use mac::Mac;

@@ -3,9 +3,9 @@
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::path::Path;
 use std::time::Instant;
 
+use rswarm_netd::last_line;
 use rswarm_netd::limits::RESTART_PAUSE;
 use rswarm_types::edge::table::{EdgeTable, Matcher};
 use tokio::io::AsyncReadExt as _;
@@ -99,8 +99,4 @@ async fn start(launch: &Launch, domain: &str) -> io::Result<(Child, UnixStream)>
         }
         Err(_) => Err(io::Error::other(last_line(&log))),
     }
-}
-
-pub fn last_line(log: &Path) -> String {
-    std::fs::read_to_string(log).unwrap_or_default().lines().last().unwrap_or_default().to_owned()
 }

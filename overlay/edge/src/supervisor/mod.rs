@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use counts::{CountReader, split_counts};
-use dashboard::{Dashboard, last_line};
+use dashboard::Dashboard;
 use link::Link;
 pub use log::LogReader;
-use rswarm_netd::edge_sockets;
 use rswarm_netd::limits::{POLL_PERIOD, RESTART_PAUSE};
+use rswarm_netd::{edge_sockets, last_line};
 use rswarm_types::edge::table::{EdgeStatus, EdgeTable, PortState};
 use rswarm_types::sort::SortExt;
 use rustix::net::{RecvFlags, recv};
