@@ -51,9 +51,10 @@ fn the_sequences_that_lost_data_in_0_4_0_lose_none() {
 #[test]
 fn managing_an_empty_volume_does_not_hide_the_loss_of_the_old_one() {
     let steps = [(Action::Deploy, true), (Action::RemoveNode, false), (Action::Protect(Protection::Standby), true)];
-    let steps = steps.map(|(action, waits)| Step { action, is_deployer: false, waits }).to_vec();
-    for seed in 0..6 {
-        let played = sim::sequence(seed, &Script { managers: 1, workers: 2, steps: steps.clone() });
+    for (seed, next) in (0..6).zip([Action::Deploy, Action::UpdateDatabase, Action::Drain].into_iter().cycle()) {
+        let steps = steps.into_iter().chain([(next, true)]);
+        let steps = steps.map(|(action, waits)| Step { action, is_deployer: false, waits }).collect();
+        let played = sim::sequence(seed, &Script { managers: 1, workers: 2, steps });
         assert!(played.violation.is_none(), "seed {seed}: {:?}\n{}", played.violation, played.transcript.join("\n"));
     }
 }

@@ -220,7 +220,7 @@ fn recorded_loss(state: &State, task: &Task) -> Option<LeftBehind> {
     let own = volumes.filter_map(|(name, _)| state.location(&name, &task.spec.name, task.slot));
     let lacking: Vec<&VolumeLocation> =
         own.filter(|one| one.left.is_some() && task.desired < DesiredState::Remove).collect();
-    // Managing the new volume does not bring the old data back. A move or a restore changes the record itself.
+    // Managing the new volume does not bring the old data back. A restore changes the record itself.
     let first = lacking.first()?;
     Some(LeftBehind {
         runs_on: first.node,

@@ -299,7 +299,9 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
     let all: Vec<(Slot, LeftBehind)> = runs::slots(state, service).into_iter().filter_map(left).collect();
     let home = state.node(all.first()?.1.home);
     let told: Vec<String> = all.iter().map(|(slot, left)| format!("{name}.{slot} {}", words(state, left))).collect();
-    let back = home.filter(|_| all.len() == 1).map(|home| {
+    // A managed volume would follow the task, and take the place of the old data.
+    let is_managed = all.iter().flat_map(|(_, left)| &left.names).any(|name| state.group_of_volume(name).is_some());
+    let back = home.filter(|_| all.len() == 1 && !is_managed).map(|home| {
         let (host, id) = (home.display_name(), home.id);
         // With a constraint that excludes this node, the new one would leave no node at all.
         let constraints = service.spec.task.placement.constraints.iter();

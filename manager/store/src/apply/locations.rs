@@ -11,7 +11,7 @@ use rswarm_types::sort::SortExt;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::units::TimestampMs;
-use rswarm_types::volume::{HELD_VOLUMES_MAX, VolumeGroup, VolumeLocation};
+use rswarm_types::volume::{HELD_VOLUMES_MAX, Origin, VolumeGroup, VolumeLocation};
 
 use super::Draft;
 use crate::locations::{OTHERS_MAX, key, rank};
@@ -142,8 +142,9 @@ impl Draft {
             let misses_report = oldest.is_some_and(|other| !is_here(other) && other.at < task.created);
             let reads_the_data = new.is_guest && hosts.clone().any(is_here);
             new.is_guest |= misses_report || !hosts.clone().any(is_here) && hosts.clone().any(is_away);
-            match former.filter(|_| !reads_the_data && state.group_of_volume(&new.volume).is_none()) {
-                Some(former) if !is_here(former) && may_leave => {
+            match former.filter(|_| !reads_the_data) {
+                // A managed volume comes along with its task.
+                Some(former) if !is_here(former) && may_leave && state.group_of_volume(&new.volume).is_none() => {
                     new.left = Some(former.node);
                     new.had_data =
                         state.locations_of(&new.volume).any(|other| is_here(other) && other.at < task.created);
@@ -218,13 +219,18 @@ impl Draft {
     }
 
     /// Moves the users of a managed volume to its owner, which they still need when it is no longer managed.
+    /// Data that they left earlier stays missing, until a restore or a return to its node.
     pub(super) fn locate_group(&mut self, group: &VolumeGroup) {
         let Some(node) = group.owner else { return };
         let all = group.volumes.iter().flat_map(|name| self.state.locations_of(name));
-        let moved: Vec<_> = all.filter(|one| !one.service.is_empty() && one.node != node).cloned().collect();
-        for location in moved {
-            self.state.locations.put(VolumeLocation { node, left: None, ..location });
-        }
+        let is_restored = matches!(group.origin, Origin::Restored { .. });
+        let is_missing = |left: &NodeId| !is_restored && self.state.host_of(*left) != Some(node);
+        let moved = |one: &VolumeLocation| {
+            let left = one.left.filter(is_missing);
+            ((one.node, one.left) != (node, left)).then(|| VolumeLocation { node, left, ..one.clone() })
+        };
+        let moved: Vec<_> = all.filter(|one| !one.service.is_empty()).filter_map(moved).collect();
+        moved.into_iter().for_each(|location| self.state.locations.put(location));
     }
 
     /// Forgets the reports of a removed node. Its users stay, so that their next start reports the loss.
