@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 
 use rswarm_api::pb;
 use rswarm_types::ServiceId;
+use rswarm_types::message::service_of_problem;
 use rswarm_types::spec::ServiceSpec;
 
 use super::service_named;
@@ -43,11 +44,8 @@ pub async fn confirm_writers(client: &Client, specs: &[ServiceSpec], settings: &
 /// Names the data that these services lack, and the folders that their images keep out of volumes. Only nodes know, so
 /// call this after the tasks have started.
 pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
-    let names: Vec<String> = specs
-        .iter()
-        .filter(|spec| spec.writes_data() || spec.is_compose())
-        .map(|spec| format!("service {}:", spec.name))
-        .collect();
+    let names: Vec<&str> =
+        specs.iter().filter(|spec| spec.writes_data() || spec.is_compose()).map(|spec| spec.name.as_str()).collect();
     if names.is_empty() {
         return;
     }
@@ -55,7 +53,8 @@ pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
         Ok(list) => {
             let covered =
                 list.troubles.iter().filter(|finding| ["volume-covered", "data-left-behind"].contains(&&*finding.code));
-            for finding in covered.filter(|finding| names.iter().any(|name| finding.problem.starts_with(name))) {
+            let is_ours = |problem: &str| service_of_problem(problem).is_some_and(|(name, _)| names.contains(&name));
+            for finding in covered.filter(|finding| is_ours(&finding.problem)) {
                 note(&format!("warning: {}\n         {}\n", finding.problem, finding.advice));
             }
         }

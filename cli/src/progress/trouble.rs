@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::STOP_GRACE_MS;
-use rswarm_types::message::{Cause, StopReason, bare_error};
+use rswarm_types::message::{Cause, StopReason, bare_error, blames};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
@@ -244,9 +244,9 @@ pub(super) fn undone(status: &UpdateStatus, tasks: &[Task]) -> String {
     format!("service rolled back: {}{}", status.message, said_by_its_task(status, tasks))
 }
 
-/// Returns the task whose id is at the end of a status message.
+/// Returns the task that a status message blames.
 fn named<'a>(status: &UpdateStatus, tasks: &'a [Task]) -> Option<&'a Task> {
-    tasks.iter().find(|task| status.message.ends_with(&task.id.to_string()))
+    tasks.iter().find(|task| blames(&status.message, task.id))
 }
 
 /// Formats the reason of the failed task: ` (web.2: non-zero exit (1))`.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::NodeId;
 use rswarm_types::examination::FastPathState;
+use rswarm_types::message::fast_path_summary;
 use rswarm_types::sort::{CollectExt, SortExt};
 
 use super::{Check, Diagnosis, Observed, count, shorten};
@@ -22,7 +23,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     let slow_pairs: BTreeSet<_> =
         detours.filter(|(_, to)| fast.contains(to)).map(|(a, b)| (a.min(b), a.max(b))).collect_tree();
     let pairs = |nodes: usize| nodes * nodes.saturating_sub(1) / 2;
-    let mut summary = format!("{} of {}", fast.len(), count(states.len(), "node"));
+    let mut summary = fast_path_summary(fast.len(), &count(states.len(), "node"));
     if states.len() > 1 {
         let fast_pairs = pairs(fast.len()).saturating_sub(slow_pairs.len());
         summary += &format!(", {fast_pairs} of {}", count(pairs(states.len()), "pair"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::command::Change;
-use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE};
+use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE, due_to_task};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, SlotFailure, UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
@@ -150,7 +150,7 @@ impl<'a> Rollout<'a> {
         };
         let first =
             slot.views.iter().filter(is_failure).map(|view| view.task).min_by_key(|task| task.status.applied)?;
-        Some((first.status.applied, format!("due to failure or early termination of task {}", first.id)))
+        Some((first.status.applied, due_to_task(first.id)))
     }
 
     /// Returns the failure of a slot whose new task did not start in time.

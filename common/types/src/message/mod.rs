@@ -2,6 +2,7 @@
 //!
 //! Other releases write and read the same texts, so they must not change. Callers match on these enums, not on words.
 
+use crate::TaskId;
 use crate::spec::Dependency;
 
 /// Docker's start of the error of a task whose program has exited.
@@ -188,6 +189,26 @@ impl UpdateResult {
     pub fn of(message: &str) -> Self {
         if message.starts_with(ROLLED_BACK) { Self::RolledBack } else { Self::Other }
     }
+}
+
+/// Returns Docker's words for an update that a task has made fail.
+pub fn due_to_task(task: TaskId) -> String {
+    format!("due to failure or early termination of task {task}")
+}
+
+/// Returns whether the message of an update's status blames this task.
+pub fn blames(message: &str, task: TaskId) -> bool {
+    message.ends_with(&task.to_string())
+}
+
+/// Returns the start of `doctor`'s summary of the fast path. `all` is a count with its noun, such as `3 nodes`.
+pub fn fast_path_summary(fast: usize, all: &str) -> String {
+    format!("{fast} of {all}")
+}
+
+/// Returns whether a [`fast_path_summary`] says that any node has the fast path.
+pub fn has_fast_path(summary: &str) -> bool {
+    summary.split_once(" of ").is_some_and(|(fast, _)| fast.parse().is_ok_and(|fast: usize| fast > 0))
 }
 
 /// Returns the start of a text that quotes the refusal of an automatic rollback.

@@ -70,6 +70,8 @@ fn released_messages_of_updates_keep_their_meaning() {
     assert_eq!(UpdateResult::of(refused), UpdateResult::Other);
     assert_eq!(before_rollback_refusal(refused), Some("update paused x"));
     assert_eq!(before_rollback_refusal("update completed"), None);
+    let paused = "update paused due to failure or early termination of task 0000000000000000000000001";
+    assert!(paused.ends_with(&due_to_task(TaskId(1))) && blames(paused, TaskId(1)) && !blames(paused, TaskId(2)));
 }
 
 #[test]
@@ -95,4 +97,6 @@ fn released_texts_about_nodes_and_services_keep_their_meaning() {
     assert!(!lists_unmet("waits for my_db (service_started), db (service_healthy)", &db));
     assert_eq!(service_of_problem("service web: tasks fail: a"), Some(("web", "tasks fail: a")));
     assert_eq!(service_of_problem("service web has a fault: a"), None);
+    assert_eq!(fast_path_summary(2, "6 nodes"), "2 of 6 nodes");
+    assert_eq!(["2 of 6 nodes, 1 of 15 pairs", "0 of 6 nodes", ""].map(has_fast_path), [true, false, false]);
 }

@@ -6,6 +6,7 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_types::NetworkId;
 use rswarm_types::access::AccessRole;
 use rswarm_types::edge::network::EDGE_NETWORK;
+use rswarm_types::message::has_fast_path;
 use rswarm_types::network::{Addresses, Network};
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt as _;
@@ -152,7 +153,7 @@ fn path(network: &Network, check: Option<&pb::Check>) -> Option<Badge> {
     match check {
         _ if network.spec.driver != NetworkDriver::Overlay => None,
         _ if network.spec.is_encrypted() => Some(Badge::new(Tone::Ok, "Encrypted").with_icon("lock")),
-        Some(check) if network.id != EDGE_NETWORK && !check.summary.starts_with("0 ") => {
+        Some(check) if network.id != EDGE_NETWORK && has_fast_path(&check.summary) => {
             Some(Badge::new(Tone::Accent, "Fast path, not encrypted").with_icon("bolt"))
         }
         _ => Some(plain),
