@@ -3,9 +3,12 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const PERIOD: Duration = Duration::from_secs(5);
+/// Freeing memory does not make the daemon smaller, so nothing shows that a long peak has ended.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// Allows one heap for each thread of the runtime, and two more. By default, the short-lived threads for disks and
 /// containers spread their allocations over eight heaps per core.
@@ -14,14 +17,15 @@ pub fn limit_arenas() {
     rswarm_runtime::limit_arenas(u16::try_from(cores + 2).unwrap_or(u16::MAX));
 }
 
-/// Releases free memory whenever the daemon has grown by a tenth, and once more when it has stopped growing.
+/// Releases free memory whenever the daemon has grown by a tenth, once more when it has stopped growing, and after
+/// [`PAUSE_MAX`] at the latest.
 pub async fn keep_small(stop: CancellationToken) {
-    let (mut after_release, mut was_growing) = (0, false);
+    let (mut after_release, mut was_growing, mut released) = (0, false, Instant::now());
     while stop.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_some() {
         let is_growing = private_pages().is_some_and(|pages| pages > after_release + after_release / 10);
-        if (is_growing || was_growing) && tokio::task::spawn_blocking(rswarm_runtime::release_free_memory).await.is_ok()
-        {
-            after_release = private_pages().unwrap_or(after_release);
+        let is_due = is_growing || was_growing || released.elapsed() >= PAUSE_MAX;
+        if is_due && tokio::task::spawn_blocking(rswarm_runtime::release_free_memory).await.is_ok() {
+            (after_release, released) = (private_pages().unwrap_or(after_release), Instant::now());
         }
         was_growing = is_growing;
     }
@@ -39,12 +43,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn free_memory_between_live_allocations_returns_to_the_kernel() {
-        let blocks: Vec<Vec<u8>> = (0..1_000).map(|_| vec![1; 100_000]).collect();
-        let full = private_pages().unwrap();
-        let live: Vec<Vec<u8>> = blocks.into_iter().rev().step_by(20).collect();
-        tokio::time::timeout(2 * PERIOD, keep_small(CancellationToken::new())).await.unwrap_err();
-        assert!(private_pages().unwrap() < full / 2);
-        std::hint::black_box(live);
+    async fn free_memory_between_live_allocations_returns_to_the_kernel_after_short_and_long_peaks() {
+        for (peak, wait) in [(Duration::ZERO, 2 * PERIOD), (4 * PERIOD, PAUSE_MAX + PERIOD)] {
+            let mut keeping = std::pin::pin!(keep_small(CancellationToken::new()));
+            let blocks: Vec<Vec<u8>> = (0..1_000).map(|_| vec![1; 100_000]).collect();
+            let full = private_pages().unwrap();
+            tokio::time::timeout(peak, &mut keeping).await.unwrap_err();
+            let live: Vec<Vec<u8>> = blocks.into_iter().rev().step_by(20).collect();
+            tokio::time::timeout(wait, keeping).await.unwrap_err();
+            assert!(private_pages().unwrap() < full / 2, "after a peak of {peak:?}");
+            std::hint::black_box(live);
+        }
     }
 }
