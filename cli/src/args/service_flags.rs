@@ -137,7 +137,7 @@ pub struct SpecFlags {
     #[arg(long, value_name = "host")]
     pub userns: Option<String>,
     /// How long a slot waits for the node with its volumes before it starts elsewhere, e.g. 10m or forever [default:
-    /// 15s for a node that is down, 0s for one that is drained or full]
+    /// 15s for a node that is down, forever for one that is paused, full or shut down]
     #[arg(long, value_name = "DURATION|forever")]
     pub volume_wait: Option<String>,
     /// Send registry authentication details to the nodes
