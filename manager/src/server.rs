@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use rswarm_api::grpc::Reply;
 use rswarm_api::identity::{Identity, Peer, source};
 use rswarm_api::{Reason, Wire, pb, status};
 use rswarm_types::NodeId;
@@ -31,8 +32,6 @@ const UP_QUEUE: usize = 64;
 /// Maximum number of Raft messages from one manager that are handled at the same time.
 const TURNS_AT_ONCE: usize = 256;
 
-type Answer<T> = Result<Response<T>, Status>;
-
 /// Issues certificates. Clients without a certificate can call only this service.
 #[derive(Clone)]
 pub struct CaService {
@@ -59,89 +58,104 @@ impl CaService {
     }
 }
 
-#[tonic::async_trait]
 impl pb::ca_server::Ca for CaService {
-    async fn get_root_ca(&self, request: Request<pb::GetRootCaRequest>) -> Answer<pb::GetRootCaReply> {
-        self.pass(&request)?;
-        let snapshot = self.core.consensus.local();
-        let cluster = snapshot.state.cluster().ok_or_else(|| {
-            Status::unavailable("this manager does not have the cluster's state yet; try again in a moment")
-        })?;
-        Ok(Response::new(pb::GetRootCaReply {
-            certificate: cluster.root.certificate.clone(),
-            source: source(&request).map(|address| address.to_canonical()).to_pb(),
-        }))
+    fn get_root_ca(&self, request: Request<pb::GetRootCaRequest>) -> Reply<'_, pb::GetRootCaReply> {
+        Box::pin(async move {
+            self.pass(&request)?;
+            let snapshot = self.core.consensus.local();
+            let cluster = snapshot.state.cluster().ok_or_else(|| {
+                Status::unavailable("this manager does not have the cluster's state yet; try again in a moment")
+            })?;
+            Ok(Response::new(pb::GetRootCaReply {
+                certificate: cluster.root.certificate.clone(),
+                source: source(&request).map(|address| address.to_canonical()).to_pb(),
+            }))
+        })
     }
 
-    async fn issue_certificate(
-        &self,
-        request: Request<pb::IssueCertificateRequest>,
-    ) -> Answer<pb::IssueCertificateReply> {
-        let peer = self.pass(&request)?;
-        let address = source(&request);
-        let message = request.into_inner();
-        let availability = Wire::from_pb(message.availability).map_err(status::from_wire)?;
-        let network = Wire::from_pb(message.network).map_err(status::from_wire)?;
-        let applicant = match peer {
-            Peer::Node(identity) if message.token.is_empty() => Applicant::Member(identity),
-            _ if !message.expired.is_empty() => Applicant::Returning { expired: &message.expired },
-            _ => {
-                let data_path = message.data_path_address.as_deref().map(|text| Wire::from_pb(text.to_owned()));
-                let data_path = data_path.transpose().map_err(status::from_wire)?;
-                // Version 0.1.0 does not send its level.
-                let level = message.feature_level.max(1);
-                Applicant::Joiner { token: &message.token, address, data_path, availability, level, network: &network }
-            }
-        };
-        let issued = issue(&self.core.consensus, &message.csr, applicant).await.map_err(|e| match e {
-            AdmissionError::Refused(refusal) => status::from_refusal(&refusal),
-            AdmissionError::Token(e) => Status::unauthenticated(e.to_string()),
-            AdmissionError::Request(e) => Status::invalid_argument(e.to_string()),
-            AdmissionError::Unavailable(text) => Status::unavailable(text),
-        })?;
-        tracing::info!(node.id = %issued.node, role = %issued.role, "certificate issued");
-        let snapshot = self.core.consensus.local();
-        let managers = snapshot.membership.voters.values().cloned().collect();
-        let cluster = snapshot.state.cluster().filter(|_| snapshot.state.level() >= LOG_SETTINGS_LEVEL);
-        Ok(Response::new(pb::IssueCertificateReply {
-            node: issued.node.to_pb(),
-            cluster: issued.cluster.to_pb(),
-            role: issued.role.to_pb(),
-            chain: issued.chain,
-            managers,
-            unlock_key: issued.unlock_key.to_pb(),
-            root: issued.root,
-            warnings: issued.warnings,
-            neighbours: if message.token.is_empty() {
-                Vec::new()
-            } else {
-                crate::sites::neighbours(&self.core.consensus).to_pb()
-            },
-            snapshot_interval: cluster.map_or(0, |cluster| cluster.spec.snapshot_interval),
-            entries_kept: cluster.map_or(0, |cluster| cluster.spec.entries_kept),
-        }))
+    fn issue_certificate(&self, request: Request<pb::IssueCertificateRequest>) -> Reply<'_, pb::IssueCertificateReply> {
+        Box::pin(async move {
+            let peer = self.pass(&request)?;
+            let address = source(&request);
+            let message = request.into_inner();
+            let availability = Wire::from_pb(message.availability).map_err(status::from_wire)?;
+            let network = Wire::from_pb(message.network).map_err(status::from_wire)?;
+            let applicant = match peer {
+                Peer::Node(identity) if message.token.is_empty() => Applicant::Member(identity),
+                _ if !message.expired.is_empty() => Applicant::Returning { expired: &message.expired },
+                _ => {
+                    let data_path = message.data_path_address.as_deref().map(|text| Wire::from_pb(text.to_owned()));
+                    let data_path = data_path.transpose().map_err(status::from_wire)?;
+                    // Version 0.1.0 does not send its level.
+                    let level = message.feature_level.max(1);
+                    Applicant::Joiner {
+                        token: &message.token,
+                        address,
+                        data_path,
+                        availability,
+                        level,
+                        network: &network,
+                    }
+                }
+            };
+            let issued = issue(&self.core.consensus, &message.csr, applicant).await.map_err(|e| match e {
+                AdmissionError::Refused(refusal) => status::from_refusal(&refusal),
+                AdmissionError::Token(e) => Status::unauthenticated(e.to_string()),
+                AdmissionError::Request(e) => Status::invalid_argument(e.to_string()),
+                AdmissionError::Unavailable(text) => Status::unavailable(text),
+            })?;
+            tracing::info!(node.id = %issued.node, role = %issued.role, "certificate issued");
+            let snapshot = self.core.consensus.local();
+            let managers = snapshot.membership.voters.values().cloned().collect();
+            let cluster = snapshot.state.cluster().filter(|_| snapshot.state.level() >= LOG_SETTINGS_LEVEL);
+            Ok(Response::new(pb::IssueCertificateReply {
+                node: issued.node.to_pb(),
+                cluster: issued.cluster.to_pb(),
+                role: issued.role.to_pb(),
+                chain: issued.chain,
+                managers,
+                unlock_key: issued.unlock_key.to_pb(),
+                root: issued.root,
+                warnings: issued.warnings,
+                neighbours: if message.token.is_empty() {
+                    Vec::new()
+                } else {
+                    crate::sites::neighbours(&self.core.consensus).to_pb()
+                },
+                snapshot_interval: cluster.map_or(0, |cluster| cluster.spec.snapshot_interval),
+                entries_kept: cluster.map_or(0, |cluster| cluster.spec.entries_kept),
+            }))
+        })
     }
 
-    async fn enter_site(&self, request: Request<pb::EnterSiteRequest>) -> Answer<pb::EnterSiteReply> {
-        let node = node_of(&self.core, &request)?.node;
-        crate::sites::enter(&self.core.consensus, node, source(&request), request.into_inner()).await.map(Response::new)
+    fn enter_site(&self, request: Request<pb::EnterSiteRequest>) -> Reply<'_, pb::EnterSiteReply> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            crate::sites::enter(&self.core.consensus, node, source(&request), request.into_inner())
+                .await
+                .map(Response::new)
+        })
     }
 
-    async fn certificate_status(
+    fn certificate_status(
         &self,
         request: Request<pb::CertificateStatusRequest>,
-    ) -> Answer<pb::IssueCertificateReply> {
-        self.pass(&request)?;
-        let hash: [u8; 32] = Wire::from_pb(request.into_inner().key_hash).map_err(status::from_wire)?;
-        let snapshot = self.core.consensus.local();
-        let node =
-            snapshot.state.node_of_key(&hash).ok_or_else(|| Status::not_found("no node has joined with this key"))?;
-        Ok(Response::new(pb::IssueCertificateReply {
-            node: node.id.to_pb(),
-            cluster: snapshot.state.cluster().map(|c| c.id).unwrap_or_default().to_pb(),
-            role: node.membership.role.to_pb(),
-            ..Default::default()
-        }))
+    ) -> Reply<'_, pb::IssueCertificateReply> {
+        Box::pin(async move {
+            self.pass(&request)?;
+            let hash: [u8; 32] = Wire::from_pb(request.into_inner().key_hash).map_err(status::from_wire)?;
+            let snapshot = self.core.consensus.local();
+            let node = snapshot
+                .state
+                .node_of_key(&hash)
+                .ok_or_else(|| Status::not_found("no node has joined with this key"))?;
+            Ok(Response::new(pb::IssueCertificateReply {
+                node: node.id.to_pb(),
+                cluster: snapshot.state.cluster().map(|c| c.id).unwrap_or_default().to_pb(),
+                role: node.membership.role.to_pb(),
+                ..Default::default()
+            }))
+        })
     }
 }
 
@@ -190,7 +204,6 @@ impl DispatcherService {
     }
 }
 
-#[tonic::async_trait]
 impl pb::dispatcher_server::Dispatcher for DispatcherService {
     type SessionStream = futures::stream::BoxStream<'static, Result<pb::DownMessage, Status>>;
     type CarryStream = ReceiverStream<Result<pb::StreamTaken, Status>>;
@@ -198,162 +211,187 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
     type FetchBlobStream = PartStream;
     type SendVolumesStream = ReceiverStream<Result<pb::EnterMessage, Status>>;
 
-    async fn session(&self, request: Request<Streaming<pb::UpMessage>>) -> Answer<Self::SessionStream> {
-        // Also accept removed nodes. The session then tells them that they were removed.
-        let identity = bearer_of(&request)?;
-        if let Err(why @ Denied::Foreign) = access::node(&self.core.consensus.local(), &identity) {
-            return Err(denied(&why));
-        }
-        let address = source(&request);
-        let mut messages = request.into_inner();
-        let (up, up_receiver) = mpsc::channel(UP_QUEUE);
-        let (down, down_receiver) = mpsc::channel(DOWN_QUEUE);
-        let stop = self.core.stopping();
-        self.core.tasks().spawn(async move {
-            loop {
-                let message = tokio::select! {
-                    () = stop.cancelled() => return,
-                    message = messages.message() => message,
-                };
-                let Ok(Some(message)) = message else { return };
-                match Up::from_pb(message) {
-                    Ok(message) => {
-                        if up.send(message).await.is_err() {
+    fn session(&self, request: Request<Streaming<pb::UpMessage>>) -> Reply<'_, Self::SessionStream> {
+        Box::pin(async move {
+            // Also accept removed nodes. The session then tells them that they were removed.
+            let identity = bearer_of(&request)?;
+            if let Err(why @ Denied::Foreign) = access::node(&self.core.consensus.local(), &identity) {
+                return Err(denied(&why));
+            }
+            let address = source(&request);
+            let mut messages = request.into_inner();
+            let (up, up_receiver) = mpsc::channel(UP_QUEUE);
+            let (down, down_receiver) = mpsc::channel(DOWN_QUEUE);
+            let stop = self.core.stopping();
+            self.core.tasks().spawn(async move {
+                loop {
+                    let message = tokio::select! {
+                        () = stop.cancelled() => return,
+                        message = messages.message() => message,
+                    };
+                    let Ok(Some(message)) = message else { return };
+                    match Up::from_pb(message) {
+                        Ok(message) => {
+                            if up.send(message).await.is_err() {
+                                return;
+                            }
+                        }
+                        Err(error) => {
+                            tracing::warn!(%error, "cannot read a worker's message; closing its session");
                             return;
                         }
                     }
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot read a worker's message; closing its session");
-                        return;
-                    }
                 }
+            });
+            self.core.serve(Arrival { identity, address, up: up_receiver, down });
+            let parts = |message: Down| futures::stream::iter(rswarm_api::orders::split(message));
+            Ok(Response::new(ReceiverStream::new(down_receiver).flat_map(parts).map(Ok).boxed()))
+        })
+    }
+
+    fn stream(&self, request: Request<Streaming<pb::StreamData>>) -> Reply<'_, pb::StreamEnd> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            log_streams::take(&self.core, node, request.into_inner()).await.map(Response::new)
+        })
+    }
+
+    fn carry(&self, request: Request<Streaming<pb::StreamData>>) -> Reply<'_, Self::CarryStream> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            log_streams::carry(&self.core, node, request.into_inner()).await.map(Response::new)
+        })
+    }
+
+    fn enter(&self, request: Request<Streaming<pb::EnterMessage>>) -> Reply<'_, Self::EnterStream> {
+        Box::pin(async move {
+            use pb::enter_message::Message;
+            let node = node_of(&self.core, &request)?.node;
+            let mut says = request.into_inner();
+            let Some(Message::Id(id)) = says.message().await?.and_then(|message| message.message) else {
+                return Err(Status::invalid_argument("the first message must contain the call's id"));
+            };
+            let id = Wire::from_pb(id).map_err(status::from_wire)?;
+            let (hears, receiver) = mpsc::channel(1);
+            let caller = self.core.entries.claim(id, node);
+            if caller.is_some_and(|caller| caller.send(Entry { says, hears }).is_ok()) {
+                Ok(Response::new(ReceiverStream::new(receiver)))
+            } else {
+                Err(Status::not_found("this call was not requested"))
             }
-        });
-        self.core.serve(Arrival { identity, address, up: up_receiver, down });
-        let parts = |message: Down| futures::stream::iter(rswarm_api::orders::split(message));
-        Ok(Response::new(ReceiverStream::new(down_receiver).flat_map(parts).map(Ok).boxed()))
+        })
     }
 
-    async fn stream(&self, request: Request<Streaming<pb::StreamData>>) -> Answer<pb::StreamEnd> {
-        let node = node_of(&self.core, &request)?.node;
-        log_streams::take(&self.core, node, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn carry(&self, request: Request<Streaming<pb::StreamData>>) -> Answer<Self::CarryStream> {
-        let node = node_of(&self.core, &request)?.node;
-        log_streams::carry(&self.core, node, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn enter(&self, request: Request<Streaming<pb::EnterMessage>>) -> Answer<Self::EnterStream> {
-        use pb::enter_message::Message;
-        let node = node_of(&self.core, &request)?.node;
-        let mut says = request.into_inner();
-        let Some(Message::Id(id)) = says.message().await?.and_then(|message| message.message) else {
-            return Err(Status::invalid_argument("the first message must contain the call's id"));
-        };
-        let id = Wire::from_pb(id).map_err(status::from_wire)?;
-        let (hears, receiver) = mpsc::channel(1);
-        let caller = self.core.entries.claim(id, node);
-        if caller.is_some_and(|caller| caller.send(Entry { says, hears }).is_ok()) {
-            Ok(Response::new(ReceiverStream::new(receiver)))
-        } else {
-            Err(Status::not_found("this call was not requested"))
-        }
-    }
-
-    async fn examined(&self, request: Request<pb::ExaminedRequest>) -> Answer<pb::ExaminedReply> {
-        let identity = node_of(&self.core, &request)?;
-        let message = request.into_inner();
-        let run = Wire::from_pb(message.run).map_err(status::from_wire)?;
-        let examination = message.examination.ok_or_else(|| Status::invalid_argument("no examination"))?;
-        let examination = Wire::from_pb(examination).map_err(status::from_wire)?;
-        if self.core.examinations.replies.answer(run, identity.node, examination) {
-            Ok(Response::new(pb::ExaminedReply {}))
-        } else {
-            Err(Status::not_found("this examination was not requested"))
-        }
-    }
-
-    async fn report_load(&self, request: Request<pb::ReportLoadRequest>) -> Answer<pb::ReportLoadReply> {
-        let identity = node_of(&self.core, &request)?;
-        let pb::ReportLoadRequest { run, samples } = request.into_inner();
-        let run = Wire::from_pb(run).map_err(status::from_wire)?;
-        let samples = samples.ok_or_else(|| Status::invalid_argument("no samples"))?;
-        self.core.take_samples(run, identity.node, samples)?;
-        Ok(Response::new(pb::ReportLoadReply {}))
-    }
-
-    async fn wake(&self, request: Request<pb::WakeRequest>) -> Answer<pb::WakeReply> {
-        node_of(&self.core, &request)?;
-        let services = Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
-        let woken = crate::edge::wake::wake(&self.core.consensus, services).await;
-        woken.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Response::new(pb::WakeReply {}))
-    }
-
-    async fn set_place(&self, request: Request<pb::SetPlaceRequest>) -> Answer<pb::SetPlaceReply> {
-        let identity = node_of(&self.core, &request)?;
-        let id = crate::control::request_id(&request)?;
-        let pb::SetPlaceRequest { task, name, networks } = request.into_inner();
-        let place = ContainerNetworks {
-            task: Wire::from_pb(task).map_err(status::from_wire)?,
-            node: identity.node,
-            name,
-            networks: Wire::from_pb(networks).map_err(status::from_wire)?,
-        };
-        let caller = Caller { node: identity.node, role: identity.role };
-        match self.core.consensus.propose(Body::SetPlace(Box::new(place)), id, caller).await {
-            Ok((_, command::Answer::Place(networks))) => {
-                Ok(Response::new(pb::SetPlaceReply { networks: networks.to_pb(), has_wanted_addresses: true }))
+    fn examined(&self, request: Request<pb::ExaminedRequest>) -> Reply<'_, pb::ExaminedReply> {
+        Box::pin(async move {
+            let identity = node_of(&self.core, &request)?;
+            let message = request.into_inner();
+            let run = Wire::from_pb(message.run).map_err(status::from_wire)?;
+            let examination = message.examination.ok_or_else(|| Status::invalid_argument("no examination"))?;
+            let examination = Wire::from_pb(examination).map_err(status::from_wire)?;
+            if self.core.examinations.replies.answer(run, identity.node, examination) {
+                Ok(Response::new(pb::ExaminedReply {}))
+            } else {
+                Err(Status::not_found("this examination was not requested"))
             }
-            Ok(_) => Err(Status::internal("unexpected answer from the state")),
-            Err(ProposeError::Refused(refusal)) => Err(status::from_refusal(&refusal)),
-            Err(error) => Err(Status::unavailable(error.to_string())),
-        }
+        })
     }
 
-    async fn fetch_blob(&self, request: Request<pb::FetchBlobRequest>) -> Answer<Self::FetchBlobStream> {
-        let node = node_of(&self.core, &request)?.node;
-        images::fetch(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
+    fn report_load(&self, request: Request<pb::ReportLoadRequest>) -> Reply<'_, pb::ReportLoadReply> {
+        Box::pin(async move {
+            let identity = node_of(&self.core, &request)?;
+            let pb::ReportLoadRequest { run, samples } = request.into_inner();
+            let run = Wire::from_pb(run).map_err(status::from_wire)?;
+            let samples = samples.ok_or_else(|| Status::invalid_argument("no samples"))?;
+            self.core.take_samples(run, identity.node, samples)?;
+            Ok(Response::new(pb::ReportLoadReply {}))
+        })
     }
 
-    async fn send_volumes(&self, request: Request<Streaming<pb::EnterMessage>>) -> Answer<Self::SendVolumesStream> {
-        let node = node_of(&self.core, &request)?.node;
-        crate::volumes::relay::connect(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
+    fn wake(&self, request: Request<pb::WakeRequest>) -> Reply<'_, pb::WakeReply> {
+        Box::pin(async move {
+            node_of(&self.core, &request)?;
+            let services = Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
+            let woken = crate::edge::wake::wake(&self.core.consensus, services).await;
+            woken.map_err(|error| Status::unavailable(error.to_string()))?;
+            Ok(Response::new(pb::WakeReply {}))
+        })
     }
 
-    async fn newest_image(&self, request: Request<pb::NewestImageRequest>) -> Answer<pb::NewestImageReply> {
-        let node = node_of(&self.core, &request)?.node;
-        crate::images::names::newest_for_node(&self.core, &self.peers, node, request.into_inner())
-            .await
-            .map(Response::new)
+    fn set_place(&self, request: Request<pb::SetPlaceRequest>) -> Reply<'_, pb::SetPlaceReply> {
+        Box::pin(async move {
+            let identity = node_of(&self.core, &request)?;
+            let id = crate::control::request_id(&request)?;
+            let pb::SetPlaceRequest { task, name, networks } = request.into_inner();
+            let place = ContainerNetworks {
+                task: Wire::from_pb(task).map_err(status::from_wire)?,
+                node: identity.node,
+                name,
+                networks: Wire::from_pb(networks).map_err(status::from_wire)?,
+            };
+            let caller = Caller { node: identity.node, role: identity.role };
+            match self.core.consensus.propose(Body::SetPlace(Box::new(place)), id, caller).await {
+                Ok((_, command::Answer::Place(networks))) => {
+                    Ok(Response::new(pb::SetPlaceReply { networks: networks.to_pb(), has_wanted_addresses: true }))
+                }
+                Ok(_) => Err(Status::internal("unexpected answer from the state")),
+                Err(ProposeError::Refused(refusal)) => Err(status::from_refusal(&refusal)),
+                Err(error) => Err(Status::unavailable(error.to_string())),
+            }
+        })
     }
 
-    async fn get_repository_access(
-        &self,
-        request: Request<pb::RepositoryAccessRequest>,
-    ) -> Answer<pb::RepositoryAccess> {
-        let node = node_of(&self.core, &request)?.node;
-        let pb::RepositoryAccessRequest { group, is_restore } = request.into_inner();
-        let group = Wire::from_pb(group).map_err(status::from_wire)?;
-        let state = self.core.consensus.read().await.map_err(Status::from)?.state;
-        let access = crate::volumes::repositories::access_for_node(&state, node, group, is_restore);
-        access.map(Response::new).map_err(Status::failed_precondition)
+    fn fetch_blob(&self, request: Request<pb::FetchBlobRequest>) -> Reply<'_, Self::FetchBlobStream> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            images::fetch(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
+        })
     }
 
-    async fn needed_images(&self, request: Request<pb::NeededImagesRequest>) -> Answer<pb::NeededImagesReply> {
-        node_of(&self.core, &request)?;
-        let snapshot = self.core.consensus.read().await.map_err(Status::from)?;
-        let needed = images::needed(&snapshot.state, &request.into_inner().images);
-        Ok(Response::new(pb::NeededImagesReply { needed }))
+    fn send_volumes(&self, request: Request<Streaming<pb::EnterMessage>>) -> Reply<'_, Self::SendVolumesStream> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            crate::volumes::relay::connect(&self.core, &self.peers, node, request.into_inner()).await.map(Response::new)
+        })
     }
 
-    async fn needed_volumes(&self, request: Request<pb::VolumeNames>) -> Answer<pb::VolumeNames> {
-        let node = node_of(&self.core, &request)?.node;
-        let state = self.core.consensus.read().await.map_err(Status::from)?.state;
-        let node = state.node(node).ok_or_else(|| Status::not_found("this node is not in the cluster"))?;
-        let names = crate::volumes::needed(&state, node, request.into_inner().names);
-        Ok(Response::new(pb::VolumeNames { names }))
+    fn newest_image(&self, request: Request<pb::NewestImageRequest>) -> Reply<'_, pb::NewestImageReply> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            crate::images::names::newest_for_node(&self.core, &self.peers, node, request.into_inner())
+                .await
+                .map(Response::new)
+        })
+    }
+
+    fn get_repository_access(&self, request: Request<pb::RepositoryAccessRequest>) -> Reply<'_, pb::RepositoryAccess> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            let pb::RepositoryAccessRequest { group, is_restore } = request.into_inner();
+            let group = Wire::from_pb(group).map_err(status::from_wire)?;
+            let state = self.core.consensus.read().await.map_err(Status::from)?.state;
+            let access = crate::volumes::repositories::access_for_node(&state, node, group, is_restore);
+            access.map(Response::new).map_err(Status::failed_precondition)
+        })
+    }
+
+    fn needed_images(&self, request: Request<pb::NeededImagesRequest>) -> Reply<'_, pb::NeededImagesReply> {
+        Box::pin(async move {
+            node_of(&self.core, &request)?;
+            let snapshot = self.core.consensus.read().await.map_err(Status::from)?;
+            let needed = images::needed(&snapshot.state, &request.into_inner().images);
+            Ok(Response::new(pb::NeededImagesReply { needed }))
+        })
+    }
+
+    fn needed_volumes(&self, request: Request<pb::VolumeNames>) -> Reply<'_, pb::VolumeNames> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            let state = self.core.consensus.read().await.map_err(Status::from)?.state;
+            let node = state.node(node).ok_or_else(|| Status::not_found("this node is not in the cluster"))?;
+            let names = crate::volumes::needed(&state, node, request.into_inner().names);
+            Ok(Response::new(pb::VolumeNames { names }))
+        })
     }
 }
 
@@ -396,115 +434,141 @@ async fn hear(core: &Core, caller: &Identity, address: Option<IpAddr>, message: 
     answer.map_err(|why| denied(&why))
 }
 
-#[tonic::async_trait]
 impl pb::managers_server::Managers for ManagersService {
     type RaftStreamStream = futures::stream::BoxStream<'static, Result<pb::RaftTurn, Status>>;
     type OpenLogsStream = futures::stream::BoxStream<'static, Result<pb::StreamData, Status>>;
     type CollectLoadStream = futures::stream::BoxStream<'static, Result<pb::NodeSamples, Status>>;
 
-    async fn raft(&self, request: Request<pb::RaftMessage>) -> Answer<pb::RaftMessage> {
-        let (caller, address) = (bearer_of(&request)?, source(&request));
-        let body = hear(&self.core, &caller, address, request.into_inner().body).await?;
-        Ok(Response::new(pb::RaftMessage { body }))
+    fn raft(&self, request: Request<pb::RaftMessage>) -> Reply<'_, pb::RaftMessage> {
+        Box::pin(async move {
+            let (caller, address) = (bearer_of(&request)?, source(&request));
+            let body = hear(&self.core, &caller, address, request.into_inner().body).await?;
+            Ok(Response::new(pb::RaftMessage { body }))
+        })
     }
 
-    async fn raft_stream(&self, request: Request<Streaming<pb::RaftTurn>>) -> Answer<Self::RaftStreamStream> {
-        let (caller, address) = (bearer_of(&request)?, source(&request));
-        let core = self.core.clone();
-        let connected = core.when_dropped(caller.node);
-        let answers = request.into_inner().map(move |turn| {
-            let _ = &connected;
-            let core = core.clone();
-            async move {
-                let pb::RaftTurn { number, body } = turn?;
-                let body = hear(&core, &caller, address, body).await?;
-                Ok(pb::RaftTurn { number, body })
+    fn raft_stream(&self, request: Request<Streaming<pb::RaftTurn>>) -> Reply<'_, Self::RaftStreamStream> {
+        Box::pin(async move {
+            let (caller, address) = (bearer_of(&request)?, source(&request));
+            let core = self.core.clone();
+            let connected = core.when_dropped(caller.node);
+            let answers = request.into_inner().map(move |turn| {
+                let _ = &connected;
+                let core = core.clone();
+                async move {
+                    let pb::RaftTurn { number, body } = turn?;
+                    let body = hear(&core, &caller, address, body).await?;
+                    Ok(pb::RaftTurn { number, body })
+                }
+            });
+            // The reply to a log entry has to wait for the disk. Handle later messages in the meantime.
+            let answers = answers.buffer_unordered(TURNS_AT_ONCE).take_until(self.core.stopping().cancelled_owned());
+            Ok(Response::new(answers.boxed()))
+        })
+    }
+
+    fn propose(&self, request: Request<pb::ProposeRequest>) -> Reply<'_, pb::ProposeReply> {
+        Box::pin(async move {
+            use pb::propose_reply::{NotLeader, Reply as Outcome};
+            let caller = bearer_of(&request)?;
+            let command = request.into_inner().command.ok_or_else(|| Status::invalid_argument("no command"))?;
+            let command = Wire::from_pb(command).map_err(status::from_wire)?;
+            let taken = self.core.take_proposal(&caller, command).await.map_err(|why| denied(&why))?;
+            let (reply, index) = match taken {
+                Ok(crate::consensus::peers::Proposed::Applied { index, result }) => {
+                    (Outcome::Result(result.to_pb()), index)
+                }
+                Ok(crate::consensus::peers::Proposed::NotLeader) => (Outcome::NotLeader(NotLeader { leader: None }), 0),
+                Err(text) => return Err(Status::unavailable(text)),
+            };
+            Ok(Response::new(pb::ProposeReply { reply: Some(reply), index }))
+        })
+    }
+
+    fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Reply<'_, pb::ReadIndexReply> {
+        Box::pin(async move {
+            use pb::read_index_reply::Reply as Outcome;
+            let caller = bearer_of(&request)?;
+            let reply = match self.core.take_read_index(&caller).await.map_err(|why| denied(&why))? {
+                Some(index) => Outcome::Index(index),
+                None => Outcome::NotLeader(String::new()),
+            };
+            Ok(Response::new(pb::ReadIndexReply { reply: Some(reply) }))
+        })
+    }
+
+    fn relay(&self, request: Request<pb::RelayRequest>) -> Reply<'_, pb::RelayReply> {
+        Box::pin(async move {
+            let caller = bearer_of(&request)?;
+            let facts: Result<Vec<_>, _> = request.into_inner().sessions.into_iter().map(fact_from_pb).collect();
+            let answer =
+                self.core.take_facts(&caller, &facts.map_err(status::from_wire)?).map_err(|why| denied(&why))?;
+            Ok(Response::new(relayed_to_pb(answer)))
+        })
+    }
+
+    fn open_logs(&self, request: Request<pb::LogsOfTask>) -> Reply<'_, Self::OpenLogsStream> {
+        Box::pin(async move {
+            let (node, wanted) = self.stream_request(request)?;
+            let mut expected = self.core.streams.expect(wanted.id, node);
+            self.pass_to_worker(node, wanted).await?;
+            let batches = futures::stream::poll_fn(move |context| expected.batches.poll_recv(context));
+            Ok(Response::new(batches.map(|batch| Ok(batch.to_pb())).boxed()))
+        })
+    }
+
+    fn pass_request(&self, request: Request<pb::LogsOfTask>) -> Reply<'_, pb::StreamEnd> {
+        Box::pin(async move {
+            let (node, wanted) = self.stream_request(request)?;
+            self.pass_to_worker(node, wanted).await?;
+            Ok(Response::new(pb::StreamEnd {}))
+        })
+    }
+
+    fn examine(&self, request: Request<pb::ExamineRequest>) -> Reply<'_, pb::Examination> {
+        Box::pin(async move {
+            manager_of(&self.core, &request)?;
+            let wanted = Wire::from_pb(request.into_inner()).map_err(status::from_wire)?;
+            match self.core.examinations.ask(&self.core.sessions, wanted).await {
+                Ok(examination) => Ok(Response::new(examination.to_pb())),
+                Err(error @ NoReply::NotHere(_)) => Err(Status::not_found(error.to_string())),
+                Err(error @ NoReply::Silent(_)) => Err(Status::deadline_exceeded(error.to_string())),
             }
-        });
-        // The reply to a log entry has to wait for the disk. Handle later messages in the meantime.
-        let answers = answers.buffer_unordered(TURNS_AT_ONCE).take_until(self.core.stopping().cancelled_owned());
-        Ok(Response::new(answers.boxed()))
+        })
     }
 
-    async fn propose(&self, request: Request<pb::ProposeRequest>) -> Answer<pb::ProposeReply> {
-        use pb::propose_reply::{NotLeader, Reply};
-        let caller = bearer_of(&request)?;
-        let command = request.into_inner().command.ok_or_else(|| Status::invalid_argument("no command"))?;
-        let command = Wire::from_pb(command).map_err(status::from_wire)?;
-        let taken = self.core.take_proposal(&caller, command).await.map_err(|why| denied(&why))?;
-        let (reply, index) = match taken {
-            Ok(crate::consensus::peers::Proposed::Applied { index, result }) => (Reply::Result(result.to_pb()), index),
-            Ok(crate::consensus::peers::Proposed::NotLeader) => (Reply::NotLeader(NotLeader { leader: None }), 0),
-            Err(text) => return Err(Status::unavailable(text)),
-        };
-        Ok(Response::new(pb::ProposeReply { reply: Some(reply), index }))
+    fn collect_load(&self, request: Request<pb::CollectLoadRequest>) -> Reply<'_, Self::CollectLoadStream> {
+        Box::pin(async move {
+            manager_of(&self.core, &request)?;
+            Ok(Response::new(self.core.take_load_request(request.into_inner())?.map(Ok).boxed()))
+        })
     }
 
-    async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Answer<pb::ReadIndexReply> {
-        use pb::read_index_reply::Reply;
-        let caller = bearer_of(&request)?;
-        let reply = match self.core.take_read_index(&caller).await.map_err(|why| denied(&why))? {
-            Some(index) => Reply::Index(index),
-            None => Reply::NotLeader(String::new()),
-        };
-        Ok(Response::new(pb::ReadIndexReply { reply: Some(reply) }))
+    fn explain_scaling(&self, request: Request<pb::ExplainScalingRequest>) -> Reply<'_, pb::ScalingVerdicts> {
+        Box::pin(async move {
+            manager_of(&self.core, &request)?;
+            let services: Vec<rswarm_types::ServiceId> =
+                Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
+            Ok(Response::new(pb::ScalingVerdicts { verdicts: self.core.scaling.of(&services) }))
+        })
     }
 
-    async fn relay(&self, request: Request<pb::RelayRequest>) -> Answer<pb::RelayReply> {
-        let caller = bearer_of(&request)?;
-        let facts: Result<Vec<_>, _> = request.into_inner().sessions.into_iter().map(fact_from_pb).collect();
-        let answer = self.core.take_facts(&caller, &facts.map_err(status::from_wire)?).map_err(|why| denied(&why))?;
-        Ok(Response::new(relayed_to_pb(answer)))
+    fn give_way(&self, request: Request<pb::GiveWayRequest>) -> Reply<'_, pb::GiveWayReply> {
+        Box::pin(async move {
+            let caller = bearer_of(&request)?;
+            let managers = request.into_inner().managers.iter().filter_map(|address| address.parse().ok()).collect();
+            let taken = self.core.announcements.take(&self.core.consensus.local(), &caller, managers);
+            taken.map_err(|why| denied(&why))?;
+            Ok(Response::new(pb::GiveWayReply {}))
+        })
     }
 
-    async fn open_logs(&self, request: Request<pb::LogsOfTask>) -> Answer<Self::OpenLogsStream> {
-        let (node, wanted) = self.stream_request(request)?;
-        let mut expected = self.core.streams.expect(wanted.id, node);
-        self.pass_to_worker(node, wanted).await?;
-        let batches = futures::stream::poll_fn(move |context| expected.batches.poll_recv(context));
-        Ok(Response::new(batches.map(|batch| Ok(batch.to_pb())).boxed()))
-    }
-
-    async fn pass_request(&self, request: Request<pb::LogsOfTask>) -> Answer<pb::StreamEnd> {
-        let (node, wanted) = self.stream_request(request)?;
-        self.pass_to_worker(node, wanted).await?;
-        Ok(Response::new(pb::StreamEnd {}))
-    }
-
-    async fn examine(&self, request: Request<pb::ExamineRequest>) -> Answer<pb::Examination> {
-        manager_of(&self.core, &request)?;
-        let wanted = Wire::from_pb(request.into_inner()).map_err(status::from_wire)?;
-        match self.core.examinations.ask(&self.core.sessions, wanted).await {
-            Ok(examination) => Ok(Response::new(examination.to_pb())),
-            Err(error @ NoReply::NotHere(_)) => Err(Status::not_found(error.to_string())),
-            Err(error @ NoReply::Silent(_)) => Err(Status::deadline_exceeded(error.to_string())),
-        }
-    }
-
-    async fn collect_load(&self, request: Request<pb::CollectLoadRequest>) -> Answer<Self::CollectLoadStream> {
-        manager_of(&self.core, &request)?;
-        Ok(Response::new(self.core.take_load_request(request.into_inner())?.map(Ok).boxed()))
-    }
-
-    async fn explain_scaling(&self, request: Request<pb::ExplainScalingRequest>) -> Answer<pb::ScalingVerdicts> {
-        manager_of(&self.core, &request)?;
-        let services: Vec<rswarm_types::ServiceId> =
-            Wire::from_pb(request.into_inner().services).map_err(status::from_wire)?;
-        Ok(Response::new(pb::ScalingVerdicts { verdicts: self.core.scaling.of(&services) }))
-    }
-
-    async fn give_way(&self, request: Request<pb::GiveWayRequest>) -> Answer<pb::GiveWayReply> {
-        let caller = bearer_of(&request)?;
-        let managers = request.into_inner().managers.iter().filter_map(|address| address.parse().ok()).collect();
-        let taken = self.core.announcements.take(&self.core.consensus.local(), &caller, managers);
-        taken.map_err(|why| denied(&why))?;
-        Ok(Response::new(pb::GiveWayReply {}))
-    }
-
-    async fn ready(&self, request: Request<pb::ReadyRequest>) -> Answer<pb::ReadyReply> {
-        manager_of(&self.core, &request)?;
-        let status = self.core.consensus.engine().status();
-        let is_ready = status.member.0 == request.into_inner().member && status.fatal.is_none();
-        Ok(Response::new(pb::ReadyReply { is_ready, address: String::new() }))
+    fn ready(&self, request: Request<pb::ReadyRequest>) -> Reply<'_, pb::ReadyReply> {
+        Box::pin(async move {
+            manager_of(&self.core, &request)?;
+            let status = self.core.consensus.engine().status();
+            let is_ready = status.member.0 == request.into_inner().member && status.fatal.is_none();
+            Ok(Response::new(pb::ReadyReply { is_ready, address: String::new() }))
+        })
     }
 }

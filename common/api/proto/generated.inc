@@ -7841,32 +7841,31 @@ pub mod ca_client {
     }
 }
 pub mod ca_server {
-    use crate::grpc::{Limits, Responder};
+    use crate::grpc::{Limits, Reply, Responder};
     use std::sync::Arc;
     use std::task::{Context, Poll};
     use tonic::body::Body;
     /// The certificate authority. Clients without a certificate can call only this service.
-    #[tonic::async_trait]
     pub trait Ca: Send + Sync + 'static {
-        async fn get_root_ca(
+        fn get_root_ca(
             &self,
             request: tonic::Request<super::GetRootCaRequest>,
-        ) -> Result<tonic::Response<super::GetRootCaReply>, tonic::Status>;
+        ) -> Reply<'_, super::GetRootCaReply>;
         /// Signs a certificate for a node that joins (`token`), renews its certificate (authenticates with the current one, no
         /// token), or returns after its certificate expired (`expired`).
-        async fn issue_certificate(
+        fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
-        ) -> Result<tonic::Response<super::IssueCertificateReply>, tonic::Status>;
-        async fn certificate_status(
+        ) -> Reply<'_, super::IssueCertificateReply>;
+        fn certificate_status(
             &self,
             request: tonic::Request<super::CertificateStatusRequest>,
-        ) -> Result<tonic::Response<super::IssueCertificateReply>, tonic::Status>;
+        ) -> Reply<'_, super::IssueCertificateReply>;
         /// Puts a node into a site, after it has probed IssueCertificateReply.neighbours and before its first session.
-        async fn enter_site(
+        fn enter_site(
             &self,
             request: tonic::Request<super::EnterSiteRequest>,
-        ) -> Result<tonic::Response<super::EnterSiteReply>, tonic::Status>;
+        ) -> Reply<'_, super::EnterSiteReply>;
     }
     /// Serves an implementation of [`Ca`].
     pub struct CaServer<T> {
@@ -8168,27 +8167,26 @@ pub mod dispatcher_client {
     }
 }
 pub mod dispatcher_server {
-    use crate::grpc::{Limits, Responder};
+    use crate::grpc::{Limits, Reply, Responder};
     use std::sync::Arc;
     use std::task::{Context, Poll};
     use tonic::body::Body;
-    #[tonic::async_trait]
     pub trait Dispatcher: Send + Sync + 'static {
         type SessionStream: tokio_stream::Stream<
                 Item = Result<super::DownMessage, tonic::Status>,
             >
             + Send
             + 'static;
-        async fn session(
+        fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::UpMessage>>,
-        ) -> Result<tonic::Response<Self::SessionStream>, tonic::Status>;
+        ) -> Reply<'_, Self::SessionStream>;
         /// A worker opens this stream when the manager sends it a StreamRequest. The first message contains the id of that
         /// request.
-        async fn stream(
+        fn stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::StreamData>>,
-        ) -> Result<tonic::Response<super::StreamEnd>, tonic::Status>;
+        ) -> Reply<'_, super::StreamEnd>;
         type CarryStream: tokio_stream::Stream<
                 Item = Result<super::StreamTaken, tonic::Status>,
             >
@@ -8196,10 +8194,10 @@ pub mod dispatcher_server {
             + 'static;
         /// Like Stream, but with flow control: the manager reports how many batches the reader has taken, so that the worker
         /// sends only a few batches ahead. Used for requests with `sources`.
-        async fn carry(
+        fn carry(
             &self,
             request: tonic::Request<tonic::Streaming<super::StreamData>>,
-        ) -> Result<tonic::Response<Self::CarryStream>, tonic::Status>;
+        ) -> Reply<'_, Self::CarryStream>;
         type EnterStream: tokio_stream::Stream<
                 Item = Result<super::EnterMessage, tonic::Status>,
             >
@@ -8207,31 +8205,31 @@ pub mod dispatcher_server {
             + 'static;
         /// A worker opens this stream when the manager sends it a StreamRequest with `is_entry`. The stream connects a client
         /// to a container on the worker's node. The first message contains the id of that request.
-        async fn enter(
+        fn enter(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
-        ) -> Result<tonic::Response<Self::EnterStream>, tonic::Status>;
+        ) -> Reply<'_, Self::EnterStream>;
         /// A worker reports the results of an ExamineRequest.
-        async fn examined(
+        fn examined(
             &self,
             request: tonic::Request<super::ExaminedRequest>,
-        ) -> Result<tonic::Response<super::ExaminedReply>, tonic::Status>;
+        ) -> Reply<'_, super::ExaminedReply>;
         /// A worker answers `ask_load`. Since 0.4.0.
-        async fn report_load(
+        fn report_load(
             &self,
             request: tonic::Request<super::ReportLoadRequest>,
-        ) -> Result<tonic::Response<super::ReportLoadReply>, tonic::Status>;
+        ) -> Reply<'_, super::ReportLoadReply>;
         /// Starts a task for each of these services that has scaled to zero. The edge of the calling node holds their requests.
         /// Since 0.4.0.
-        async fn wake(
+        fn wake(
             &self,
             request: tonic::Request<super::WakeRequest>,
-        ) -> Result<tonic::Response<super::WakeReply>, tonic::Status>;
+        ) -> Reply<'_, super::WakeReply>;
         /// Attaches a standalone container of the calling node to attachable networks of the cluster, or detaches it.
-        async fn set_place(
+        fn set_place(
             &self,
             request: tonic::Request<super::SetPlaceRequest>,
-        ) -> Result<tonic::Response<super::SetPlaceReply>, tonic::Status>;
+        ) -> Reply<'_, super::SetPlaceReply>;
         type FetchBlobStream: tokio_stream::Stream<
                 Item = Result<super::BlobPart, tonic::Status>,
             >
@@ -8239,40 +8237,40 @@ pub mod dispatcher_server {
             + 'static;
         /// Returns a part of an image that a task of the calling node uses, or that no registry has. The manager reads it from
         /// another node that has the image.
-        async fn fetch_blob(
+        fn fetch_blob(
             &self,
             request: tonic::Request<super::FetchBlobRequest>,
-        ) -> Result<tonic::Response<Self::FetchBlobStream>, tonic::Status>;
+        ) -> Reply<'_, Self::FetchBlobStream>;
         type SendVolumesStream: tokio_stream::Stream<
                 Item = Result<super::EnterMessage, tonic::Status>,
             >
             + Send
             + 'static;
         /// Connects the owner of managed volumes to a node that receives a copy. The first message is the order. Since 0.4.0.
-        async fn send_volumes(
+        fn send_volumes(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
-        ) -> Result<tonic::Response<Self::SendVolumesStream>, tonic::Status>;
+        ) -> Reply<'_, Self::SendVolumesStream>;
         /// Returns the password and credentials for a backup or restore that the calling node must run. Since 0.4.0.
-        async fn get_repository_access(
+        fn get_repository_access(
             &self,
             request: tonic::Request<super::RepositoryAccessRequest>,
-        ) -> Result<tonic::Response<super::RepositoryAccess>, tonic::Status>;
+        ) -> Reply<'_, super::RepositoryAccess>;
         /// Returns which of the calling node's images are used by services.
-        async fn needed_images(
+        fn needed_images(
             &self,
             request: tonic::Request<super::NeededImagesRequest>,
-        ) -> Result<tonic::Response<super::NeededImagesReply>, tonic::Status>;
+        ) -> Reply<'_, super::NeededImagesReply>;
         /// Returns the image that a name means on the other nodes, if no registry has it. Unimplemented below feature level 4.
-        async fn newest_image(
+        fn newest_image(
             &self,
             request: tonic::Request<super::NewestImageRequest>,
-        ) -> Result<tonic::Response<super::NewestImageReply>, tonic::Status>;
+        ) -> Reply<'_, super::NewestImageReply>;
         /// Returns which of the calling node's volumes services use or wait for. Since 0.4.0.
-        async fn needed_volumes(
+        fn needed_volumes(
             &self,
             request: tonic::Request<super::VolumeNames>,
-        ) -> Result<tonic::Response<super::VolumeNames>, tonic::Status>;
+        ) -> Reply<'_, super::VolumeNames>;
     }
     /// Serves an implementation of [`Dispatcher`].
     pub struct DispatcherServer<T> {
@@ -8566,18 +8564,17 @@ pub mod managers_client {
     }
 }
 pub mod managers_server {
-    use crate::grpc::{Limits, Responder};
+    use crate::grpc::{Limits, Reply, Responder};
     use std::sync::Arc;
     use std::task::{Context, Poll};
     use tonic::body::Body;
     /// Services that only managers may call.
-    #[tonic::async_trait]
     pub trait Managers: Send + Sync + 'static {
         /// Carries one Raft message and its reply, in the internal format of the crate `raft`.
-        async fn raft(
+        fn raft(
             &self,
             request: tonic::Request<super::RaftMessage>,
-        ) -> Result<tonic::Response<super::RaftMessage>, tonic::Status>;
+        ) -> Reply<'_, super::RaftMessage>;
         type RaftStreamStream: tokio_stream::Stream<
                 Item = Result<super::RaftTurn, tonic::Status>,
             >
@@ -8585,72 +8582,72 @@ pub mod managers_server {
             + 'static;
         /// Carries all short Raft messages between two managers. Replies may arrive in any order, and have the number of their
         /// message.
-        async fn raft_stream(
+        fn raft_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftTurn>>,
-        ) -> Result<tonic::Response<Self::RaftStreamStream>, tonic::Status>;
+        ) -> Reply<'_, Self::RaftStreamStream>;
         /// Forwards a command to the leader.
-        async fn propose(
+        fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> Result<tonic::Response<super::ProposeReply>, tonic::Status>;
+        ) -> Reply<'_, super::ProposeReply>;
         /// Returns the commit index after a majority has confirmed the leader.
-        async fn read_index(
+        fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
-        ) -> Result<tonic::Response<super::ReadIndexReply>, tonic::Status>;
+        ) -> Reply<'_, super::ReadIndexReply>;
         /// Reports a manager's sessions to the leader: which nodes are alive, and which log index their kernels have reached.
         /// Changes are collected and sent together.
-        async fn relay(
+        fn relay(
             &self,
             request: tonic::Request<super::RelayRequest>,
-        ) -> Result<tonic::Response<super::RelayReply>, tonic::Status>;
+        ) -> Reply<'_, super::RelayReply>;
         type OpenLogsStream: tokio_stream::Stream<
                 Item = Result<super::StreamData, tonic::Status>,
             >
             + Send
             + 'static;
         /// Streams logs from a node whose session is with the called manager.
-        async fn open_logs(
+        fn open_logs(
             &self,
             request: tonic::Request<super::LogsOfTask>,
-        ) -> Result<tonic::Response<Self::OpenLogsStream>, tonic::Status>;
+        ) -> Reply<'_, Self::OpenLogsStream>;
         /// Forwards a request to a node if its session is with the called manager. The node sends the log lines to the manager
         /// in `request.to`.
-        async fn pass_request(
+        fn pass_request(
             &self,
             request: tonic::Request<super::LogsOfTask>,
-        ) -> Result<tonic::Response<super::StreamEnd>, tonic::Status>;
+        ) -> Reply<'_, super::StreamEnd>;
         /// Examines a node whose session is with the called manager.
-        async fn examine(
+        fn examine(
             &self,
             request: tonic::Request<super::ExamineRequest>,
-        ) -> Result<tonic::Response<super::Examination>, tonic::Status>;
+        ) -> Reply<'_, super::Examination>;
         type CollectLoadStream: tokio_stream::Stream<
                 Item = Result<super::NodeSamples, tonic::Status>,
             >
             + Send
             + 'static;
         /// Asks those of the nodes whose sessions are with the called manager for their samples. Since 0.4.0.
-        async fn collect_load(
+        fn collect_load(
             &self,
             request: tonic::Request<super::CollectLoadRequest>,
-        ) -> Result<tonic::Response<Self::CollectLoadStream>, tonic::Status>;
+        ) -> Reply<'_, Self::CollectLoadStream>;
         /// Asks the leader why services that scale automatically have their number of tasks. Since 0.4.0.
-        async fn explain_scaling(
+        fn explain_scaling(
             &self,
             request: tonic::Request<super::ExplainScalingRequest>,
-        ) -> Result<tonic::Response<super::ScalingVerdicts>, tonic::Status>;
+        ) -> Reply<'_, super::ScalingVerdicts>;
         /// Asks whether the Raft member of a newly promoted manager is ready. The leader calls this during a promotion.
-        async fn ready(
+        fn ready(
             &self,
             request: tonic::Request<super::ReadyRequest>,
-        ) -> Result<tonic::Response<super::ReadyReply>, tonic::Status>;
+        ) -> Reply<'_, super::ReadyReply>;
         /// Tells a manager of an earlier era that it was superseded, and where the current managers are.
-        async fn give_way(
+        fn give_way(
             &self,
             request: tonic::Request<super::GiveWayRequest>,
-        ) -> Result<tonic::Response<super::GiveWayReply>, tonic::Status>;
+        ) -> Reply<'_, super::GiveWayReply>;
     }
     /// Serves an implementation of [`Managers`].
     pub struct ManagersServer<T> {
@@ -12444,328 +12441,327 @@ pub mod control_api_client {
     }
 }
 pub mod control_api_server {
-    use crate::grpc::{Limits, Responder};
+    use crate::grpc::{Limits, Reply, Responder};
     use std::sync::Arc;
     use std::task::{Context, Poll};
     use tonic::body::Body;
     /// Served on the local socket, and on port 2377 to nodes whose `control` setting allows it.
     /// Calls that change something have the metadata key `rswarm-request`, with a request id of 25 characters.
-    #[tonic::async_trait]
     pub trait ControlApi: Send + Sync + 'static {
-        async fn get_cluster(
+        fn get_cluster(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::Cluster>, tonic::Status>;
-        async fn update_cluster(
+        ) -> Reply<'_, super::Cluster>;
+        fn update_cluster(
             &self,
             request: tonic::Request<super::UpdateClusterRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn get_tokens(
+        ) -> Reply<'_, super::Empty>;
+        fn get_tokens(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::JoinTokens>, tonic::Status>;
-        async fn rotate_tokens(
+        ) -> Reply<'_, super::JoinTokens>;
+        fn rotate_tokens(
             &self,
             request: tonic::Request<super::RotateTokensRequest>,
-        ) -> Result<tonic::Response<super::JoinTokens>, tonic::Status>;
-        async fn get_unlock_key(
+        ) -> Reply<'_, super::JoinTokens>;
+        fn get_unlock_key(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::UnlockKey>, tonic::Status>;
+        ) -> Reply<'_, super::UnlockKey>;
         /// Managers lock or unlock their disks as the cluster's settings say. Returns when this manager and those that answer have done so.
-        async fn apply_autolock(
+        fn apply_autolock(
             &self,
             request: tonic::Request<super::ApplyAutolockRequest>,
-        ) -> Result<tonic::Response<super::ApplyAutolockReply>, tonic::Status>;
-        async fn change_root(
+        ) -> Reply<'_, super::ApplyAutolockReply>;
+        fn change_root(
             &self,
             request: tonic::Request<super::ChangeRootRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Since 0.4.0. The manager that answers sends a test message to the webhook for alerts.
-        async fn test_notify(
+        fn test_notify(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::NotifyTest>, tonic::Status>;
+        ) -> Reply<'_, super::NotifyTest>;
         /// Since 0.4.0. The problems that the cluster has reported or will report, and the last delivery.
-        async fn get_alerts(
+        fn get_alerts(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::Alerts>, tonic::Status>;
-        async fn list_nodes(
+        ) -> Reply<'_, super::Alerts>;
+        fn list_nodes(
             &self,
             request: tonic::Request<super::ListNodesRequest>,
-        ) -> Result<tonic::Response<super::NodeList>, tonic::Status>;
-        async fn get_node(
+        ) -> Reply<'_, super::NodeList>;
+        fn get_node(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::NodeView>, tonic::Status>;
-        async fn update_node(
+        ) -> Reply<'_, super::NodeView>;
+        fn update_node(
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn remove_node(
+        ) -> Reply<'_, super::Empty>;
+        fn remove_node(
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn create_network(
+        ) -> Reply<'_, super::Empty>;
+        fn create_network(
             &self,
             request: tonic::Request<super::NetworkSpec>,
-        ) -> Result<tonic::Response<super::Ref>, tonic::Status>;
-        async fn list_networks(
+        ) -> Reply<'_, super::Ref>;
+        fn list_networks(
             &self,
             request: tonic::Request<super::ListNetworksRequest>,
-        ) -> Result<tonic::Response<super::NetworkList>, tonic::Status>;
-        async fn get_network(
+        ) -> Reply<'_, super::NetworkList>;
+        fn get_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Network>, tonic::Status>;
-        async fn remove_network(
+        ) -> Reply<'_, super::Network>;
+        fn remove_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Secrets and configs. No call returns the content of a secret.
-        async fn create_payload(
+        fn create_payload(
             &self,
             request: tonic::Request<super::NewPayload>,
-        ) -> Result<tonic::Response<super::Payload>, tonic::Status>;
-        async fn update_payload(
+        ) -> Reply<'_, super::Payload>;
+        fn update_payload(
             &self,
             request: tonic::Request<super::UpdatePayloadRequest>,
-        ) -> Result<tonic::Response<super::Payload>, tonic::Status>;
-        async fn list_payloads(
+        ) -> Reply<'_, super::Payload>;
+        fn list_payloads(
             &self,
             request: tonic::Request<super::PayloadRef>,
-        ) -> Result<tonic::Response<super::PayloadList>, tonic::Status>;
-        async fn get_payload(
+        ) -> Reply<'_, super::PayloadList>;
+        fn get_payload(
             &self,
             request: tonic::Request<super::PayloadRef>,
-        ) -> Result<tonic::Response<super::Payload>, tonic::Status>;
-        async fn remove_payload(
+        ) -> Reply<'_, super::Payload>;
+        fn remove_payload(
             &self,
             request: tonic::Request<super::PayloadRef>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Backup targets. No call returns a recovery key. Since 0.4.0.
-        async fn set_backup_target(
+        fn set_backup_target(
             &self,
             request: tonic::Request<super::SetBackupTargetRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn list_backup_targets(
+        ) -> Reply<'_, super::Empty>;
+        fn list_backup_targets(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::BackupTargetList>, tonic::Status>;
-        async fn remove_backup_target(
+        ) -> Reply<'_, super::BackupTargetList>;
+        fn remove_backup_target(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn list_backups(
+        ) -> Reply<'_, super::Empty>;
+        fn list_backups(
             &self,
             request: tonic::Request<super::ListBackupsRequest>,
-        ) -> Result<tonic::Response<super::StoredBackupList>, tonic::Status>;
-        async fn create_service(
+        ) -> Reply<'_, super::StoredBackupList>;
+        fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
-        ) -> Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
-        async fn update_service(
+        ) -> Reply<'_, super::ServiceAnswer>;
+        fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
-        ) -> Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
+        ) -> Reply<'_, super::ServiceAnswer>;
         /// Continues an update that tries canaries.
-        async fn promote_service(
+        fn promote_service(
             &self,
             request: tonic::Request<super::PromoteServiceRequest>,
-        ) -> Result<tonic::Response<super::ServiceAnswer>, tonic::Status>;
-        async fn remove_service(
+        ) -> Reply<'_, super::ServiceAnswer>;
+        fn remove_service(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn list_services(
+        ) -> Reply<'_, super::Empty>;
+        fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
-        ) -> Result<tonic::Response<super::ServiceList>, tonic::Status>;
-        async fn get_service(
+        ) -> Reply<'_, super::ServiceList>;
+        fn get_service(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::ServiceView>, tonic::Status>;
-        async fn list_tasks(
+        ) -> Reply<'_, super::ServiceView>;
+        fn list_tasks(
             &self,
             request: tonic::Request<super::ListTasksRequest>,
-        ) -> Result<tonic::Response<super::TaskList>, tonic::Status>;
-        async fn get_task(
+        ) -> Reply<'_, super::TaskList>;
+        fn get_task(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Task>, tonic::Status>;
+        ) -> Reply<'_, super::Task>;
         /// Explains why tasks are pending, failed or were moved.
-        async fn explain_tasks(
+        fn explain_tasks(
             &self,
             request: tonic::Request<super::ListTasksRequest>,
-        ) -> Result<tonic::Response<super::ExplanationList>, tonic::Status>;
+        ) -> Reply<'_, super::ExplanationList>;
         /// Returns the problems of services that their numbers of tasks do not show, such as stalled updates and failed jobs.
-        async fn list_troubles(
+        fn list_troubles(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::TroubleList>, tonic::Status>;
+        ) -> Reply<'_, super::TroubleList>;
         /// Moves tasks away from crowded nodes. With `is_dry_run`, only returns the moves.
-        async fn rebalance_services(
+        fn rebalance_services(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
+        ) -> Reply<'_, super::RebalancePlan>;
         type WatchServiceStream: tokio_stream::Stream<
                 Item = Result<super::ServiceProgress, tonic::Status>,
             >
             + Send
             + 'static;
         /// Sends the service with its tasks: first the current state, then again after each change.
-        async fn watch_service(
+        fn watch_service(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<Self::WatchServiceStream>, tonic::Status>;
+        ) -> Reply<'_, Self::WatchServiceStream>;
         type LogsStream: tokio_stream::Stream<
                 Item = Result<super::StreamData, tonic::Status>,
             >
             + Send
             + 'static;
-        async fn logs(
+        fn logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> Result<tonic::Response<Self::LogsStream>, tonic::Status>;
+        ) -> Reply<'_, Self::LogsStream>;
         type EnterStream: tokio_stream::Stream<
                 Item = Result<super::EnterMessage, tonic::Status>,
             >
             + Send
             + 'static;
         /// Opens a connection to a container on any node. The container is named by task, slot (`web.2`) or service.
-        async fn enter(
+        fn enter(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
-        ) -> Result<tonic::Response<Self::EnterStream>, tonic::Status>;
+        ) -> Reply<'_, Self::EnterStream>;
         type DiagnoseStream: tokio_stream::Stream<
                 Item = Result<super::DiagnoseProgress, tonic::Status>,
             >
             + Send
             + 'static;
         /// Reports progress after each examined node, and finally the problems in the cluster.
-        async fn diagnose(
+        fn diagnose(
             &self,
             request: tonic::Request<super::DiagnoseRequest>,
-        ) -> Result<tonic::Response<Self::DiagnoseStream>, tonic::Status>;
+        ) -> Reply<'_, Self::DiagnoseStream>;
         type EventsStream: tokio_stream::Stream<
                 Item = Result<super::Event, tonic::Status>,
             >
             + Send
             + 'static;
         /// Streams events about the cluster's objects, starting with the events that this manager still remembers.
-        async fn events(
+        fn events(
             &self,
             request: tonic::Request<super::EventsRequest>,
-        ) -> Result<tonic::Response<Self::EventsStream>, tonic::Status>;
-        async fn deploy_stack(
+        ) -> Reply<'_, Self::EventsStream>;
+        fn deploy_stack(
             &self,
             request: tonic::Request<super::StackChange>,
-        ) -> Result<tonic::Response<super::StackAnswer>, tonic::Status>;
-        async fn remove_stack(
+        ) -> Reply<'_, super::StackAnswer>;
+        fn remove_stack(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::StackAnswer>, tonic::Status>;
+        ) -> Reply<'_, super::StackAnswer>;
         /// Returns what DeployStack would change, or why it would fail.
-        async fn plan_stack(
+        fn plan_stack(
             &self,
             request: tonic::Request<super::StackChange>,
-        ) -> Result<tonic::Response<super::StackPlan>, tonic::Status>;
+        ) -> Reply<'_, super::StackPlan>;
         /// Since 0.4.0. Returns the last deploys of a stack.
-        async fn get_stack_history(
+        fn get_stack_history(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::StackHistory>, tonic::Status>;
+        ) -> Reply<'_, super::StackHistory>;
         /// Since 0.5.0. Also answers for a stack that was removed, or has never existed.
-        async fn get_stack_home(
+        fn get_stack_home(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::StackHome>, tonic::Status>;
-        async fn get_stack_source(
+        ) -> Reply<'_, super::StackHome>;
+        fn get_stack_source(
             &self,
             request: tonic::Request<super::StackSourceRequest>,
-        ) -> Result<tonic::Response<super::StackSourceView>, tonic::Status>;
-        async fn follow_stack(
+        ) -> Reply<'_, super::StackSourceView>;
+        fn follow_stack(
             &self,
             request: tonic::Request<super::FollowChange>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn get_follow(
+        ) -> Reply<'_, super::Empty>;
+        fn get_follow(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::FollowView>, tonic::Status>;
-        async fn send_webhook(
+        ) -> Reply<'_, super::FollowView>;
+        fn send_webhook(
             &self,
             request: tonic::Request<super::Webhook>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Asks a registry with the login that the cluster stores for a stack. NOT_FOUND: there is no such login.
-        async fn resolve_stack_image(
+        fn resolve_stack_image(
             &self,
             request: tonic::Request<super::StackImage>,
-        ) -> Result<tonic::Response<super::ResolvedImage>, tonic::Status>;
-        async fn keep_up_node(
+        ) -> Reply<'_, super::ResolvedImage>;
+        fn keep_up_node(
             &self,
             request: tonic::Request<super::UpkeepOrder>,
-        ) -> Result<tonic::Response<super::NodeContents>, tonic::Status>;
+        ) -> Reply<'_, super::NodeContents>;
         /// Since 0.4.0. Restores the services of an earlier deploy.
-        async fn roll_back_stack(
+        fn roll_back_stack(
             &self,
             request: tonic::Request<super::StackRollback>,
-        ) -> Result<tonic::Response<super::StackAnswer>, tonic::Status>;
+        ) -> Reply<'_, super::StackAnswer>;
         /// Since 0.4.0. Returns what RollBackStack would change, or why it would fail.
-        async fn plan_stack_rollback(
+        fn plan_stack_rollback(
             &self,
             request: tonic::Request<super::StackRollback>,
-        ) -> Result<tonic::Response<super::StackPlan>, tonic::Status>;
+        ) -> Reply<'_, super::StackPlan>;
         /// Since 0.4.0. Asks the nodes for their volumes, and returns them together with the records of managed volumes.
-        async fn list_cluster_volumes(
+        fn list_cluster_volumes(
             &self,
             request: tonic::Request<super::ListClusterVolumesRequest>,
-        ) -> Result<tonic::Response<super::VolumeViewList>, tonic::Status>;
+        ) -> Reply<'_, super::VolumeViewList>;
         /// Returns what the managers know about a volume, without asking any node. Any name has an answer.
-        async fn get_cluster_volume(
+        fn get_cluster_volume(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::VolumeView>, tonic::Status>;
+        ) -> Reply<'_, super::VolumeView>;
         /// Returns when the cluster has accepted the change. GetClusterVolume shows its progress and its result.
-        async fn change_volume(
+        fn change_volume(
             &self,
             request: tonic::Request<super::ChangeVolumeRequest>,
-        ) -> Result<tonic::Response<super::VolumeAnswer>, tonic::Status>;
+        ) -> Reply<'_, super::VolumeAnswer>;
         /// Returns what a drain does, or would do, with the volumes on a node.
-        async fn plan_drain(
+        fn plan_drain(
             &self,
             request: tonic::Request<super::DrainRequest>,
-        ) -> Result<tonic::Response<super::DrainPlan>, tonic::Status>;
+        ) -> Reply<'_, super::DrainPlan>;
         /// Finds an image that a user built, loaded or tagged on a node of the cluster. Does not contact a registry.
-        async fn find_image(
+        fn find_image(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::FoundImage>, tonic::Status>;
+        ) -> Reply<'_, super::FoundImage>;
         /// Returns the domains of a service, or of all services if the name is empty.
-        async fn list_domains(
+        fn list_domains(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::DomainList>, tonic::Status>;
+        ) -> Reply<'_, super::DomainList>;
         /// Ends the backoff of a domain's certificate.
-        async fn retry_certificate(
+        fn retry_certificate(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Returns the root certificate of the edge's internal authority, and creates it if necessary.
-        async fn get_edge_root(
+        fn get_edge_root(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::GetRootCaReply>, tonic::Status>;
+        ) -> Reply<'_, super::GetRootCaReply>;
         type EdgeLogsStream: tokio_stream::Stream<
                 Item = Result<super::StreamData, tonic::Status>,
             >
             + Send
             + 'static;
         /// Streams the access log of all edges. The name is a domain; empty = all domains.
-        async fn edge_logs(
+        fn edge_logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> Result<tonic::Response<Self::EdgeLogsStream>, tonic::Status>;
+        ) -> Reply<'_, Self::EdgeLogsStream>;
         type WatchClusterStream: tokio_stream::Stream<
                 Item = Result<super::ClusterRows, tonic::Status>,
             >
@@ -12773,65 +12769,65 @@ pub mod control_api_server {
             + 'static;
         /// The following calls are since 0.4.0.
         /// Sends everything that the caller may see, and then the changed rows, at most four times a second.
-        async fn watch_cluster(
+        fn watch_cluster(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<Self::WatchClusterStream>, tonic::Status>;
+        ) -> Reply<'_, Self::WatchClusterStream>;
         /// Asks the nodes for their samples, and adds them.
-        async fn get_load(
+        fn get_load(
             &self,
             request: tonic::Request<super::LoadRequest>,
-        ) -> Result<tonic::Response<super::Load>, tonic::Status>;
+        ) -> Reply<'_, super::Load>;
         /// Returns what UpdateService would change, or why it would fail.
-        async fn plan_service(
+        fn plan_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
-        ) -> Result<tonic::Response<super::PlannedService>, tonic::Status>;
-        async fn get_caller(
+        ) -> Reply<'_, super::PlannedService>;
+        fn get_caller(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::CallerView>, tonic::Status>;
+        ) -> Reply<'_, super::CallerView>;
         /// Admins get everything. Other callers get the allowances of their stacks.
-        async fn list_access(
+        fn list_access(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::AccessList>, tonic::Status>;
-        async fn change_access(
+        ) -> Reply<'_, super::AccessList>;
+        fn change_access(
             &self,
             request: tonic::Request<super::ChangeAccessRequest>,
-        ) -> Result<tonic::Response<super::AccessAnswer>, tonic::Status>;
-        async fn get_sign_in_options(
+        ) -> Reply<'_, super::AccessAnswer>;
+        fn get_sign_in_options(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::SignInOptions>, tonic::Status>;
-        async fn sign_in(
+        ) -> Reply<'_, super::SignInOptions>;
+        fn sign_in(
             &self,
             request: tonic::Request<super::SignInRequest>,
-        ) -> Result<tonic::Response<super::CallerView>, tonic::Status>;
+        ) -> Reply<'_, super::CallerView>;
         /// Ends the session whose token the call carries.
-        async fn sign_out(
+        fn sign_out(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Since 0.5.0. Sets the password of the user whose session the call carries, and ends the user's sessions.
-        async fn change_password(
+        fn change_password(
             &self,
             request: tonic::Request<super::ChangePasswordRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Since 0.5.0. A node writes a token's call of its NodeApi to the audit log, before it carries the call out.
-        async fn note_node_call(
+        fn note_node_call(
             &self,
             request: tonic::Request<super::NodeCall>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         type ReadAuditStream: tokio_stream::Stream<
                 Item = Result<super::AuditBatch, tonic::Status>,
             >
             + Send
             + 'static;
-        async fn read_audit(
+        fn read_audit(
             &self,
             request: tonic::Request<super::AuditRequest>,
-        ) -> Result<tonic::Response<Self::ReadAuditStream>, tonic::Status>;
+        ) -> Reply<'_, Self::ReadAuditStream>;
     }
     /// Serves an implementation of [`ControlApi`].
     pub struct ControlApiServer<T> {
@@ -13873,34 +13869,33 @@ pub mod node_api_client {
     }
 }
 pub mod node_api_server {
-    use crate::grpc::{Limits, Responder};
+    use crate::grpc::{Limits, Reply, Responder};
     use std::sync::Arc;
     use std::task::{Context, Poll};
     use tonic::body::Body;
     /// Served only on the local socket. The node's `control` setting does not apply.
-    #[tonic::async_trait]
     pub trait NodeApi: Send + Sync + 'static {
-        async fn info(
+        fn info(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::NodeInfo>, tonic::Status>;
-        async fn init(
+        ) -> Reply<'_, super::NodeInfo>;
+        fn init(
             &self,
             request: tonic::Request<super::InitRequest>,
-        ) -> Result<tonic::Response<super::InitReply>, tonic::Status>;
-        async fn join(
+        ) -> Reply<'_, super::InitReply>;
+        fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
-        ) -> Result<tonic::Response<super::JoinReply>, tonic::Status>;
-        async fn leave(
+        ) -> Reply<'_, super::JoinReply>;
+        fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Unlocks this manager after a restart.
-        async fn unlock(
+        fn unlock(
             &self,
             request: tonic::Request<super::UnlockKey>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         type SaveBackupStream: tokio_stream::Stream<
                 Item = Result<super::BackupPart, tonic::Status>,
             >
@@ -13908,25 +13903,25 @@ pub mod node_api_server {
             + 'static;
         /// Streams the cluster's state, including its secrets. The node must be a manager. The first message contains the
         /// manifest.
-        async fn save_backup(
+        fn save_backup(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<Self::SaveBackupStream>, tonic::Status>;
+        ) -> Reply<'_, Self::SaveBackupStream>;
         /// Restores a backup and makes this node the first manager of the restored cluster. The first message contains the
         /// request.
-        async fn restore_backup(
+        fn restore_backup(
             &self,
             request: tonic::Request<tonic::Streaming<super::RestorePart>>,
-        ) -> Result<tonic::Response<super::InitReply>, tonic::Status>;
+        ) -> Reply<'_, super::InitReply>;
         /// Like RestoreBackup, with a backup that this node reads from a backup target. Since 0.4.0.
-        async fn restore_from_target(
+        fn restore_from_target(
             &self,
             request: tonic::Request<super::RestoreFromTargetRequest>,
-        ) -> Result<tonic::Response<super::RestoredFromTarget>, tonic::Status>;
-        async fn containers(
+        ) -> Reply<'_, super::RestoredFromTarget>;
+        fn containers(
             &self,
             request: tonic::Request<super::ContainersRequest>,
-        ) -> Result<tonic::Response<super::ContainerList>, tonic::Status>;
+        ) -> Reply<'_, super::ContainerList>;
         type RunContainerStream: tokio_stream::Stream<
                 Item = Result<super::RunProgress, tonic::Status>,
             >
@@ -13934,251 +13929,251 @@ pub mod node_api_server {
             + 'static;
         /// Standalone containers, which belong to no service. Requests name a container by its name, its id or a unique prefix
         /// of its id.
-        async fn run_container(
+        fn run_container(
             &self,
             request: tonic::Request<super::RunContainerRequest>,
-        ) -> Result<tonic::Response<Self::RunContainerStream>, tonic::Status>;
-        async fn start_container(
+        ) -> Reply<'_, Self::RunContainerStream>;
+        fn start_container(
             &self,
             request: tonic::Request<super::StartContainerRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn stop_container(
+        ) -> Reply<'_, super::Empty>;
+        fn stop_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn restart_container(
+        ) -> Reply<'_, super::Empty>;
+        fn restart_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn kill_container(
+        ) -> Reply<'_, super::Empty>;
+        fn kill_container(
             &self,
             request: tonic::Request<super::KillContainerRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn remove_container(
+        ) -> Reply<'_, super::Empty>;
+        fn remove_container(
             &self,
             request: tonic::Request<super::RemoveContainerRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn wait_container(
+        ) -> Reply<'_, super::Empty>;
+        fn wait_container(
             &self,
             request: tonic::Request<super::WaitContainerRequest>,
-        ) -> Result<tonic::Response<super::ContainerEnd>, tonic::Status>;
+        ) -> Reply<'_, super::ContainerEnd>;
         type ContainerLogsStream: tokio_stream::Stream<
                 Item = Result<super::StreamData, tonic::Status>,
             >
             + Send
             + 'static;
-        async fn container_logs(
+        fn container_logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> Result<tonic::Response<Self::ContainerLogsStream>, tonic::Status>;
+        ) -> Reply<'_, Self::ContainerLogsStream>;
         type EnterStream: tokio_stream::Stream<
                 Item = Result<super::EnterMessage, tonic::Status>,
             >
             + Send
             + 'static;
         /// Opens a connection to a container on this node.
-        async fn enter(
+        fn enter(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnterMessage>>,
-        ) -> Result<tonic::Response<Self::EnterStream>, tonic::Status>;
-        async fn pause_container(
+        ) -> Reply<'_, Self::EnterStream>;
+        fn pause_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn unpause_container(
+        ) -> Reply<'_, super::Empty>;
+        fn unpause_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn rename_container(
+        ) -> Reply<'_, super::Empty>;
+        fn rename_container(
             &self,
             request: tonic::Request<super::RenameContainerRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn update_container(
+        ) -> Reply<'_, super::Empty>;
+        fn update_container(
             &self,
             request: tonic::Request<super::UpdateContainerRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn inspect_container(
+        ) -> Reply<'_, super::Empty>;
+        fn inspect_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::ContainerDetails>, tonic::Status>;
+        ) -> Reply<'_, super::ContainerDetails>;
         /// Lists the files that the container changed compared with its image.
-        async fn container_changes(
+        fn container_changes(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::PathChanges>, tonic::Status>;
+        ) -> Reply<'_, super::PathChanges>;
         type ExportContainerStream: tokio_stream::Stream<
                 Item = Result<super::ImageChunk, tonic::Status>,
             >
             + Send
             + 'static;
         /// Returns the container's files as a tar archive, without mounted volumes and folders.
-        async fn export_container(
+        fn export_container(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<Self::ExportContainerStream>, tonic::Status>;
-        async fn commit_container(
+        ) -> Reply<'_, Self::ExportContainerStream>;
+        fn commit_container(
             &self,
             request: tonic::Request<super::CommitRequest>,
-        ) -> Result<tonic::Response<super::ImageMade>, tonic::Status>;
-        async fn connect_network(
+        ) -> Reply<'_, super::ImageMade>;
+        fn connect_network(
             &self,
             request: tonic::Request<super::ConnectNetworkRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn disconnect_network(
+        ) -> Reply<'_, super::Empty>;
+        fn disconnect_network(
             &self,
             request: tonic::Request<super::DisconnectNetworkRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn remove_link(
+        ) -> Reply<'_, super::Empty>;
+        fn remove_link(
             &self,
             request: tonic::Request<super::RemoveLinkRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn resolve_image(
+        ) -> Reply<'_, super::Empty>;
+        fn resolve_image(
             &self,
             request: tonic::Request<super::ResolveImageRequest>,
-        ) -> Result<tonic::Response<super::ResolvedImage>, tonic::Status>;
+        ) -> Reply<'_, super::ResolvedImage>;
         type PullImageStream: tokio_stream::Stream<
                 Item = Result<super::ImageProgress, tonic::Status>,
             >
             + Send
             + 'static;
-        async fn pull_image(
+        fn pull_image(
             &self,
             request: tonic::Request<super::PullImageRequest>,
-        ) -> Result<tonic::Response<Self::PullImageStream>, tonic::Status>;
+        ) -> Reply<'_, Self::PullImageStream>;
         type PushImageStream: tokio_stream::Stream<
                 Item = Result<super::ImageProgress, tonic::Status>,
             >
             + Send
             + 'static;
-        async fn push_image(
+        fn push_image(
             &self,
             request: tonic::Request<super::PullImageRequest>,
-        ) -> Result<tonic::Response<Self::PushImageStream>, tonic::Status>;
-        async fn load_image(
+        ) -> Reply<'_, Self::PushImageStream>;
+        fn load_image(
             &self,
             request: tonic::Request<tonic::Streaming<super::ImageChunk>>,
-        ) -> Result<tonic::Response<super::LoadImageReply>, tonic::Status>;
+        ) -> Reply<'_, super::LoadImageReply>;
         /// Creates an image from a tar archive of files. The first message contains the request.
-        async fn import_image(
+        fn import_image(
             &self,
             request: tonic::Request<tonic::Streaming<super::ImportPart>>,
-        ) -> Result<tonic::Response<super::ImageMade>, tonic::Status>;
+        ) -> Reply<'_, super::ImageMade>;
         /// Searches a registry for images.
-        async fn search_images(
+        fn search_images(
             &self,
             request: tonic::Request<super::SearchRequest>,
-        ) -> Result<tonic::Response<super::SearchReply>, tonic::Status>;
-        async fn list_images(
+        ) -> Reply<'_, super::SearchReply>;
+        fn list_images(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::ImageList>, tonic::Status>;
-        async fn remove_image(
+        ) -> Reply<'_, super::ImageList>;
+        fn remove_image(
             &self,
             request: tonic::Request<super::RemoveImageRequest>,
-        ) -> Result<tonic::Response<super::RemoveImageReply>, tonic::Status>;
+        ) -> Reply<'_, super::RemoveImageReply>;
         /// Copies the newest image with this name from another node, if no registry has the name. Does nothing for an id.
-        async fn follow_image_name(
+        fn follow_image_name(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
-        async fn inspect_image(
+        ) -> Reply<'_, super::Empty>;
+        fn inspect_image(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::ImageDetails>, tonic::Status>;
-        async fn tag_image(
+        ) -> Reply<'_, super::ImageDetails>;
+        fn tag_image(
             &self,
             request: tonic::Request<super::TagImageRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         type SaveImagesStream: tokio_stream::Stream<
                 Item = Result<super::ImageChunk, tonic::Status>,
             >
             + Send
             + 'static;
         /// Returns a tar archive that `docker load` and LoadImage can read.
-        async fn save_images(
+        fn save_images(
             &self,
             request: tonic::Request<super::SaveImagesRequest>,
-        ) -> Result<tonic::Response<Self::SaveImagesStream>, tonic::Status>;
+        ) -> Reply<'_, Self::SaveImagesStream>;
         /// Removes images that no container on this node and no service uses.
-        async fn prune_images(
+        fn prune_images(
             &self,
             request: tonic::Request<super::PruneImagesRequest>,
-        ) -> Result<tonic::Response<super::PruneImagesReply>, tonic::Status>;
+        ) -> Reply<'_, super::PruneImagesReply>;
         type BuildStream: tokio_stream::Stream<
                 Item = Result<super::BuildOutput, tonic::Status>,
             >
             + Send
             + 'static;
-        async fn build(
+        fn build(
             &self,
             request: tonic::Request<tonic::Streaming<super::BuildInput>>,
-        ) -> Result<tonic::Response<Self::BuildStream>, tonic::Status>;
-        async fn list_build_cache(
+        ) -> Reply<'_, Self::BuildStream>;
+        fn list_build_cache(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
+        ) -> Reply<'_, super::BuildCacheList>;
         /// Returns the records that were removed.
-        async fn prune_build_cache(
+        fn prune_build_cache(
             &self,
             request: tonic::Request<super::PruneBuildCacheRequest>,
-        ) -> Result<tonic::Response<super::BuildCacheList>, tonic::Status>;
-        async fn check_login(
+        ) -> Reply<'_, super::BuildCacheList>;
+        fn check_login(
             &self,
             request: tonic::Request<super::LoginRequest>,
-        ) -> Result<tonic::Response<super::LoginReply>, tonic::Status>;
-        async fn create_volume(
+        ) -> Reply<'_, super::LoginReply>;
+        fn create_volume(
             &self,
             request: tonic::Request<super::Volume>,
-        ) -> Result<tonic::Response<super::Volume>, tonic::Status>;
-        async fn list_volumes(
+        ) -> Reply<'_, super::Volume>;
+        fn list_volumes(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::VolumeList>, tonic::Status>;
-        async fn get_volume(
+        ) -> Reply<'_, super::VolumeList>;
+        fn get_volume(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Volume>, tonic::Status>;
-        async fn remove_volume(
+        ) -> Reply<'_, super::Volume>;
+        fn remove_volume(
             &self,
             request: tonic::Request<super::RemoveVolumeRequest>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
         /// Returns which of these volumes services use or wait for. Fails if the node is in a cluster and no manager answers.
-        async fn needed_volumes(
+        fn needed_volumes(
             &self,
             request: tonic::Request<super::VolumeNames>,
-        ) -> Result<tonic::Response<super::VolumeNames>, tonic::Status>;
+        ) -> Reply<'_, super::VolumeNames>;
         /// Like ListVolumes, with the size of each volume.
-        async fn measure_volumes(
+        fn measure_volumes(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::VolumeList>, tonic::Status>;
+        ) -> Reply<'_, super::VolumeList>;
         type EventsStream: tokio_stream::Stream<
                 Item = Result<super::Event, tonic::Status>,
             >
             + Send
             + 'static;
         /// Streams events about this node's containers, images, volumes and networks.
-        async fn events(
+        fn events(
             &self,
             request: tonic::Request<super::EventsRequest>,
-        ) -> Result<tonic::Response<Self::EventsStream>, tonic::Status>;
+        ) -> Reply<'_, Self::EventsStream>;
         /// Networks that exist only on this node.
-        async fn create_network(
+        fn create_network(
             &self,
             request: tonic::Request<super::NetworkSpec>,
-        ) -> Result<tonic::Response<super::Network>, tonic::Status>;
-        async fn list_networks(
+        ) -> Reply<'_, super::Network>;
+        fn list_networks(
             &self,
             request: tonic::Request<super::Empty>,
-        ) -> Result<tonic::Response<super::LocalNetworkList>, tonic::Status>;
-        async fn get_network(
+        ) -> Reply<'_, super::LocalNetworkList>;
+        fn get_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::LocalNetwork>, tonic::Status>;
-        async fn remove_network(
+        ) -> Reply<'_, super::LocalNetwork>;
+        fn remove_network(
             &self,
             request: tonic::Request<super::Ref>,
-        ) -> Result<tonic::Response<super::Empty>, tonic::Status>;
+        ) -> Reply<'_, super::Empty>;
     }
     /// Serves an implementation of [`NodeApi`].
     pub struct NodeApiServer<T> {
@@ -14613,3 +14608,45 @@ crate::grpc::coded!(WaitContainerRequest);
 crate::grpc::coded!(WakeReply);
 crate::grpc::coded!(WakeRequest);
 crate::grpc::coded!(Webhook);
+crate::encoded::encoded!(ApplyAutolockRequest);
+crate::encoded::encoded!(AuditRequest);
+crate::encoded::encoded!(ChangeAccessRequest);
+crate::encoded::encoded!(ChangePasswordRequest);
+crate::encoded::encoded!(ChangeRootRequest);
+crate::encoded::encoded!(ChangeVolumeRequest);
+crate::encoded::encoded!(CreateServiceRequest);
+crate::encoded::encoded!(DiagnoseRequest);
+crate::encoded::encoded!(DrainRequest);
+crate::encoded::encoded!(Empty);
+crate::encoded::encoded!(EnterMessage);
+crate::encoded::encoded!(EventsRequest);
+crate::encoded::encoded!(FollowChange);
+crate::encoded::encoded!(ListBackupsRequest);
+crate::encoded::encoded!(ListClusterVolumesRequest);
+crate::encoded::encoded!(ListNetworksRequest);
+crate::encoded::encoded!(ListNodesRequest);
+crate::encoded::encoded!(ListServicesRequest);
+crate::encoded::encoded!(ListTasksRequest);
+crate::encoded::encoded!(LoadRequest);
+crate::encoded::encoded!(LogsRequest);
+crate::encoded::encoded!(NetworkSpec);
+crate::encoded::encoded!(NewPayload);
+crate::encoded::encoded!(NodeCall);
+crate::encoded::encoded!(PayloadRef);
+crate::encoded::encoded!(PromoteServiceRequest);
+crate::encoded::encoded!(RebalanceRequest);
+crate::encoded::encoded!(Ref);
+crate::encoded::encoded!(RemoveNodeRequest);
+crate::encoded::encoded!(RotateTokensRequest);
+crate::encoded::encoded!(SetBackupTargetRequest);
+crate::encoded::encoded!(SignInRequest);
+crate::encoded::encoded!(StackChange);
+crate::encoded::encoded!(StackImage);
+crate::encoded::encoded!(StackRollback);
+crate::encoded::encoded!(StackSourceRequest);
+crate::encoded::encoded!(UpdateClusterRequest);
+crate::encoded::encoded!(UpdateNodeRequest);
+crate::encoded::encoded!(UpdatePayloadRequest);
+crate::encoded::encoded!(UpdateServiceRequest);
+crate::encoded::encoded!(UpkeepOrder);
+crate::encoded::encoded!(Webhook);

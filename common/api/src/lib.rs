@@ -3,6 +3,7 @@
 mod accept;
 pub mod caller;
 mod convert;
+mod encoded;
 pub mod events;
 pub mod expired;
 pub mod grpc;
@@ -17,6 +18,7 @@ pub mod status;
 pub mod tls;
 pub mod wire;
 
+pub use encoded::Encoded;
 pub use reason::Reason;
 pub use wire::{Wire, WireError};
 

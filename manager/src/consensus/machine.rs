@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use prost::Message;
+use rswarm_api::Encoded;
 use rswarm_api::{Wire, pb};
 use rswarm_domains::Edge;
 use rswarm_raft::{Halt, LogPosition, Membership, SnapshotSource, StateMachine};
@@ -74,12 +74,12 @@ impl Machine {
 
 /// Encodes a command for the log.
 pub fn encode(command: &Command) -> Bytes {
-    command.to_pb().encode_to_vec().into()
+    command.to_pb().to_vec().into()
 }
 
 /// Decodes a command for a state with the feature level `level`. Also returns the hash of the client's request.
 fn decode(bytes: &[u8], has_cluster: bool, level: u32) -> Result<(Command, [u8; 32]), Halt> {
-    let mut pb = pb::Command::decode(bytes).map_err(|e| unreadable(&e.to_string()))?;
+    let mut pb = pb::Command::from_bytes(Bytes::copy_from_slice(bytes)).map_err(|e| unreadable(&e.to_string()))?;
     if has_cluster && pb.needs_level > level {
         // The state will reject this command because of its level. Replace the body, so that versions that cannot
         // decode it behave exactly like those that can.
@@ -98,7 +98,7 @@ fn decode(bytes: &[u8], has_cluster: bool, level: u32) -> Result<(Command, [u8; 
 }
 
 fn hash_body(body: Option<&pb::Body>) -> [u8; 32] {
-    let bytes = body.map(Message::encode_to_vec).unwrap_or_default();
+    let bytes = body.map(Encoded::to_vec).unwrap_or_default();
     let mut hash = [0; 32];
     hash.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref());
     hash
@@ -151,7 +151,7 @@ impl StateMachine for Machine {
             journal::write(&entry);
         }
         let answer = answer.ok_or_else(|| Halt("the store returned no answer".into()))?;
-        Ok(answer.to_pb().encode_to_vec().into())
+        Ok(answer.to_pb().to_vec().into())
     }
 
     fn applied_blank(&mut self, at: LogPosition) {
@@ -228,7 +228,7 @@ mod tests {
     fn a_newer_builds_entries_are_refused_below_their_level_and_say_what_to_install_above() {
         // The empty body stands for a command that this version does not know.
         let unknown = pb::Command { body: Some(pb::Body::default()), ..command(FEATURE_LEVEL + 1, Body::Tick) };
-        let bytes = unknown.encode_to_vec();
+        let bytes = unknown.to_vec();
         let (read, _) = decode(&bytes, true, FEATURE_LEVEL).expect("the state refuses it");
         assert_eq!((read.needs_level, read.body), (FEATURE_LEVEL + 1, Body::Tick));
         let Halt(text) = decode(&bytes, true, FEATURE_LEVEL + 1).expect_err("too new");
@@ -238,7 +238,7 @@ mod tests {
         if let Some(pb::body::Body::RaiseLevel(raise)) = raise.body.as_mut().and_then(|body| body.body.as_mut()) {
             raise.version = "7.8.9".into();
         }
-        let Halt(text) = decode(&raise.encode_to_vec(), true, FEATURE_LEVEL).expect_err("too new");
+        let Halt(text) = decode(&raise.to_vec(), true, FEATURE_LEVEL).expect_err("too new");
         assert!(text.contains("install rswarm 7.8.9 or newer"), "{text}");
     }
 }

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use prost::Message;
+use rswarm_api::Encoded as _;
 use rswarm_api::{Reason, Wire, pb};
 use rswarm_metrics::recorded::RAFT_TRANSACTION;
 use rswarm_raft::{LogPosition, MemberId, ProposeError as RaftProposeError};
@@ -673,7 +673,7 @@ async fn stamp(inner: Arc<Inner>, mut queue: mpsc::Receiver<Queued>, stop: Cance
 }
 
 fn decode_answer(bytes: &[u8]) -> Result<Result<Answer, Refusal>, RaftProposeError> {
-    pb::AnswerOrRefusal::decode(bytes)
+    pb::AnswerOrRefusal::from_bytes(bytes::Bytes::copy_from_slice(bytes))
         .map_err(|e| e.to_string())
         .and_then(|pb| Wire::from_pb(pb).map_err(|e| e.to_string()))
         .map_err(|reason| RaftProposeError::Uncertain { reason })

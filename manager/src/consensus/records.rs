@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use prost::Message;
+use rswarm_api::Encoded as _;
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use rswarm_types::command::Record;
@@ -23,17 +23,16 @@ const WRITE_BYTES: usize = 64 << 10;
 /// # Errors
 /// Returns the errors of `out`.
 pub fn write(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
-    let level = state.level();
+    let (level, mut buffer) = (state.level(), Vec::new());
     if level > 1 {
         let level = pb::SnapshotLevel { level, version: version_of(level).into() };
         let first = pb::Record { record: Some(pb::record::Record::Level(level)), shared_spec: None };
-        out.write_all(&first.encode_length_delimited_to_vec())?;
+        append(&first, &mut buffer)?;
     }
     let nothing = Arc::new(ServiceSpec::default());
     // The number of each spec, by its address in memory. Addresses are unique here, because the state keeps all specs
     // in memory while it is written.
     let mut places: BTreeMap<*const ServiceSpec, u32> = BTreeMap::new();
-    let mut buffer = Vec::new();
     for mut record in state.records() {
         let mut shared_spec = None;
         if let Record::Task(task) = &mut record {
@@ -49,13 +48,20 @@ pub fn write(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
             task.spec = None;
         }
         pb.shared_spec = shared_spec;
-        pb.encode_length_delimited(&mut buffer)?;
+        append(&pb, &mut buffer)?;
         if buffer.len() >= WRITE_BYTES {
             out.write_all(&buffer)?;
             buffer.clear();
         }
     }
     out.write_all(&buffer)
+}
+
+fn append(record: &pb::Record, buffer: &mut Vec<u8>) -> io::Result<()> {
+    let bytes = record.to_vec();
+    prost::encode_length_delimiter(bytes.len(), buffer)?;
+    buffer.extend(bytes);
+    Ok(())
 }
 
 /// Reads a state, one record at a time. Tasks share their specs again, as they did when the snapshot was written.
@@ -139,7 +145,7 @@ fn read_one(input: &mut dyn io::Read) -> io::Result<Option<pb::Record>> {
     }
     let mut bytes = vec![0; length];
     input.read_exact(&mut bytes)?;
-    pb::Record::decode(&bytes[..]).map(Some).map_err(|e| bad(e.to_string()))
+    pb::Record::from_bytes(bytes.into()).map(Some).map_err(|e| bad(e.to_string()))
 }
 
 fn bad(why: impl Into<String>) -> io::Error {
@@ -150,6 +156,7 @@ fn bad(why: impl Into<String>) -> io::Error {
 mod tests {
     use super::*;
     use crate::orchestrate::harness::{Lab, replicated};
+    use prost::Message as _;
 
     /// Returns a state with two services in the middle of an update, whose tasks have four different specs.
     fn state() -> State {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use rswarm_api::Encoded;
 use rswarm_api::identity::Peer;
 use rswarm_api::{Reason, pb};
 use rswarm_store::State;
@@ -122,11 +123,11 @@ pub(super) struct Ask {
 }
 
 impl Ask {
-    pub fn new(permit: Permit, call: &str, message: &impl prost::Message) -> Self {
+    pub fn new(permit: Permit, call: &str, message: &impl Encoded) -> Self {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
         context.update(call.as_bytes());
         context.update(&[0]);
-        context.update(&message.encode_to_vec());
+        context.update(&message.to_vec());
         let mut hash = [0; 32];
         hash.copy_from_slice(context.finish().as_ref());
         Self { permit, hash }
@@ -162,7 +163,7 @@ impl ControlService {
     }
 
     /// Checks a call that changes something.
-    pub(super) fn ask<T: prost::Message>(&self, call: &str, request: &Request<T>) -> Result<Ask, Status> {
+    pub(super) fn ask<T: Encoded>(&self, call: &str, request: &Request<T>) -> Result<Ask, Status> {
         let permit = self.check(&Claim::of(request)?, Need { control: Control::Full, ..need_of(call)? })?;
         Ok(Ask::new(permit, call, request.get_ref()))
     }

@@ -1,6 +1,7 @@
 //! Implements the gRPC service `ControlApi` by forwarding each call to a method of [`ControlService`].
 
 use futures::stream::BoxStream;
+use rswarm_api::grpc::Reply;
 use rswarm_api::pb;
 use rswarm_api::pb::control_api_server::ControlApi;
 use tonic::{Request, Response, Status, Streaming};
@@ -13,13 +14,11 @@ use super::events::EventStream;
 use super::logs::LogStream;
 use super::watch::ProgressStream;
 
-type Answer<T> = Result<Response<T>, Status>;
 type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// A row may end with the field of the message that names the object, for the audit log's entry about a refusal.
 macro_rules! forward {
     ($($name:ident($message:ty) -> $answer:ty = $method:ident $(, $object:ident)?;)*) => {
-        #[tonic::async_trait]
         impl ControlApi for ControlService {
             type WatchServiceStream = ProgressStream;
             type LogsStream = LogStream;
@@ -30,17 +29,19 @@ macro_rules! forward {
             type WatchClusterStream = Stream<pb::ClusterRows>;
             type ReadAuditStream = Stream<pb::AuditBatch>;
             $(
-                async fn $name(&self, request: Request<$message>) -> Answer<$answer> {
-                    let (call, claim) = (stringify!($name), Claim::of(&request)?);
-                    let object = String::new() $(+ request.get_ref().$object.as_str())?;
-                    let status = match self.admit(&claim, call).await {
-                        Ok(()) => match self.$method(request).await {
-                            Ok(answer) => return Ok(Response::new(answer)),
+                fn $name(&self, request: Request<$message>) -> Reply<'_, $answer> {
+                    Box::pin(async move {
+                        let (call, claim) = (stringify!($name), Claim::of(&request)?);
+                        let object = String::new() $(+ request.get_ref().$object.as_str())?;
+                        let status = match self.admit(&claim, call).await {
+                            Ok(()) => match self.$method(request).await {
+                                Ok(answer) => return Ok(Response::new(answer)),
+                                Err(status) => status,
+                            },
                             Err(status) => status,
-                        },
-                        Err(status) => status,
-                    };
-                    Err(self.failed(&claim, call, &object, status).await)
+                        };
+                        Err(self.failed(&claim, call, &object, status).await)
+                    })
                 }
             )*
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rswarm_api::Encoded as _;
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
@@ -165,7 +166,7 @@ fn differences(is: &NetworkSpec, wanted: &NetworkSpec) -> Vec<&'static str> {
 /// Reads a request, and checks everything that does not depend on the state.
 fn read(mut request: pb::StackChange) -> Result<StackChange, Status> {
     // A stack that fits into a log entry only without its files is deployed without them.
-    let (size, own) = (prost::Message::encoded_len(&request), request.source.as_ref().map(prost::Message::encoded_len));
+    let (size, own) = (request.size(), request.source.as_ref().map(prost::Message::encoded_len));
     request.source.take_if(|_| size > BATCH_BYTES_MAX || own > Some(2 * SOURCE_BYTES_MAX));
     let change: StackChange = Wire::from_pb(request).map_err(status::from_wire)?;
     check_bound(&change)?;
@@ -245,7 +246,7 @@ fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -
 
 fn check_bound(change: &StackChange) -> Result<(), Status> {
     let objects = change.networks.len() + change.services.len() + change.payloads.len();
-    let bytes = prost::Message::encoded_len(&change.to_pb());
+    let bytes = change.to_pb().size();
     if objects > BATCH_CHANGES_MAX || bytes > BATCH_BYTES_MAX {
         let text = format!(
             "the stack has {objects} objects in {bytes} bytes; the limit is \

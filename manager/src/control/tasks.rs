@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
+use rswarm_api::Encoded as _;
 use rswarm_api::lists::{has_label, without_spec};
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::State;
@@ -163,7 +164,7 @@ fn list(
             break;
         }
         let index = *indexes.entry(Arc::as_ptr(&task.spec)).or_insert_with(|| {
-            let spec = permit.shown_task(state, task).spec.to_pb().encode_to_vec();
+            let spec = permit.shown_task(state, task).spec.to_pb().to_vec();
             bytes += spec.len();
             page.specs.push(spec.into());
             page.specs.len() as u32 - 1

@@ -1,6 +1,7 @@
 //! gRPC service of the node's own API, with one line for each call. The line's section says who may make the call.
 
 use futures::stream::BoxStream;
+use rswarm_api::grpc::Reply;
 use rswarm_api::pb;
 use rswarm_api::pb::node_api_server::NodeApi;
 use tonic::{Request, Response, Status, Streaming};
@@ -13,7 +14,6 @@ use super::enter::EnterStream;
 use super::events::EventStream;
 use super::image_store::ArchiveStream;
 
-type Answer<T> = Result<Response<T>, Status>;
 /// Progress reports of a pull or push.
 pub(super) type ProgressStream = BoxStream<'static, Result<pb::ImageProgress, Status>>;
 
@@ -25,7 +25,6 @@ macro_rules! forward {
         reads { $($read:ident($read_message:ty) -> $read_answer:ty = $read_method:ident;)* }
         checked_by_method { $($name:ident($message:ty) -> $answer:ty = $method:ident;)* }
     ) => {
-        #[tonic::async_trait]
         impl NodeApi for LocalApi {
             type PullImageStream = ProgressStream;
             type PushImageStream = ProgressStream;
@@ -38,44 +37,54 @@ macro_rules! forward {
             type EventsStream = EventStream;
             type BuildStream = BuildStream;
             $(
-                async fn $done(&self, request: Request<$done_message>) -> Answer<$done_answer> {
-                    let (metadata, _, message) = request.into_parts();
-                    let visitor = self.visitor(metadata).await?;
-                    visitor.admit(stringify!($done), &[$(message.$done_name.as_str()),*]).await?;
-                    let api = self.clone();
-                    self.to_the_end(async move { api.$done_method(message).await }).await.map(Response::new)
+                fn $done(&self, request: Request<$done_message>) -> Reply<'_, $done_answer> {
+                    Box::pin(async move {
+                        let (metadata, _, message) = request.into_parts();
+                        let visitor = self.visitor(metadata).await?;
+                        visitor.admit(stringify!($done), &[$(message.$done_name.as_str()),*]).await?;
+                        let api = self.clone();
+                        self.to_the_end(async move { api.$done_method(message).await }).await.map(Response::new)
+                    })
                 }
             )*
             $(
-                async fn $heard(&self, request: Request<$heard_message>) -> Answer<$heard_answer> {
-                    let (metadata, _, message) = request.into_parts();
-                    let visitor = self.visitor(metadata).await?;
-                    visitor.admit(stringify!($heard), &[$(message.$heard_name.as_str()),*]).await?;
-                    self.$heard_method(message).await.map(Response::new)
+                fn $heard(&self, request: Request<$heard_message>) -> Reply<'_, $heard_answer> {
+                    Box::pin(async move {
+                        let (metadata, _, message) = request.into_parts();
+                        let visitor = self.visitor(metadata).await?;
+                        visitor.admit(stringify!($heard), &[$(message.$heard_name.as_str()),*]).await?;
+                        self.$heard_method(message).await.map(Response::new)
+                    })
                 }
             )*
             $(
-                async fn $open(&self, request: Request<$open_message>) -> Answer<$open_answer> {
-                    let (metadata, _, message) = request.into_parts();
-                    let visitor = self.visitor(metadata).await?;
-                    visitor.admit(stringify!($open), &[$(message.$open_name.as_str()),*]).await?;
-                    let items = self.$open_method(message).await?;
-                    Ok(Response::new(visitor.while_permitted(items)))
+                fn $open(&self, request: Request<$open_message>) -> Reply<'_, $open_answer> {
+                    Box::pin(async move {
+                        let (metadata, _, message) = request.into_parts();
+                        let visitor = self.visitor(metadata).await?;
+                        visitor.admit(stringify!($open), &[$(message.$open_name.as_str()),*]).await?;
+                        let items = self.$open_method(message).await?;
+                        Ok(Response::new(visitor.while_permitted(items)))
+                    })
                 }
             )*
             $(
-                async fn $read(&self, request: Request<$read_message>) -> Answer<$read_answer> {
-                    let (metadata, _, message) = request.into_parts();
-                    let visitor = self.visitor(metadata).await?;
-                    visitor.needs_admin(stringify!($read))?;
-                    self.$read_method(message).await.map(Response::new)
+                fn $read(&self, request: Request<$read_message>) -> Reply<'_, $read_answer> {
+                    Box::pin(async move {
+                        let (metadata, _, message) = request.into_parts();
+                        let visitor = self.visitor(metadata).await?;
+                        visitor.needs_admin(stringify!($read))?;
+                        self.$read_method(message).await.map(Response::new)
+                    })
                 }
             )*
             $(
-                async fn $name(&self, request: Request<$message>) -> Answer<$answer> {
-                    let (metadata, _, message) = request.into_parts();
-                    let visitor = self.visitor(metadata).await?;
-                    self.$method(&visitor, message).await.map(Response::new)
+                fn $name(&self, request: Request<$message>) -> Reply<'_, $answer> {
+                    Box::pin(async move {
+                        let (metadata, _, message) = request.into_parts();
+                        let visitor = self.visitor(metadata).await?;
+                        self.$method(&visitor, message).await.map(Response::new)
+                    })
                 }
             )*
         }

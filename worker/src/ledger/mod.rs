@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use ipnet::Ipv4Net;
-use prost::Message as _;
+use rswarm_api::Encoded as _;
 use rswarm_api::Wire as _;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{Assignments, LogId};
@@ -98,7 +98,7 @@ pub struct Remembered {
 
 impl Remembered {
     fn orders_bytes(&self) -> usize {
-        self.orders.as_ref().map_or(0, |orders| without_payloads(orders).to_pb().encoded_len())
+        self.orders.as_ref().map_or(0, |orders| without_payloads(orders).to_pb().size())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Stores orders on disk as a complete table, followed by numbered changes.
 
-use prost::Message as _;
+use rswarm_api::Encoded;
 use rswarm_api::{Wire, pb};
 use rswarm_types::Table;
 use rswarm_types::assignment::{AssignedTask, Assignments};
@@ -61,7 +61,7 @@ impl Written {
         let change = self.orders.take().map(|last| {
             let mut change = Delta::between(&last, orders);
             change.changed.tasks = without_credentials(&change.changed.tasks);
-            change.to_pb().encode_to_vec()
+            change.to_pb().to_vec()
         });
         let most = self.whole_bytes.max(LEDGER_CHANGES_BYTES_MIN);
         match change.filter(|bytes| self.changes_bytes + bytes.len() <= most) {
@@ -83,7 +83,7 @@ impl Written {
 
     fn put_whole(&mut self, db: &Db, orders: &Assignments) -> sled::Result<()> {
         let orders = Assignments { tasks: without_credentials(&orders.tasks), ..orders.clone() };
-        let bytes = orders.to_pb().encode_to_vec();
+        let bytes = orders.to_pb().to_vec();
         let whole_bytes = bytes.len();
         // Use one transaction, so that old changes are never applied to the new table.
         let mut batch = Batch::default();
@@ -106,8 +106,8 @@ fn key_of(change: u64) -> Vec<u8> {
     [CHANGE, &change.to_be_bytes()].concat()
 }
 
-fn decode<Pb: prost::Message + Default, T: Wire<Pb = Pb>>(bytes: &[u8]) -> Result<T, String> {
-    let message = Pb::decode(bytes).map_err(|e| e.to_string())?;
+fn decode<Pb: Encoded, T: Wire<Pb = Pb>>(bytes: &[u8]) -> Result<T, String> {
+    let message = Pb::from_bytes(bytes.to_vec().into()).map_err(|e| e.to_string())?;
     T::from_pb(message).map_err(|e| e.to_string())
 }
 

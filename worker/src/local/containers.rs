@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use prost::Message as _;
+use rswarm_api::Encoded as _;
 use rswarm_api::{Wire, pb};
 use rswarm_types::TaskId;
 use rswarm_types::standalone::Standalone;
@@ -95,7 +95,7 @@ impl Records {
         if self.all.get(&record.id) == Some(&record) {
             return Ok(());
         }
-        durable::replace(&self.file(record.id)?, &record.to_pb().encode_to_vec())?;
+        durable::replace(&self.file(record.id)?, &record.to_pb().to_vec())?;
         self.unwritten.remove(&record.id);
         self.all.insert(record.id, record);
         Ok(())
@@ -118,7 +118,7 @@ impl Records {
     pub fn write_rest(&mut self) -> io::Result<()> {
         while let Some(id) = self.unwritten.first().copied() {
             if let Some(record) = self.all.get(&id) {
-                durable::replace(&self.file(id)?, &record.to_pb().encode_to_vec())?;
+                durable::replace(&self.file(id)?, &record.to_pb().to_vec())?;
             }
             self.unwritten.remove(&id);
         }
@@ -144,7 +144,7 @@ impl Records {
 
 fn read(path: &Path) -> Result<Standalone, String> {
     let bytes = fs::read(path).map_err(|e| e.to_string())?;
-    let message = pb::Standalone::decode(&bytes[..]).map_err(|e| e.to_string())?;
+    let message = pb::Standalone::from_bytes(bytes.into()).map_err(|e| e.to_string())?;
     Standalone::from_pb(message).map_err(|e| e.to_string())
 }
 

@@ -9,18 +9,24 @@ use prost_build::{Comments, Method, Service, ServiceGenerator};
 pub struct Generator {
     /// The requests and replies of all methods.
     messages: BTreeSet<String>,
+    /// The requests that managers may hash, to recognise a repeated call.
+    requests: BTreeSet<String>,
 }
 
 impl ServiceGenerator for Generator {
     fn generate(&mut self, service: Service, code: &mut String) {
         let types = service.methods.iter().flat_map(|method| [&method.input_type, &method.output_type]);
         self.messages.extend(types.cloned());
+        if service.name == "ControlApi" {
+            self.requests.extend(service.methods.iter().map(|method| method.input_type.clone()));
+        }
         code.push_str(&client(&service));
         code.push_str(&server(&service));
     }
 
     fn finalize_package(&mut self, _: &str, code: &mut String) {
         code.extend(self.messages.iter().map(|message| format!("crate::grpc::coded!({message});")));
+        code.extend(self.requests.iter().map(|message| format!("crate::encoded::encoded!({message});")));
     }
 }
 
@@ -95,12 +101,11 @@ fn server(service: &Service) -> String {
     let arms: String = service.methods.iter().map(arm).collect();
     format!(
         "pub mod {module}_server {{
-            use crate::grpc::{{Limits, Responder}};
+            use crate::grpc::{{Limits, Reply, Responder}};
             use std::sync::Arc;
             use std::task::{{Context, Poll}};
             use tonic::body::Body;
             {docs}
-            #[tonic::async_trait]
             pub trait {name}: Send + Sync + 'static {{ {methods} }}
             /// Serves an implementation of [`{name}`].
             pub struct {name}Server<T> {{ service: Arc<T>, limits: Limits }}
@@ -137,6 +142,7 @@ fn server(service: &Service) -> String {
     )
 }
 
+/// The method returns a boxed future. With `async_trait`, the compiler would prove `Send` again for each method.
 fn trait_method(method: &Method) -> String {
     let Method { name, proto_name, output_type: output, .. } = method;
     let (docs, request) = (docs(&method.comments), streaming_if(method.client_streaming, &method.input_type));
@@ -153,7 +159,7 @@ fn trait_method(method: &Method) -> String {
     format!(
         "{stream}
         {docs}
-        async fn {name}(&self, request: tonic::Request<{request}>) -> Result<tonic::Response<{reply}>, tonic::Status>;"
+        fn {name}(&self, request: tonic::Request<{request}>) -> Reply<'_, {reply}>;"
     )
 }
 

@@ -20,37 +20,31 @@ const REQUEST_BYTES_MAX: usize = 100;
 #[derive(Default)]
 struct Flaky(Mutex<Vec<String>>);
 
-#[tonic::async_trait]
 impl Ca for Flaky {
-    async fn get_root_ca(&self, request: Request<GetRootCaRequest>) -> Result<Response<GetRootCaReply>, Status> {
-        let mut ids = self.0.lock().unwrap();
-        ids.push(request.metadata().get("id").map_or("none", |id| id.to_str().unwrap()).to_owned());
-        match ids.len() {
-            1 | 2 => Err(Status::unavailable(format!("attempt {}", ids.len()))),
-            _ => Ok(Response::new(GetRootCaReply { certificate: ids.join(" "), source: Default::default() })),
-        }
+    fn get_root_ca(&self, request: Request<GetRootCaRequest>) -> Reply<'_, GetRootCaReply> {
+        Box::pin(async move {
+            let mut ids = self.0.lock().unwrap();
+            ids.push(request.metadata().get("id").map_or("none", |id| id.to_str().unwrap()).to_owned());
+            match ids.len() {
+                1 | 2 => Err(Status::unavailable(format!("attempt {}", ids.len()))),
+                _ => Ok(Response::new(GetRootCaReply { certificate: ids.join(" "), source: Default::default() })),
+            }
+        })
     }
 
-    async fn issue_certificate(
-        &self,
-        request: Request<IssueCertificateRequest>,
-    ) -> Result<Response<IssueCertificateReply>, Status> {
-        assert!(matches!(Peer::of(&request)?, Peer::Local));
-        Ok(Response::new(IssueCertificateReply { chain: request.into_inner().token, ..Default::default() }))
+    fn issue_certificate(&self, request: Request<IssueCertificateRequest>) -> Reply<'_, IssueCertificateReply> {
+        Box::pin(async move {
+            assert!(matches!(Peer::of(&request)?, Peer::Local));
+            Ok(Response::new(IssueCertificateReply { chain: request.into_inner().token, ..Default::default() }))
+        })
     }
 
-    async fn enter_site(
-        &self,
-        _: tonic::Request<pb::EnterSiteRequest>,
-    ) -> Result<tonic::Response<pb::EnterSiteReply>, Status> {
-        Err(Status::unimplemented("no sites"))
+    fn enter_site(&self, _: tonic::Request<pb::EnterSiteRequest>) -> Reply<'_, pb::EnterSiteReply> {
+        Box::pin(async move { Err(Status::unimplemented("no sites")) })
     }
 
-    async fn certificate_status(
-        &self,
-        _: Request<pb::CertificateStatusRequest>,
-    ) -> Result<Response<IssueCertificateReply>, Status> {
-        Err(Status::not_found("no such node"))
+    fn certificate_status(&self, _: Request<pb::CertificateStatusRequest>) -> Reply<'_, IssueCertificateReply> {
+        Box::pin(async move { Err(Status::not_found("no such node")) })
     }
 }
 
