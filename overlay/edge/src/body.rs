@@ -13,8 +13,10 @@ use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderValue, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::time::{Sleep, sleep};
+use tokio::runtime::Handle;
+use tokio::time::{Sleep, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::counts::is_grpc_error;
 use crate::limits::{CHARGED_PART_BYTES, LARGE_BODY_BYTES, LARGE_PART_BYTES};
@@ -77,13 +79,62 @@ impl AsRef<[u8]> for Queued {
     }
 }
 
+/// Body of a client's request.
+pub struct Received {
+    /// `None` = the request has no body.
+    body: Option<Incoming>,
+    /// The tasks that discard a body which nobody has read to its end, and their time limit.
+    discarding: Option<(TaskTracker, Duration)>,
+}
+
+impl Received {
+    pub fn new(body: Incoming) -> Self {
+        Self { body: Some(body).filter(|body| !body.is_end_stream()), discarding: None }
+    }
+
+    /// Keeps reading for some time after this value is dropped. Otherwise, an early answer of the edge or of a task
+    /// resets an HTTP/2 stream at once, and curl 7.88 then loses that answer.
+    pub fn discard_rest(&mut self, tasks: &TaskTracker, time_max: Duration) {
+        self.discarding = self.body.is_some().then(|| (tasks.clone(), time_max));
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        if let Some((tasks, time_max)) = self.discarding.take()
+            && let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream())
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let read = async move { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
+            tasks.spawn_on(async move { timeout(time_max, read).await }, &runtime);
+        }
+    }
+}
+
+impl Body for Received {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        self.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Incoming::size_hint)
+    }
+}
+
 /// Body of a request to a task. A request without a body needs no memory for it.
 #[derive(Default)]
 pub struct Upload(Option<Box<Source>>);
 
 /// The client's side of an [`Upload`].
 pub struct Source {
-    from: Incoming,
+    from: Received,
     buffers: Buffers,
     /// Maximum time between two parts; `None` = no limit.
     timeout: Option<Duration>,
@@ -95,7 +146,7 @@ pub struct Source {
 }
 
 impl Source {
-    pub fn new(from: Incoming, charge: Charge, timeout: Option<Duration>) -> Self {
+    pub fn new(from: Received, charge: Charge, timeout: Option<Duration>) -> Self {
         let buffers = Buffers { charge: Some(charge), have_grown: false };
         Self { from, buffers, timeout, timer: None, gate: None, limit: None }
     }
@@ -148,11 +199,6 @@ impl Body for Upload {
     fn size_hint(&self) -> SizeHint {
         self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), |source| source.from.size_hint())
     }
-}
-
-/// Reads a body to its end, and keeps nothing.
-pub async fn discard(mut body: Incoming) {
-    while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
 }
 
 /// Body of a response to a client: a task's, or a text of the edge itself.

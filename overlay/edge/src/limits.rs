@@ -98,7 +98,7 @@ pub struct Timeouts {
     pub wake: Duration,
     /// Time for a task to answer `Expect: 100-continue`. Then it gets the body anyway.
     pub proceed: Duration,
-    /// Time for which an HTTP/2 client may go on sending a body that the edge has refused.
+    /// Time for which an HTTP/2 client may go on sending a body that the edge or the task has refused.
     pub unread: Duration,
 }
 

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::Port;
 use super::connection::Client;
 use super::record::Record;
-use crate::body::{Download, Source, Upload, discard, failure, text};
+use crate::body::{Download, Received, Source, Upload, failure, text};
 use crate::counts::{is_error, is_grpc_error};
 use crate::headers::{self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP};
 use crate::limits::{CONNECTION_BYTES, HEAD_BYTES_MAX, LARGE_PART_BYTES, UPLOAD_WINDOW_BYTES};
@@ -44,7 +44,7 @@ const EVENT_STREAM: &str = "text/event-stream";
 /// Request on its way to a task.
 struct Call {
     head: Parts,
-    body: Incoming,
+    body: Received,
     visit: Visit,
     kind: Kind,
     /// Number of the request on its connection.
@@ -59,6 +59,10 @@ struct Call {
 /// Returns the future that answers a request. The request counts as open from this call on.
 pub fn answer(client: Arc<Client>, request: Request<Incoming>) -> impl Future<Output = Response<Download>> {
     let (open, number) = client.activity.begin();
+    let mut request = request.map(Received::new);
+    if request.version() == Version::HTTP_2 {
+        request.body_mut().discard_rest(&client.proxy.clients, client.proxy.timeouts.unread);
+    }
     async move {
         let (began, version) = (Instant::now(), request.version());
         let kind = Kind::new(request.method(), protocol(request.headers()));
@@ -98,7 +102,7 @@ pub fn answer(client: Arc<Client>, request: Request<Incoming>) -> impl Future<Ou
 }
 
 /// Checks the sizes of a request, and charges its memory.
-fn admit(client: &Client, request: &Request<Incoming>, number: u64) -> Result<Charge, (StatusCode, &'static str)> {
+fn admit(client: &Client, request: &Request<Received>, number: u64) -> Result<Charge, (StatusCode, &'static str)> {
     if client.activity.has_two_lengths(number) {
         return Err((StatusCode::BAD_REQUEST, "the request has both Content-Length and Transfer-Encoding\n"));
     }
@@ -108,7 +112,7 @@ fn admit(client: &Client, request: &Request<Incoming>, number: u64) -> Result<Ch
     }
     let charge =
         |bytes| client.account.charge(bytes).ok_or((StatusCode::TOO_MANY_REQUESTS, "too many open requests\n"));
-    let is_small = |body: &Incoming| {
+    let is_small = |body: &Received| {
         body.is_end_stream() || body.size_hint().exact().is_some_and(|bytes| bytes <= LARGE_PART_BYTES as u64)
     };
     if request.version() == Version::HTTP_2 && !is_small(request.body()) && client.upload_window.get().is_none() {
@@ -119,7 +123,7 @@ fn admit(client: &Client, request: &Request<Incoming>, number: u64) -> Result<Ch
 }
 
 /// Returns the size of a request's path and headers. hyper's limit only applies to a head that is still incomplete.
-fn head_bytes(request: &Request<Incoming>) -> usize {
+fn head_bytes(request: &Request<Received>) -> usize {
     let headers: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     headers + request.uri().path_and_query().map_or(0, |target| target.as_str().len())
 }
@@ -138,7 +142,7 @@ fn protocol(headers: &HeaderMap) -> &'static str {
 }
 
 /// Checks a request, and gives it the headers that a task expects from a proxy. Returns the reason for a refusal.
-fn accept(client: &Client, request: Request<Incoming>, kind: Kind, number: u64) -> Result<Call, &'static str> {
+fn accept(client: &Client, request: Request<Received>, kind: Kind, number: u64) -> Result<Call, &'static str> {
     let (mut head, body) = request.into_parts();
     let target = head.uri.path_and_query().filter(|target| target.path().starts_with('/'));
     let target = target.filter(|_| head.method != Method::CONNECT).ok_or("the request has no path\n")?.clone();
@@ -265,10 +269,10 @@ async fn follow(
     let compression = route.compression.as_ref().map(|settings| (settings, compress::is_accepted(&call.head)));
     let Call { mut head, body, mut visit, kind, number, version, upgrade, wants_trailers } = call;
     let mut response = match (early, route.backend.as_ref().zip(route.spec.backend.as_ref())) {
-        (Some(response), _) => unread(client, body, version, response),
-        (None, None) => unread(client, body, version, Unanswered::NoTask.response()),
+        (Some(response), _) => response,
+        (None, None) => Unanswered::NoTask.response(),
         (None, _) if body.size_hint().lower() > body_bytes_max => {
-            unread(client, body, version, Unanswered::Upload(StatusCode::PAYLOAD_TOO_LARGE).response())
+            Unanswered::Upload(StatusCode::PAYLOAD_TOO_LARGE).response()
         }
         (None, Some((backend, spec))) => {
             let headers = &mut head.headers;
@@ -300,15 +304,6 @@ async fn follow(
     steps[..passed].iter().rev().for_each(|step| step.on_response(response.headers_mut(), &visit));
     if let Some((settings, is_accepted)) = compression {
         compress::apply(settings, is_accepted, &mut response);
-    }
-    response
-}
-
-/// Returns a response that does not need the request's body. Dropping the body would reset an HTTP/2 stream at once,
-/// and curl 7.88 then loses the response.
-fn unread(client: &Client, body: Incoming, version: Version, response: Response<Download>) -> Response<Download> {
-    if version == Version::HTTP_2 && !body.is_end_stream() {
-        client.proxy.clients.spawn(timeout(client.proxy.timeouts.unread, discard(body)));
     }
     response
 }
@@ -359,7 +354,7 @@ impl Signals {
 fn with_body(
     client: &Client,
     mut head: Parts,
-    body: Incoming,
+    body: Received,
     version: Version,
     backend: &table::Backend,
     bytes_max: u64,

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::bench::{Bench, patient, until};
-use crate::client::{get, next_part, post};
+use crate::client::{Client, get, next_part, post};
 
 const SHORT: Duration = Duration::from_millis(300);
 
@@ -82,6 +82,21 @@ async fn clients_that_do_not_read_hold_up_no_others_on_a_shared_connection() {
         unread.push((sender, response));
     }
     assert_eq!(bench.get("shop.test/", &[]).await.status(), 200);
+}
+
+#[tokio::test]
+async fn an_early_answer_of_the_edge_or_of_a_task_leaves_the_http2_stream_open_for_the_body() {
+    let bench = Bench::with(patient(), |route| route.backend.as_mut().unwrap().scheme = Scheme::H2c).await;
+    for (url, status) in [("other.test/", 404), ("shop.test/../a", 400), ("shop.test/fail", 500)] {
+        let mut client = Client::new(TcpStream::connect(bench.http).await.unwrap(), true).await;
+        let (sender, request) = post(url, &[]);
+        let response = client.send(request).await.unwrap();
+        assert_eq!(response.status(), status);
+        // This is more than the stream's window, so the edge must read it.
+        for _ in 0..16 {
+            sender.send(vec![0; 1 << 20].into()).await.expect(url);
+        }
+    }
 }
 
 #[tokio::test]
