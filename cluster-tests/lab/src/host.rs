@@ -478,7 +478,7 @@ impl Host {
     pub(super) fn collect(&self, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         for entry in std::fs::read_dir(self.disk())?.flatten() {
-            if entry.path().extension().is_some_and(|e| e == "log") {
+            if entry.path().extension().is_some_and(|e| e == "log") && entry.path().is_file() {
                 std::fs::copy(entry.path(), folder.join(entry.file_name()))?;
             }
         }

@@ -43,9 +43,11 @@ impl<'a> Browser<'a> {
     /// The status is 0 if there was no answer.
     fn send(&self, url: &str, more: &[&str]) -> Answer {
         let (root, jar) = (file(self.host, "root"), self.jar.as_str());
-        let line = ["curl", "-s", "--cacert", &root, "-b", jar, "-c", jar, "-w", "\n%{http_code} %{redirect_url}", url];
-        let text = self.host.exec(&[&line[..], more].concat()).unwrap().stdout;
-        let (body, last) = text.rsplit_once('\n').unwrap();
+        let line =
+            ["curl", "-sS", "--cacert", &root, "-b", jar, "-c", jar, "-w", "\n%{http_code} %{redirect_url}", url];
+        let output = self.host.exec(&[&line[..], more].concat()).unwrap();
+        eprint!("{}", output.stderr);
+        let (body, last) = output.stdout.rsplit_once('\n').unwrap();
         let (status, location) = last.split_once(' ').unwrap();
         Answer { status: status.parse().unwrap(), location: location.into(), body: body.into() }
     }
