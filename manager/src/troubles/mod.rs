@@ -299,10 +299,15 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
     let all: Vec<(Slot, LeftBehind)> = runs::slots(state, service).into_iter().filter_map(left).collect();
     let home = state.node(all.first()?.1.home);
     let told: Vec<String> = all.iter().map(|(slot, left)| format!("{name}.{slot} {}", words(state, left))).collect();
-    // A managed volume would follow the task, and take the place of the old data.
-    let is_managed = all.iter().flat_map(|(_, left)| &left.names).any(|name| state.group_of_volume(name).is_some());
-    let back = home.filter(|_| all.len() == 1 && !is_managed).map(|home| {
-        let (host, id) = (home.display_name(), home.id);
+    let back = home.filter(|_| all.len() == 1).map(|home| {
+        let (host, id, left) = (home.display_name(), home.id, &all[0].1);
+        // A managed volume takes the place of the old data, which then becomes a kept copy.
+        let managed = left.names.iter().find(|name| state.group_of_volume(name).is_some());
+        if let Some(volume) = managed.or(left.names.first().filter(|_| left.runs_on == id)) {
+            let first =
+                if left.runs_on == id { String::new() } else { format!("rswarm volume move {volume} {host}, then ") };
+            return format!("to return to the data on {host}: {first}rswarm volume restore --kept ID {volume}; ");
+        }
         // With a constraint that excludes this node, the new one would leave no node at all.
         let constraints = service.spec.task.placement.constraints.iter();
         let in_the_way = constraints.filter(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(home)));
@@ -324,6 +329,10 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
 
 /// Describes with which data a slot runs, and where its previous data is.
 pub(crate) fn words(state: &State, left: &LeftBehind) -> String {
+    if left.home == left.runs_on {
+        let (names, home) = (left.names.join(", "), name_of(state, Some(left.home)));
+        return format!("has not got its earlier data ({names}) back: the volume that moved to {home} has replaced it");
+    }
     let found = if left.has_older_data { "other data" } else { "an empty volume" };
     let home = match state.node(left.home) {
         Some(home) => format!("stayed on {}", home.display_name()),

@@ -95,7 +95,7 @@ fn switch(lab: &mut Lab, name: &str) {
     let group = group(lab, name);
     let id = CopyId { owned_since: group.owned_since, number: 9 };
     let copy = Some(CopyLabel { id, seal: Some(group.entry), ..CopyLabel::default() });
-    report(lab, TARGET, name, VolumeReport { copy, ..VolumeReport::default() });
+    report(lab, group.target().expect("a move"), name, VolumeReport { copy, ..VolumeReport::default() });
     step(lab, name, Step::Switch);
 }
 
@@ -143,6 +143,33 @@ fn a_drain_moves_the_volume_and_stops_the_task_only_for_the_last_pass() {
         assert_eq!(home::left_behind(&lab.state, lab.service(db), task.slot), None);
         lab.assert_converged();
     }
+}
+
+#[test]
+fn data_that_was_left_behind_stays_reported_while_the_new_volume_is_managed_and_moves() {
+    let (mut lab, db) = lab(database(1));
+    let advice = |lab: &Lab| {
+        let found = crate::troubles::all(&lab.state, TimestampMs(lab.now));
+        found.into_iter().find(|one| one.code == "data-left-behind").map(|one| one.advice).unwrap_or_default()
+    };
+    lab.on_drain(DATA, DrainPolicy::Leave);
+    lab.avail(SOURCE, Availability::Drain);
+    lab.settle();
+    lab.avail(SOURCE, Availability::Active);
+    lab.on_drain(DATA, DrainPolicy::Move);
+    lab.settle();
+    mark(&mut lab, DATA);
+    crash(&mut lab, db);
+    assert!(advice(&lab).contains("volume move pgdata n2, then rswarm volume restore --kept"), "{}", advice(&lab));
+    step(&mut lab, DATA, Step::Begin { to: SOURCE, limit: Bytes(0), is_drain: false });
+    stop(&mut lab, DATA);
+    switch(&mut lab, DATA);
+    lab.settle();
+    assert_eq!(lab.running_nodes(db), [SOURCE.0]);
+    assert!(advice(&lab).contains("on n2: rswarm volume restore --kept ID pgdata"), "{}", advice(&lab));
+    lab.update(db, |spec| spec.task.force_update += 1);
+    lab.run_for(10 * SECOND);
+    assert_eq!(advice(&lab), "");
 }
 
 #[test]

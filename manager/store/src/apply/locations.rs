@@ -219,14 +219,13 @@ impl Draft {
     }
 
     /// Moves the users of a managed volume to its owner, which they still need when it is no longer managed.
-    /// Data that they left earlier stays missing, until a restore or a return to its node.
+    /// Data that they left earlier stays missing until a restore, even on its own node: there it becomes a kept copy.
     pub(super) fn locate_group(&mut self, group: &VolumeGroup) {
         let Some(node) = group.owner else { return };
         let all = group.volumes.iter().flat_map(|name| self.state.locations_of(name));
         let is_restored = matches!(group.origin, Origin::Restored { .. });
-        let is_missing = |left: &NodeId| !is_restored && self.state.host_of(*left) != Some(node);
         let moved = |one: &VolumeLocation| {
-            let left = one.left.filter(is_missing);
+            let left = one.left.filter(|_| !is_restored);
             ((one.node, one.left) != (node, left)).then(|| VolumeLocation { node, left, ..one.clone() })
         };
         let moved: Vec<_> = all.filter(|one| !one.service.is_empty()).filter_map(moved).collect();
