@@ -170,6 +170,8 @@ impl Builder {
                 ended = work => ended,
             };
             client.ended().cancel();
+            // A prune may have removed records whose layers this build still held.
+            shared.config.images.collect_later();
             if let Ok(result) = &ended {
                 shared.cluster.publish(&here, &names, &result.digest).await;
             }

@@ -36,7 +36,7 @@ type Files = BTreeMap<&'static str, (&'static str, i64)>;
 struct Node {
     builder: Builder,
     stop: CancellationToken,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 /// A running build, as its client sees it.
@@ -76,7 +76,7 @@ impl Node {
             tasks: TaskTracker::new(),
             stop: stop.clone(),
         });
-        Self { builder: builder.unwrap(), stop, _folder: folder }
+        Self { builder: builder.unwrap(), stop, folder }
     }
 
     fn build(&self, instruction: &str) -> Started {
@@ -173,6 +173,27 @@ impl Started {
             self.until(|output| if let Output::Result(result) = output { Some(result.id.clone()) } else { None }).await,
         )
     }
+}
+
+#[tokio::test]
+async fn builds_leave_no_layer_that_was_pruned_while_they_ran() {
+    fn has_file(path: &std::path::Path) -> bool {
+        path.ends_with("copied")
+            || std::fs::read_dir(path).is_ok_and(|all| all.flatten().any(|entry| has_file(&entry.path())))
+    }
+    let node = Node::new();
+    let is_left_by_prune = || {
+        node.builder.prune(&pb::PruneBuildCacheRequest::default()).unwrap();
+        has_file(&node.folder.path().join("images/layers"))
+    };
+    let mut build = node.build(&format!("{COPY}\n{RUN}"));
+    let (id, _) = build.list(&Files::from([("copied", ("text", 1))])).await;
+    build.send(id, 0, "text", true);
+    let step = build.runs().await;
+    assert!(is_left_by_prune());
+    drop(step);
+    assert_eq!(build.failure().await, NO_NETWORK);
+    assert!(!is_left_by_prune());
 }
 
 #[tokio::test]

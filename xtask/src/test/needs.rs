@@ -39,6 +39,7 @@ const GROUPS: &[Group] = &[
         rights: Rights::Namespaces,
         programs: &["copier", "kernel", "package", "process", "tunnel"],
         tests: &[
+            "tests::builds_leave_no_layer_that",
             "tests::builds_never_use_a_file_whose",
             "tests::builds_release_their_locks",
             "tests::builds_take_turns_at",
