@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// Freeing memory does not make the daemon smaller, so nothing shows that a long peak has ended.
+/// Maximum time between two releases. Freed memory stays resident, so the size does not show the end of a long peak.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// Allows one heap for each thread of the runtime, and two more. By default, the short-lived threads for disks and

@@ -6,7 +6,7 @@ use prost::DecodeError;
 
 use crate::pb;
 
-/// A message whose code is compiled only in this crate: a request, or one of those listed below.
+/// A message whose code is compiled only in this crate: a request of `ControlApi`, or a message listed below.
 pub trait Encoded: Sized {
     fn to_vec(&self) -> Vec<u8>;
 

@@ -92,7 +92,7 @@ async fn an_early_answer_of_the_edge_or_of_a_task_leaves_the_http2_stream_open_f
         let (sender, request) = post(url, &[]);
         let response = client.send(request).await.unwrap();
         assert_eq!(response.status(), status);
-        // This is more than the stream's window, so the edge must read it.
+        // 16 MiB exceed the stream's window, so the sends finish only if the edge reads the body.
         for _ in 0..16 {
             sender.send(vec![0; 1 << 20].into()).await.expect(url);
         }
