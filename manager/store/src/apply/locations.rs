@@ -219,7 +219,7 @@ impl Draft {
     }
 
     /// Moves the users of a managed volume to its owner, which they still need when it is no longer managed.
-    /// Data that they left earlier stays missing until a restore, even on its own node: there it becomes a kept copy.
+    /// Only a restore ends the record of data left behind. A move to the old node turns that data into a kept copy.
     pub(super) fn locate_group(&mut self, group: &VolumeGroup) {
         let Some(node) = group.owner else { return };
         let all = group.volumes.iter().flat_map(|name| self.state.locations_of(name));
