@@ -37,6 +37,18 @@ impl Output {
     }
 }
 
+/// Removes the messages that rswarm prints when a command takes long, with the advice below them. They depend on the
+/// machine's load, so a test must remove them before it compares the whole standard error.
+#[must_use]
+pub fn without_waits(text: &str) -> String {
+    let mut is_wait = false;
+    let is_kept = |line: &&str| {
+        is_wait = line.starts_with("still waiting after ") || (is_wait && line.starts_with("       "));
+        !is_wait
+    };
+    text.split_inclusive('\n').filter(is_kept).collect()
+}
+
 /// Runs `command` in its own process group, which is killed when the time runs out.
 ///
 /// The output goes to files instead of pipes, because a process in the background would keep a pipe open.
@@ -132,6 +144,13 @@ mod tests {
         assert_eq!(output.status.code(), Some(3));
         let error = output.text().unwrap_err().to_string();
         assert!(error.ends_with("ended with exit status: 3: err"), "{error}");
+    }
+
+    #[test]
+    fn waits_are_removed_and_the_advice_of_an_error_stays() {
+        let waits = "still waiting after 2 s\nout\nstill waiting after 4 s: no leader\n       start m2\n";
+        let error = "error: no leader\n       start m2";
+        assert_eq!(without_waits(&format!("{waits}{error}")), format!("out\n{error}"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster};
-use rswarm_lab::{Host, ssh, until};
+use rswarm_lab::{Host, ssh, until, without_waits};
 
 const QUICK: &str = "stop_signal: SIGKILL, deploy: {update_config: {monitor: 3s}, rollback_config: {monitor: 1s}}";
 
@@ -47,7 +47,7 @@ impl Ops {
             self.cluster.lab.client().address()
         );
         let output = host.exec_within(&["sh", "-ec", &format!("{start}\n{script}")], Duration::from_secs(180)).unwrap();
-        if output.is_success() { Ok(output.stdout) } else { Err(output.stdout) }
+        if output.is_success() { Ok(without_waits(&output.stdout)) } else { Err(output.stdout) }
     }
 
     #[track_caller]

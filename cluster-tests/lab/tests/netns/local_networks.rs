@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use rswarm_lab::Host;
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, refused, rswarm};
+use rswarm_lab::{Host, without_waits};
 
 /// Returns the names of the networks that a node lists.
 fn names(host: &Host, filter: &str) -> Vec<String> {
@@ -159,5 +159,5 @@ fn local_networks_stay_on_their_node_and_need_no_manager() {
     must(worker, "network create after");
     must(worker, "leave --force");
     let listed = rswarm(worker, "network ls --format '{{.Name}}'");
-    assert_eq!((listed.stdout.as_str(), listed.stderr.as_str()), ("after\nbridge\nhost\nnone\n", ""));
+    assert_eq!((listed.stdout.as_str(), &*without_waits(&listed.stderr)), ("after\nbridge\nhost\nnone\n", ""));
 }

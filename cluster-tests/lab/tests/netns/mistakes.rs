@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use rswarm_lab::cluster::{must, start};
-use rswarm_lab::{Host, Lab, image};
+use rswarm_lab::{Host, Lab, image, without_waits};
 
 const MISTAKES: &str = include_str!("mistakes.txt");
 /// Matches any text within a line.
@@ -23,7 +23,7 @@ fn is_like(line: &str, expected: &str) -> bool {
 /// Runs a command in a folder. Returns its standard error and exit code.
 fn told(host: &Host, folder: &str, line: &str) -> String {
     let output = host.exec(&["sh", "-c", &format!("cd {folder} && {line}")]).unwrap();
-    format!("{}[{}]", output.stderr, output.status.code().unwrap_or(-1))
+    format!("{}[{}]", without_waits(&output.stderr), output.status.code().unwrap_or(-1))
 }
 
 #[test]

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, refused, rswarm};
+use rswarm_lab::without_waits;
 
 /// Returns a page of the web server with this name, requested from the container whose process is called `sleep`.
 fn fetch(cluster: &Cluster, host: &str, name: &str) -> Option<String> {
@@ -78,7 +79,7 @@ fn a_container_is_run_as_docker_runs_it() {
     let host = cluster.host("m1");
     // In the foreground, the client prints the output and returns the exit code.
     let done = rswarm(host, &format!("run --rm {BUSYBOX} sh -c 'echo out; echo err >&2; exit 3'"));
-    assert_eq!((done.status.code(), done.stdout.as_str(), done.stderr.as_str()), (Some(3), "out\n", "err\n"));
+    assert_eq!((done.status.code(), done.stdout.as_str(), &*without_waits(&done.stderr)), (Some(3), "out\n", "err\n"));
     assert_eq!(names(&cluster, "m1", "--all"), Vec::<String>::new(), "it removed itself");
     // Test `ping`, which needs raw sockets in this image, and an empty entrypoint.
     must(host, &format!("run --rm {BUSYBOX} ping -c 1 -W 5 {}", host.address()));

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use rswarm_lab::Host;
 use rswarm_lab::cluster::Cluster;
+use rswarm_lab::{Host, without_waits};
 
 /// Number of scripts that run at the same time. They mostly wait.
 const AT_ONCE: usize = 4;
@@ -31,7 +31,7 @@ fn run(host: &Host, path: &Path) -> Option<String> {
         Ok(output) => output,
         Err(error) => return Some(format!("{name}: {error:#}")),
     };
-    let is_right = output.stdout == expected && output.is_success();
+    let is_right = without_waits(&output.stdout) == expected && output.is_success();
     (!is_right).then(|| {
         format!(
             "{name} ({}) printed:\n{}not:\n{expected}and to stderr:\n{}",

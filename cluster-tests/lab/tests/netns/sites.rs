@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rswarm_lab::cluster::{BUSYBOX, load, must, refused, rswarm, start};
 use rswarm_lab::wan::Nat;
-use rswarm_lab::{Lab, until};
+use rswarm_lab::{Lab, until, without_waits};
 
 /// Content of all transfers.
 const CANARY: &str = "a-canary-between-sites";
@@ -36,7 +36,7 @@ impl Sites {
 
     fn sh(&self, host: &str, script: &str) -> String {
         let output = self.lab.host(host).exec(&["sh", "-ec", script]).unwrap();
-        format!("{}{}", output.stdout, output.stderr)
+        format!("{}{}", output.stdout, without_waits(&output.stderr))
     }
 
     #[track_caller]

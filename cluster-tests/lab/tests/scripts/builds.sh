@@ -49,7 +49,7 @@ rswarm load --input image.tar
 #> Loaded image: b-app:2
 
 printf 'FROM busybox:1.35\nARG TOKEN\nRUN echo why; exit 3\n' > Failing
-rswarm build -q -f - docs < Failing 2>&1 | sed 's/^[0-9][0-9.]* //' | head -n 10
+rswarm build -q -f - docs < Failing 2>&1 | sed '/^still waiting/d; s/^[0-9][0-9.]* //' | head -n 10
 #> ------
 #>  > [2/2] RUN echo why; exit 3:
 #> why

@@ -12,7 +12,7 @@ rswarm run -d --name fn-asleep busybox:1.35 sleep 1000 >/dev/null
 rswarm pause fn-asleep >/dev/null
 rswarm system df --format '{{.Type}} {{.Active}}' | grep Containers
 rswarm rm -f fn-box fn-asleep >/dev/null
-rswarm -H unix:///run/none.sock version --format '{{.Server.Version}}' 2>&1 | head -n 1
+rswarm -H unix:///run/none.sock version --format '{{.Server.Version}}' 2>&1 | grep -m 1 -v '^still waiting'
 #> 1 more
 #> overlay2
 #> rswarm

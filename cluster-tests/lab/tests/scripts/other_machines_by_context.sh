@@ -44,11 +44,11 @@ rswarm info --format '{{.Name}}'
 #> m1
 sort -u asked
 #> root@m1.example.com
-rswarm -H http://m1.example.com info 2>&1 | head -n 1
+rswarm -H http://m1.example.com info 2>&1 | grep -m 1 -v '^still waiting'
 #> error: invalid host "http://m1.example.com"
 rswarm context create port --docker host=tcp://m1.example.com,ca=ca.pem,cert=cert.pem,key=key.pem
 #> port
-rswarm --context port info 2>&1 | head -n 1 | sed "s:$HOME:~:"
+rswarm --context port info 2>&1 | grep -m 1 -v '^still waiting' | sed "s:$HOME:~:"
 #> error: cannot connect to the daemon at tcp://m1.example.com:2376: ~/ca.pem: No such file or directory (os error 2)
 rswarm context rm prod || echo "refused: $?"
 #> refused: 4

@@ -9,7 +9,7 @@ rswarm logs --until 1h oa-log 2>&1 | wc -c
 rswarm logs --until "$(date -d '+1 hour' +%s)" --since 1h oa-log 2>&1 | wc -c
 rswarm rm oa-log >/dev/null
 rswarm run --rm busybox:1.35 tar -cf - -C /bin busybox | tar tf -
-rswarm run --rm -a stderr busybox:1.35 sh -c 'echo shown >&2; echo hidden' 2>&1 | grep -v '^still waiting'
+rswarm run --rm -a stderr busybox:1.35 sh -c 'echo shown >&2; echo hidden' 2>&1
 #> nonewline
 #> one\nthree
 #> two

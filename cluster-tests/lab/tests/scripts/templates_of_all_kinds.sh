@@ -19,7 +19,7 @@ show '{{json .State.Health}} {{json .Config.Volumes}} {{json .HostConfig.Restart
 show '{{or .Config.User "root"}} {{printf "%q" .Config.Cmd}} {{join .Config.Cmd "_"}}'
 show '{{json .Spec.TaskTemplate.ContainerSpec.Secrets}} {{json .Spec.TaskTemplate.ContainerSpec.Env}}' tk-service
 show '{{.Config.Entrypoint}} {{.Config.WorkingDir}}|{{.Config.Cmd}} {{index .Config.Labels "none"}}|' busybox:1.35
-show '{{.SizeRw}}' 2>&1 | head -n 1 | cut -d, -f1
+show '{{.SizeRw}}' 2>&1 | grep -m 1 -v '^still waiting' | cut -d, -f1
 rswarm inspect --size --format '{{ge .SizeRootFs .SizeRw}}' tk-box
 rswarm service rm tk-service >/dev/null
 rswarm rm -f tk-box >/dev/null

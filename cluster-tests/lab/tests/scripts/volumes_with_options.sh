@@ -8,7 +8,7 @@ rswarm volume inspect --format '{{.Driver}} {{.Scope}} {{.Options.o}}' vo-scratc
 rswarm rm -f "$writer" >/dev/null
 rswarm run --rm -v vo-scratch:/s busybox:1.35 sh -c 'ls /s | wc -l'
 rswarm run --rm --mount 'src=vo-odd,dst=/o,"volume-opt=o=colour=red",volume-opt=type=tmpfs,volume-opt=device=x' busybox:1.35 true 2>&1 | grep -o 'refuses option "colour"'
-rswarm volume create --opt type=nfs vo-half 2>&1 | head -n 1
+rswarm volume create --opt type=nfs vo-half 2>&1 | grep -m 1 -v '^still waiting'
 rswarm volume rm vo-scratch vo-odd
 #> vo-scratch
 #> 7
