@@ -20,6 +20,7 @@ use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::{FAILURES_MIN, Slot, Task};
 use rswarm_types::task_state::TaskState;
+use rswarm_types::volume::KeptCopy;
 use rswarm_types::{NodeId, TimestampMs, shell};
 
 use crate::deploy_watch::canaries;
@@ -302,11 +303,18 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
     let back = home.filter(|_| all.len() == 1).map(|home| {
         let (host, id, left) = (home.display_name(), home.id, &all[0].1);
         // A managed volume takes the place of the old data, which then becomes a kept copy.
-        let managed = left.names.iter().find(|name| state.group_of_volume(name).is_some());
-        if let Some(volume) = managed.or(left.names.first().filter(|_| left.runs_on == id)) {
-            let first =
-                if left.runs_on == id { String::new() } else { format!("rswarm volume move {volume} {host}, then ") };
-            return format!("to return to the data on {host}: {first}rswarm volume restore --kept ID {volume}; ");
+        let restore = |first: &str, volume: &str| {
+            let restore = format!("rswarm volume restore --kept ID {volume} (rswarm volume ls --cluster shows the ID)");
+            format!("to return to the data on {host}: {first}{restore}; ")
+        };
+        let mut managed = left.names.iter().filter_map(|name| Some((name, state.group_of_volume(name)?)));
+        if left.runs_on == id {
+            let is_kept = |kept: &KeptCopy| kept.node == id && !kept.is_removing;
+            let kept = managed.find(|(_, group)| group.kept.iter().any(is_kept));
+            return kept.map(|(volume, _)| restore("", volume)).unwrap_or_default();
+        }
+        if let Some((volume, _)) = managed.next() {
+            return restore(&format!("rswarm volume move {volume} {host}, then "), volume);
         }
         // With a constraint that excludes this node, the new one would leave no node at all.
         let constraints = service.spec.task.placement.constraints.iter();

@@ -8,10 +8,10 @@ use rswarm_types::spec::{Availability, RestartCondition, ServiceMode, ServiceSpe
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{
-    CopyId, CopyLabel, DrainPolicy, Mark, MarkRole, Phase, Progress, Step, VolumeChange, VolumeGroup, VolumeReport,
-    Work,
+    CopyId, CopyLabel, DrainPolicy, KeptCopy, Mark, MarkRole, Phase, Progress, Step, VolumeChange, VolumeGroup,
+    VolumeReport, Work,
 };
-use rswarm_types::{Bytes, NanoCpus, NodeId, ServiceId, TimestampMs};
+use rswarm_types::{Bytes, KeptId, NanoCpus, NodeId, ServiceId, TimestampMs};
 
 use super::{MINUTE, SECOND};
 use crate::consensus::machine::Snapshot;
@@ -68,10 +68,20 @@ fn step(lab: &mut Lab, name: &str, step: Step) {
 
 /// Lets the owner report its mark.
 fn mark(lab: &mut Lab, name: &str) {
+    mark_with(lab, name, Vec::new());
+}
+
+/// Lets the owner report its mark and its kept copies.
+fn mark_with(lab: &mut Lab, name: &str, kept: Vec<KeptCopy>) {
     let group = group(lab, name);
     let sent = CopyId { owned_since: group.owned_since, number: 0 };
     let mark = Mark { group: group.id, role: MarkRole::Owner, entry: group.entry, sent, ..Mark::default() };
-    report(lab, group.owner.expect("an owner"), name, VolumeReport { mark: Some(mark), ..VolumeReport::default() });
+    report(
+        lab,
+        group.owner.expect("an owner"),
+        name,
+        VolumeReport { mark: Some(mark), kept, ..VolumeReport::default() },
+    );
     lab.settle();
 }
 
@@ -166,7 +176,10 @@ fn data_that_was_left_behind_stays_reported_while_the_new_volume_is_managed_and_
     switch(&mut lab, DATA);
     lab.settle();
     assert_eq!(lab.running_nodes(db), [SOURCE.0]);
+    mark_with(&mut lab, DATA, vec![KeptCopy { id: KeptId(7), volumes: vec![DATA.into()], ..KeptCopy::default() }]);
     assert!(advice(&lab).contains("on n2: rswarm volume restore --kept ID pgdata"), "{}", advice(&lab));
+    lab.run(Body::Volume(Box::new(VolumeChange::RemoveKept { id: KeptId(7) }))).expect("the copy exists");
+    assert!(advice(&lab).starts_with("to accept the present data"), "{}", advice(&lab));
     lab.update(db, |spec| spec.task.force_update += 1);
     lab.run_for(10 * SECOND);
     assert_eq!(advice(&lab), "");
