@@ -67,10 +67,10 @@ fn install_firewalls(release: &str) {
         mount --rbind /proc proc; mount --rbind /dev dev
         mkdir -p run/firewalld run/lock; cp /etc/passwd /etc/group etc; cp usr/share/ufw/iptables/*.rules usr/share/ufw/ufw.conf etc/ufw
         for name in iptables ip6tables iptables-restore ip6tables-restore; do ln -s xtables-nft-multi usr/sbin/$name; done
-        mount -t tmpfs tmpfs /usr/local/bin
+        mkdir /run/bin
         for name in ufw firewalld firewall-cmd; do
-            printf '#!/bin/sh\nDBUS_SYSTEM_BUS_ADDRESS=unix:abstract=bus exec chroot /run/root %s "$@"\n' $name > /usr/local/bin/$name
-            chmod +x /usr/local/bin/$name
+            printf '#!/bin/sh\nDBUS_SYSTEM_BUS_ADDRESS=unix:abstract=bus exec chroot /run/root %s "$@"\n' $name > /run/bin/$name
+            chmod +x /run/bin/$name
         done"#;
     if !Path::new("/run/root").exists() {
         sh(&format!("set -e; lower='{}'{SCRIPT}", unpacked(&format!("firewalls-{release}"))));

@@ -10,7 +10,7 @@ pub fn patience() -> u32 {
 }
 
 /// Runs `body` in a new process with its own network, mount and PID namespaces, which are removed at the end. The
-/// bridge `lan` connects the hosts of the test.
+/// bridge `lan` connects the hosts of the test. Programs that the test puts into `/run/bin` hide those of the machine.
 pub fn alone(test: &str, body: impl FnOnce()) {
     alone_for(120, test, body);
 }
@@ -33,6 +33,7 @@ pub fn alone_for(seconds: u32, test: &str, body: impl FnOnce()) {
         .arg(exe)
         .args([test, "--exact", "--nocapture", "--test-threads=1"])
         .env(INSIDE, "1")
+        .env("PATH", format!("/run/bin:{}", std::env::var("PATH").unwrap()))
         .status()
         .unwrap();
     assert!(status.success(), "{test} failed inside: {status}");
