@@ -48,6 +48,8 @@ pub struct World {
     pub converge_error: Option<String>,
     /// Number of updates of the networks.
     pub converged: usize,
+    /// Runs while the host notices a change of the networks by another program.
+    pub disturbance: Option<Box<dyn FnOnce() + Send>>,
 }
 
 pub struct FakeHost {
@@ -166,7 +168,11 @@ impl Host for FakeHost {
     }
 
     async fn disturbed(&self) {
-        std::future::pending().await
+        let disturbance = self.world().disturbance.take();
+        match disturbance {
+            Some(meanwhile) => meanwhile(),
+            None => std::future::pending().await,
+        }
     }
 
     async fn set_gossip_keys(&self, _: GossipKeys) {}

@@ -64,7 +64,12 @@ pub async fn keep(
             () = host.disturbed() => wants_retry,
             () = sleep(pause) => wants_retry,
         };
-        let Some(order) = orders.borrow_and_update().clone() else { continue };
+        // An order may have arrived since the wait has ended. Reading it marks it as seen, so it must be applied now.
+        let (order, is_new) = {
+            let latest = orders.borrow_and_update();
+            (latest.clone(), latest.has_changed())
+        };
+        let Some(order) = order else { continue };
         if !must_converge {
             match host.repair().await {
                 Ok(_) => {}
@@ -73,7 +78,7 @@ pub async fn keep(
                     wants_retry = true;
                 }
             }
-            if !lacks_ports {
+            if !lacks_ports && !is_new {
                 continue;
             }
         }
@@ -141,4 +146,22 @@ pub async fn tell_site_paths(overlay: rswarm_overlay::Overlay, shared: Arc<Share
         }
     });
     following.await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::FakeHost;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_order_that_arrives_together_with_a_disturbance_is_applied() {
+        let (host, orders, keys) = (FakeHost::new(), watch::Sender::new(None), watch::Sender::default());
+        let order = NetworkOrder { assignments: Arc::default(), sandboxes: Arc::new([TaskId(1)].into()) };
+        let sender = orders.clone();
+        host.world().disturbance = Some(Box::new(move || drop(sender.send_replace(Some(order)))));
+        let (results, _events) = mpsc::channel(1);
+        let keeping = keep(host.clone(), orders.subscribe(), keys.subscribe(), results, CancellationToken::new());
+        assert!(tokio::time::timeout(3 * REPAIR_PERIOD, keeping).await.is_err());
+        assert_eq!(host.world().sandboxes, [TaskId(1)].into());
+    }
 }
