@@ -64,7 +64,7 @@ pub async fn keep(
             () = host.disturbed() => wants_retry,
             () = sleep(pause) => wants_retry,
         };
-        // An order may have arrived since the wait has ended. Reading it marks it as seen, so it must be applied now.
+        // An order can arrive just after a timer or a disturbance woke the loop. Once read, it wakes nothing again.
         let (order, is_new) = {
             let latest = orders.borrow_and_update();
             (latest.clone(), latest.has_changed())
