@@ -356,4 +356,4 @@ pub const FENCING_MS: u64 = 20_000;
 const _: () = assert!(4 * LEASE_RENEWAL_MS < LEASE_MS && 5 * LEASE_MS <= 4 * FENCING_MS);
 
 /// The highest feature level that this build knows; see [`crate::level`].
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use crate::{Result, sh};
 
-/// Commit of the previous release, 0.4.0.
-const COMMIT: &str = "73bd376e0b5c4fc420385d149673bd1af482f846";
+/// Commit of the previous release, 0.5.0.
+const COMMIT: &str = "aa74b918218201fcf253636685bc08d99fdecde1";
 
 fn program() -> PathBuf {
     sh::target_dir().join("releases").join(COMMIT).join("rswarm")
