@@ -133,7 +133,7 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, flags: &Wai
 pub async fn enter(client: &Client, (root, folder): (&Path, &Path), files: &mut Vec<PathBuf>) -> Result<()> {
     // Connect to the daemon now, because `chroot` hides its socket.
     client.read(pb::Empty {}, async |mut c, r| c.get_caller(r).await).await?;
-    std::os::unix::fs::chroot(root).map_err(|error| Error::Failed(format!("cannot confine the deploy: {error}")))?;
+    rswarm_files::change_root(root).map_err(|error| Error::Failed(format!("cannot confine the deploy: {error}")))?;
     std::env::set_current_dir(folder)
         .map_err(|error| Error::Failed(format!("cannot open the folder {}: {error}", folder.display())))?;
     let names = [&up::FILES[..], &["stack.yml", "stack.yaml"]].concat();

@@ -3,10 +3,14 @@
 //! The caller names the temporary file, because its recovery after a crash must know the name. That file must be on the
 //! same file system, and is removed after an error.
 
+mod root;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+pub use root::change_root;
 
 /// Mode of a file that only its owner can read.
 pub const PRIVATE: u32 = 0o600;

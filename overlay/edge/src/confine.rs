@@ -105,9 +105,7 @@ pub fn give_up_rights(netns: Option<&Path>, root: &Path, user: u32) -> io::Resul
         unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
     }
     create_root(root).context("cannot create the root folder")?;
-    rustix::process::chroot(root)
-        .and_then(|()| rustix::process::chdir("/"))
-        .context("cannot change the root folder")?;
+    rswarm_files::change_root(root).context("cannot change the root folder")?;
     let (user, group) = (Uid::from_raw(user), Gid::from_raw(user));
     let changed = setgroups(&[]).and_then(|()| setresgid(group, group, group));
     changed.and_then(|()| setresuid(user, user, user)).context("cannot change the user")?;
