@@ -39,7 +39,7 @@ pub enum KernelError {
 /// The host's namespace, and the namespaces that are mounted in a folder.
 pub struct Kernel {
     host: OwnedFd,
-    pins: PathBuf,
+    pub(super) pins: PathBuf,
     pub(super) open: BTreeMap<NamespaceKey, Open>,
     /// The last encoded transaction, because the next namespace often needs the same one.
     pub(super) encoded: Option<(Arc<Vec<RulesetChange>>, Transaction)>,

@@ -2,6 +2,7 @@
 
 pub mod advertised;
 pub mod around;
+mod docker_policy;
 pub mod execute;
 pub mod kernel;
 pub mod messages;

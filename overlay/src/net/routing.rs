@@ -27,7 +27,8 @@ pub fn not_forwarded() -> BTreeSet<Version> {
     off.union(&opened_by_us()).copied().collect()
 }
 
-fn opened_by_us() -> BTreeSet<Version> {
+/// Returns the IP versions for which rswarm has enabled forwarding in the calling thread's namespace.
+pub(super) fn opened_by_us() -> BTreeSet<Version> {
     read_sysctl(closed::SETTING).map(|number| closed::versions(&number)).unwrap_or_default()
 }
 

@@ -18,7 +18,9 @@ use crate::netlink::{Attributes, NetlinkError, Socket, Writer, attribute};
 const HOOK_PREROUTING: u32 = 0;
 const HOOK_INPUT: u32 = 1;
 const HOOK_FORWARD: u32 = 2;
-const POLICY_DROP: u32 = 0;
+pub(super) const POLICY_DROP: u32 = 0;
+/// Chain that Docker calls for the packets to each of its bridges.
+const DOCKER_CHAIN: &str = "DOCKER";
 /// Flag of a table that only the process that created it can change.
 const TABLE_OWNER: u32 = 2;
 
@@ -86,6 +88,8 @@ pub struct Forwarded {
     by_exception: BTreeSet<Version>,
     /// Interfaces in the rules that accept packets.
     accepted: BTreeSet<(Version, Vec<Interface>)>,
+    /// The base chain of each IP version in which Docker has a bridge.
+    pub docker: BTreeMap<Version, ForeignChain>,
 }
 
 impl Forwarded {
@@ -136,12 +140,16 @@ pub fn foreign_chains(socket: &mut Socket, ours: &[TableName], links: &[u32]) ->
             let drops = match place {
                 ChainPosition::Forward => {
                     let is_policy = number(rest(&body), 5) == Some(POLICY_DROP);
-                    let for_all: Vec<_> = rules.iter().filter(|rule| rule.scope == Scope::All).cloned().collect();
-                    let by_exception = is_policy || judge(&for_all, |next| reader.fate(next))? == Fate::Dropped;
-                    let accepted = reader.accepted(&rules, &mut BTreeSet::new())?;
+                    let by_exception = is_policy || reader.fate_of_all(&rules)? == Fate::Dropped;
+                    let mut called = BTreeSet::new();
+                    let accepted = reader.accepted(&rules, &mut called)?;
                     for version in versions(family).iter().copied() {
                         found.forwarded.by_exception.extend(by_exception.then_some(version));
                         found.forwarded.accepted.extend(accepted.iter().map(|all| (version, all.clone())));
+                        if family != Family::Inet && called.contains(DOCKER_CHAIN) {
+                            let base = ForeignChain { table: table.clone(), chain: chain.clone(), place };
+                            found.forwarded.docker.insert(version, base);
+                        }
                     }
                     by_exception || judge(&rules, |next| reader.fate(next))? == Fate::Dropped
                 }
@@ -307,6 +315,16 @@ impl Reader<'_> {
         let fate = judge(&rules, |next| self.fate(next))?;
         self.fates.insert(chain.to_owned(), fate);
         Ok(fate)
+    }
+
+    /// Returns the result of the rules that match every packet. A called chain that drops only the packets of some
+    /// interfaces, like Docker's isolation of its bridges, decides nothing about the others.
+    fn fate_of_all(&mut self, rules: &[ReadRule]) -> Result<Fate, NetlinkError> {
+        let for_all: Vec<_> = rules.iter().filter(|rule| rule.scope == Scope::All).cloned().collect();
+        judge(&for_all, |next| {
+            let rules = self.rules(next)?;
+            self.fate_of_all(&rules)
+        })
     }
 
     /// Returns the interfaces in each rule that accepts new connections, including rules in called chains.

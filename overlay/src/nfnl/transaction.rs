@@ -91,6 +91,18 @@ impl Transaction {
     }
 }
 
+/// Makes a base chain of another program drop the packets that none of its rules accepts.
+///
+/// # Errors
+///
+/// If the kernel refuses.
+pub fn drop_by_default(socket: &mut Socket, table: &TableName, chain: &str) -> Result<(), NetlinkError> {
+    let policy = message(NEW_CHAIN, 0, table, |w| {
+        w.text(1, &table.name).text(3, chain).be32(5, super::foreign::POLICY_DROP);
+    });
+    socket.transact(&[batch_marker(BATCH_BEGIN, &[]), policy, batch_marker(BATCH_END, &[])])
+}
+
 /// Adds the name of the failed message to an error, because the kernel only returns its position.
 fn name_message(error: NetlinkError, messages: &[Message]) -> NetlinkError {
     let NetlinkError::Refused { position, text, source } = error else { return error };

@@ -27,7 +27,7 @@ use crate::diff::steps;
 use crate::examine::{self, Checkup, DIFFERENCES_MAX};
 use crate::fast::FastPath;
 use crate::model::ruleset::Table;
-use crate::model::{LinkEnd, Mac, Namespace, NamespaceKey, Op, World, names};
+use crate::model::{ForeignChain, LinkEnd, Mac, Namespace, NamespaceKey, Op, Version, World, names};
 use crate::net::kernel::{Kernel, KernelError};
 use crate::net::namespaces;
 use crate::net::ruleset_news::RulesetNews;
@@ -69,7 +69,9 @@ pub struct Shell {
     uplinks: BTreeMap<IpAddr, u32>,
     /// Whether another program runs containers or virtual machines on this host.
     has_guests: bool,
-    foreign_drops: BTreeSet<crate::model::ForeignChain>,
+    /// Docker's chains when their policy was last checked.
+    docker_chains: Option<BTreeMap<Version, ForeignChain>>,
+    foreign_drops: BTreeSet<ForeignChain>,
     locked: firewalld::Locked,
     /// Decisions of other programs about forwarding packets.
     forwarded: Forwarded,
@@ -126,6 +128,7 @@ impl Shell {
             first_rule: u32::MAX,
             uplinks: BTreeMap::new(),
             has_guests: false,
+            docker_chains: None,
             foreign_drops: BTreeSet::new(),
             locked: firewalld::Locked::default(),
             forwarded: Forwarded::default(),
