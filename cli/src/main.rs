@@ -57,6 +57,7 @@ fn main() -> ExitCode {
         Some("shim") => return rswarm_runtime::shim_main(line.get(2..).unwrap_or_default()),
         Some("copier") if line.len() == 2 => return rswarm_copier::main(),
         Some("netd") => return rswarm_netd::main(line.get(2..).unwrap_or_default()),
+        Some("host-step") => return rswarm_node::run_host_step(line.get(2..).unwrap_or_default()),
         Some("tied") => return rswarm_runtime::tied_main(line.get(2..).unwrap_or_default()),
         Some("edge") if line.get(2).is_some_and(|word| word == "--run-dir") => return rswarm_edge::main(&line[3..]),
         Some("dashboard") if line.get(2).is_some_and(|word| word == "--run-dir") => {

@@ -384,6 +384,12 @@ impl Host for Stand {
         self.running.iter().map(|id| (*id, Container::Running { pid: 7, started_at_ms: 1 })).collect()
     }
 
+    fn mark_shut_down(&self, _: TaskId) {}
+
+    fn was_shut_down(&self, _: TaskId) -> bool {
+        false
+    }
+
     fn argv(&self, _: TaskId) -> Vec<String> {
         Vec::new()
     }

@@ -13,16 +13,19 @@ use rswarm_build::{Builder, BuilderConfig};
 use rswarm_docker_api::Engine;
 use rswarm_image::{ImageStore, RegistryPolicy};
 use rswarm_manager::Environment;
+use rswarm_netd::owners::PortOwners;
 use rswarm_netd::{Launch, Listeners};
 use rswarm_runtime::volume::{Plugins, Volumes};
 use rswarm_runtime::{Backend, Defaults, Runtime, RuntimeConfig};
 use rswarm_types::TimestampMs;
+use rswarm_types::level::BOOT_LEVEL;
 use rswarm_worker::local::networks::LocalNetworks;
 use rswarm_worker::{BuildOrder, has_run_since_boot};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Level;
 
 use crate::entrance::Socket;
 use crate::errors::chain;
@@ -30,6 +33,7 @@ use crate::files::{DataDir, make_dir};
 use crate::gateway::{Gateway, Target};
 use crate::life::Event;
 use crate::local::LocalApi;
+use crate::logging::say;
 use crate::membership::owner::Owner;
 use crate::membership::requests::{Membership, Message};
 use crate::membership::resume;
@@ -37,12 +41,10 @@ use crate::options::Settings;
 use crate::recovery::finding::look_up_managers;
 use crate::recovery::target::save_to_targets;
 use crate::remap::Remap;
-use crate::{DaemonOptions, heap, open_files, process_logs, serve, shutdown};
+use crate::{DaemonOptions, boot, heap, logging, open_files, process_logs, serve, shutdown};
 
-/// Log targets of this program's crates.
-const OUR_CRATES: &str = "rswarm_node=LEVEL,rswarm_manager=LEVEL,rswarm_worker=LEVEL,rswarm_overlay=LEVEL,rswarm_edge=LEVEL,\
-                          rswarm_netd=LEVEL,rswarm_runtime=LEVEL,rswarm_raft=LEVEL,rswarm_api=LEVEL,rswarm_docker_api=LEVEL,\
-                          rswarm_build=LEVEL,rswarm_metrics=LEVEL";
+/// The runtime's folder below the run folder. It exists once a daemon has run since the boot.
+pub const SHIM_DIR: &str = "shim";
 /// Maximum time to wait for open streams when the daemon stops.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -59,6 +61,7 @@ pub struct Daemon {
     pub build_orders: mpsc::Sender<BuildOrder>,
     pub volumes: Volumes,
     pub networks: LocalNetworks,
+    pub port_owners: PortOwners,
     /// Events of this node.
     pub events: EventLog,
     pub gateway: Gateway,
@@ -82,10 +85,10 @@ pub fn run_daemon(options: DaemonOptions) -> ExitCode {
         {
             return fail(&error, 2);
         }
-        say("configuration OK");
+        say(Level::INFO, "configuration OK");
         return ExitCode::SUCCESS;
     }
-    if let Err(error) = init_logging(&settings.log_level) {
+    if let Err(error) = logging::init(&settings.log_level) {
         return fail(&*error, 2);
     }
     rswarm_manager::keep_in_step();
@@ -100,42 +103,12 @@ pub fn run_daemon(options: DaemonOptions) -> ExitCode {
     }
 }
 
-fn fail(error: &dyn std::error::Error, code: u8) -> ExitCode {
-    say(&format!("error: {}", chain(error)));
+pub fn fail(error: &dyn std::error::Error, code: u8) -> ExitCode {
+    say(Level::ERROR, &format!("error: {}", chain(error)));
     ExitCode::from(code)
 }
 
-fn say(text: &str) {
-    use std::io::Write;
-    // Ignore errors: stderr may be closed.
-    let _ = writeln!(std::io::stderr(), "{text}");
-}
-
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
-
-fn init_logging(level: &str) -> Result<(), AnyError> {
-    // A plain level applies to our crates. Libraries log from `warn` on, and openraft from `error` on, because it warns
-    // about each failed call to a lost peer. The manager logs a lost peer once.
-    let is_bare = level.parse::<tracing::Level>().is_ok();
-    let directives = if is_bare {
-        format!("warn,openraft=error,rswarm={level},{OUR_CRATES}").replace("LEVEL", level)
-    } else {
-        level.to_owned()
-    };
-    let filter = tracing_subscriber::EnvFilter::try_new(directives).map_err(|e| {
-        format!(
-            "invalid --log-level \"{level}\": {e}\n       allowed: a level, or a filter such as info,rswarm_raft=debug"
-        )
-    })?;
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_target(false)
-        .with_ansi(false)
-        // Reporting that a line cannot be written, for example on a full disk, would panic.
-        .log_internal_errors(false)
-        .try_init()
-}
+pub type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Returns the sources of randomness and time, which are provided by the operating system.
 fn environment() -> Environment {
@@ -152,19 +125,11 @@ fn environment() -> Environment {
     )
 }
 
-async fn run(settings: Settings) -> Result<(), AnyError> {
-    let data = DataDir::open(&settings.data_dir)?;
-    data.check_formats()?;
-    data.repair_node()?;
-    if let Err(error) = data.remove_leftovers() {
-        tracing::warn!(error = chain(&error), "cannot remove the unfinished files of an earlier daemon");
-    }
-    let is_first_since_boot = !has_run_since_boot(&settings.run_dir);
-    make_dir(&settings.run_dir, 0o755)?;
-    let exe = std::env::current_exe()?;
-    let runtime = Runtime::open(RuntimeConfig {
+/// Opens the runtime, which finds the containers of earlier daemons.
+pub fn open_runtime(settings: &Settings, data: &DataDir, exe: &Path) -> Result<Runtime, AnyError> {
+    Ok(Runtime::open(RuntimeConfig {
         containers_dir: data.private_dir("containers")?,
-        run_dir: settings.run_dir.join("shim"),
+        run_dir: settings.run_dir.join(SHIM_DIR),
         cgroup_parent: settings.cgroup_parent.clone(),
         backend: settings.runtime.clone().map_or(Backend::Embedded, Backend::Oci),
         defaults: Defaults {
@@ -174,8 +139,28 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         },
         log_driver: settings.log_driver.clone(),
         user_map: settings.userns_remap.as_ref().map(Remap::map).transpose()?,
-        exe: exe.clone(),
-    })?;
+        exe: exe.to_owned(),
+    })?)
+}
+
+async fn run(settings: Settings) -> Result<(), AnyError> {
+    boot::disk::wait(&settings.data_dir).await?;
+    let data = DataDir::open(&settings.data_dir)?;
+    data.check_formats()?;
+    if settings.feature_level >= BOOT_LEVEL
+        && let Err(error) = boot::disk::remember(&data, environment().random())
+    {
+        tracing::warn!(error = chain(&*error), "cannot record which disk has the data folder");
+    }
+    data.repair_node()?;
+    if let Err(error) = data.remove_leftovers() {
+        tracing::warn!(error = chain(&error), "cannot remove the unfinished files of an earlier daemon");
+    }
+    let is_first_since_boot = !has_run_since_boot(&settings.run_dir);
+    make_dir(&settings.run_dir, 0o755)?;
+    let exe = std::env::current_exe()?;
+    let runtime = open_runtime(&settings, &data, &exe)?;
+    let mut ports = boot::ports::Keeper::open(&settings, &data);
     let policy = RegistryPolicy {
         insecure: settings.insecure_registries.clone(),
         layer_max: settings.max_layer_size,
@@ -221,6 +206,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         build_orders,
         volumes,
         networks,
+        port_owners: ports.owners(),
         events: EventLog::default(),
         gateway: Gateway::new(Target::Nowhere(String::new())),
         tasks,
@@ -268,17 +254,25 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     // Ignore errors: systemd may not be the init system.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     tracing::info!(socket = %socket.display(), version = crate::VERSION, "daemon ready");
-    let host_stops = tokio::select! {
-        _ = terminate.recv() => shutdown::is_host_stopping().await,
-        _ = interrupt.recv() => false,
-        _ = power.recv() => true,
+    // The record of the ports ends with the signal: a shutdown frees ports without changing their owners.
+    let known = tokio::select! {
+        _ = terminate.recv() => None,
+        _ = interrupt.recv() => Some(false),
+        _ = power.recv() => Some(true),
+        never = ports.keep(&daemon) => match never {},
     };
+    let host_stops = match known {
+        Some(host_stops) => host_stops,
+        None => shutdown::is_host_stopping().await,
+    };
+    ports.save_last(&daemon, host_stops).await;
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     stop_builds.cancel();
     if host_stops {
-        daemon.move_out().await;
+        daemon.shut_down().await;
+    } else {
+        tracing::info!("daemon stops; containers keep running");
     }
-    tracing::info!("daemon stops; containers keep running");
     // Whether the next daemon has anything to manage. If not, netd does not keep the sockets for it.
     let has_work = daemon.data.node().is_ok_and(|file| file.is_some())
         || daemon.running_worker().is_some_and(|worker| !worker.standings().is_empty());
@@ -290,6 +284,10 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     daemon.membership.tell(Message::Event(Event::Stopping { host_stops, has_running_containers })).await;
     if let Err(error) = owner.await {
         tracing::error!(%error, "the node's roles were not stopped");
+    }
+    if host_stops {
+        // The node may have had no worker, or a start may have been under way.
+        shutdown::stop_remaining(&daemon.runtime).await;
     }
     stop.cancel();
     daemon.tasks.close();

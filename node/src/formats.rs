@@ -19,16 +19,18 @@ use crate::files::{DataDir, FilesError};
 const FILE: &str = "formats.json";
 
 /// Each kind of file, with the format version that this program reads and writes.
-const FORMATS: [(&str, u32); 15] = [
+const FORMATS: [(&str, u32); 17] = [
     ("autolock.json", 1),
     ("build", 1),
     ("containers", 1),
+    ("disk-id", 1),
     ("engine-id", 1),
     ("former-nodes", 1),
     ("images", 1),
     ("ledger", 1),
     ("networks", 1),
     ("node.json", 1),
+    ("ports.json", 1),
     (LOG_KEYS, 2),
     ("raft/log", 1),
     ("raft/snapshots", 1),

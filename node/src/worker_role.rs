@@ -114,6 +114,7 @@ fn config(
         run_dir: settings.run_dir.clone(),
         cgroup_parent: settings.cgroup_parent.clone(),
         exe: daemon.exe.clone(),
+        port_owners: daemon.port_owners.clone(),
         tunnel_key_life: settings.tunnel_key_life,
         user_space_tunnels: settings.user_space_tunnels,
         no_fast_path: settings.why_no_fast_path().map(str::to_owned),

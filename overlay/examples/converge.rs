@@ -29,6 +29,7 @@ async fn main() -> ExitCode {
     let run_dir = PathBuf::from(run_dir);
     let cluster = stages::stage(stage.parse().unwrap());
     let config = OverlayConfig {
+        port_owners: Default::default(),
         data_path_address: cluster.peers[0].address,
         exe: netd.into(),
         netd_cgroups: Vec::new(),

@@ -7,6 +7,7 @@
 //!
 //! The daemon never starts a container itself, and can stop at any time: [`Runtime::open`] finds all containers again.
 
+pub mod disks;
 mod enter;
 mod plan;
 pub mod spec;

@@ -11,6 +11,7 @@
 //! files/docker/containers/ID  see `etc_files`     (shim)
 //! volumes/0 1 2  anonymous volumes of releases up to 0.2.0; symlinks to where they are now
 //! held        exists while the container is paused for reading its files; the next daemon unpauses it (daemon)
+//! shut-down   start time of the run that a shutdown of the host has stopped (daemon)
 //! logs/0 1 2  newest first                        (reaper; can outlive the container)
 //! ```
 

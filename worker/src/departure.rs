@@ -7,12 +7,16 @@ use std::time::Duration;
 use rswarm_types::TaskId;
 use rswarm_types::session::Leaving;
 use rswarm_types::sort::CollectExt;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::agent::Event;
 use crate::host::{Host, StopSignal, VolumeRemoval};
-use crate::limits::{CONTAINER_POLL, GOODBYE_TIMEOUT, HEARD_TIMEOUT, KILL_WAIT, LEAVE_GRACE, STOP_TIMEOUT};
+use crate::limits::{
+    CONTAINER_POLL, GOODBYE_TIMEOUT, HEARD_TIMEOUT, KILL_WAIT, LEAVE_GRACE, MANAGERS_GONE, STOP_TIMEOUT,
+};
 use crate::local::volumes::used_by;
-use crate::plan::Container;
+use crate::plan::{Container, shutdown_grace};
 use crate::worker::Worker;
 
 impl Worker {
@@ -28,7 +32,7 @@ impl Worker {
         if !matches!(timeout(HEARD_TIMEOUT, news.wait_for(|news| news.is_let_go)).await, Ok(Ok(_))) {
             return Err("no manager confirmed that it moves the tasks".into());
         }
-        let deadline = Instant::now() + patience;
+        let (deadline, mut connected_at) = (Instant::now() + patience, Instant::now());
         loop {
             let standings = self.standings();
             let of_services =
@@ -39,6 +43,43 @@ impl Worker {
             }
             if Instant::now() >= deadline {
                 return Err(format!("{left} containers still run after {patience:?}"));
+            }
+            if self.connected().is_some() {
+                connected_at = Instant::now();
+            } else if connected_at.elapsed() >= MANAGERS_GONE {
+                return Err(format!("{left} containers still run, and no manager answers"));
+            }
+            sleep(CONTAINER_POLL).await;
+        }
+    }
+
+    /// Stops all containers of services and all standalone ones, each with its stop signal and grace period, and starts no
+    /// more. Needs no manager.
+    ///
+    /// # Errors
+    /// If containers still run after SIGKILL.
+    pub async fn stop_containers(&self) -> Result<(), String> {
+        let (answer, tasks) = oneshot::channel();
+        let asking = async {
+            self.inner.agent.send(Event::HostStops).await.ok()?;
+            self.inner.agent.send(Event::Tasks(answer)).await.ok()?;
+            tasks.await.ok()
+        };
+        let tasks = timeout(KILL_WAIT, asking).await.ok().flatten().ok_or("the worker does not answer")?;
+        let running = || {
+            let containers = self.inner.host.containers();
+            tasks.iter().filter(move |task| containers.get(&task.id).is_some_and(Container::is_running))
+        };
+        // A container's grace period starts after that of its sidecars.
+        let deadline = Instant::now() + 2 * running().map(shutdown_grace).max().unwrap_or_default() + KILL_WAIT;
+        loop {
+            let left = running().count();
+            match left {
+                0 => return Ok(()),
+                _ if Instant::now() >= deadline || self.inner.stop.is_cancelled() => {
+                    return Err(format!("{left} containers still run"));
+                }
+                _ => {}
             }
             sleep(CONTAINER_POLL).await;
         }

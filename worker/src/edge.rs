@@ -13,6 +13,7 @@ use rswarm_api::{Wire as _, pb};
 use rswarm_edge::endpoints::Endpoints;
 use rswarm_edge::{Launch, LogReader, Processes, Published, Query, Supervisor, Wanted, decode_table, encode_table};
 use rswarm_edge::{SplitCounts, TaskCounts, split_counts};
+use rswarm_netd::owners::PortOwners;
 use rswarm_overlay::Overlay;
 use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
 use rswarm_types::edge::network::{EDGE_NETWORK, EDGE_NETWORK_NAME, edge_of};
@@ -93,7 +94,7 @@ pub fn with_sandbox(
 }
 
 impl Edge {
-    pub fn new(launch: Launch, overlay: Overlay, payloads: PayloadFiles) -> Self {
+    pub fn new(launch: Launch, overlay: Overlay, payloads: PayloadFiles, port_owners: PortOwners) -> Self {
         let saved = fs::read(payloads.path(TABLE_FILE)).ok().and_then(|bytes| decode_table(&bytes).ok());
         Self {
             run_dir: launch.run_dir.clone(),
@@ -104,7 +105,7 @@ impl Edge {
             status: watch::Sender::default(),
             holders: watch::Sender::default(),
             state: Mutex::new(State {
-                supervisor: Supervisor::new(launch),
+                supervisor: Supervisor::new(launch, port_owners),
                 endpoints: Arc::default(),
                 basis: Default::default(),
                 balances: BTreeMap::new(),

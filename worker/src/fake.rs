@@ -43,6 +43,7 @@ pub struct World {
     pub log: Vec<(u64, String)>,
     pub prepare: Option<PrepareError>,
     pub ignores_stop: bool,
+    pub shut_down: BTreeSet<TaskId>,
     pub check: Option<Check>,
     pub is_healthy: bool,
     pub converge_error: Option<String>,
@@ -142,6 +143,14 @@ impl Host for FakeHost {
 
     fn containers(&self) -> Containers {
         self.world().containers.iter().map(|(id, container)| (*id, container.clone())).collect()
+    }
+
+    fn mark_shut_down(&self, id: TaskId) {
+        self.world().shut_down.insert(id);
+    }
+
+    fn was_shut_down(&self, id: TaskId) -> bool {
+        self.world().shut_down.contains(&id)
     }
 
     fn argv(&self, id: TaskId) -> Vec<String> {

@@ -193,6 +193,12 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the program and the arguments of a container, or nothing if they are unknown.
     fn argv(&self, id: TaskId) -> Vec<String>;
 
+    /// Records that a shutdown of the host ends this run of the container. The record survives the boot.
+    fn mark_shut_down(&self, id: TaskId);
+
+    /// Returns whether a shutdown of the host has ended the container's latest run.
+    fn was_shut_down(&self, id: TaskId) -> bool;
+
     /// Updates `/etc/hosts` in a running container, so that its own name resolves to these addresses.
     ///
     /// # Errors

@@ -64,6 +64,8 @@ pub const LISTEN_AGAIN: Duration = Duration::from_secs(1);
 pub const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the managers' confirmation that this host shuts down.
 pub const HEARD_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time without a manager after which a host that shuts down stops waiting for its tasks to move. An election takes less.
+pub const MANAGERS_GONE: Duration = Duration::from_secs(10);
 /// Time after which unconfirmed statuses are sent again.
 pub const RESEND_AFTER: Duration = Duration::from_secs(2);
 /// Maximum number of queued messages to a manager.

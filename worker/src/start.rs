@@ -10,6 +10,7 @@ use rswarm_api::events::EventLog;
 use rswarm_api::tls::Credentials;
 use rswarm_image::ImageStore;
 use rswarm_netd::handover::Handover;
+use rswarm_netd::owners::PortOwners;
 use rswarm_netd::tunnel::KeyRing;
 use rswarm_overlay::{NamespaceSource, Overlay, OverlayConfig, OverlayError};
 use rswarm_runtime::Runtime;
@@ -105,6 +106,7 @@ pub struct WorkerConfig {
     pub no_fast_path: Option<String>,
     /// The address of this host that carries VXLAN frames.
     pub data_path_address: IpAddr,
+    pub port_owners: PortOwners,
     pub runtime: Runtime,
     pub images: ImageStore,
     pub volumes: Volumes,
@@ -186,7 +188,7 @@ impl WorkerConfig {
             volumes: self.volumes.clone(),
             managed,
             held: Mutex::default(),
-            edge: Arc::new(Edge::new(launch, overlay.clone(), payloads.clone())),
+            edge: Arc::new(Edge::new(launch, overlay.clone(), payloads.clone(), self.port_owners.clone())),
             overlay,
             handover: Handover::new(&self.run_dir, self.data_path_address),
             disk: Disk::new(self.data_dir.clone()),
@@ -236,6 +238,7 @@ impl Worker {
             data_path_address: config.data_path_address,
             exe: config.exe.clone(),
             netd_cgroups: netd_cgroups.clone(),
+            port_owners: config.port_owners.clone(),
             gateway_hint: remembered.gateway,
             tunnel_keys: ring.files(),
             seals_in_user_space: config.user_space_tunnels,

@@ -15,7 +15,7 @@ const PROGRAM: &str = "usr/bin/rswarm";
 const CONFIG: &str = "/etc/rswarm/config.toml";
 
 /// Checksums of all packages, in the format of `sha256sum`.
-const CHECKSUMS: &str = "SHA256SUMS";
+pub const CHECKSUMS: &str = "SHA256SUMS";
 /// Addition to the licence of a static program.
 const GLIBC_NOTICE: &str = "
 This program contains the GNU C Library, which is licensed under the GNU Lesser General Public License, version 2.1 or
@@ -130,10 +130,12 @@ impl Package {
         let version = version.split_whitespace().nth(1).ok_or("the program does not tell its version")?.to_owned();
 
         let root = sh::root();
-        let unit = std::fs::read_to_string(root.join("dist/rswarm.service"))?;
-        let unit: Vec<&str> = unit.lines().filter(|line| !line.starts_with("# The daemon under systemd:")).collect();
-        let unit = unit.join("\n").replace("/usr/local/bin/rswarm", "/usr/bin/rswarm") + "\n";
-        write(&stage.join("lib/systemd/system/rswarm.service"), &unit)?;
+        for name in ["rswarm.service", "rswarm-host.service"] {
+            let text = std::fs::read_to_string(root.join("dist").join(name))?;
+            // The first comment is for people who install the unit by hand.
+            let unit = text[text.find("[Unit]").unwrap_or(0)..].replace("/usr/local/bin/rswarm", "/usr/bin/rswarm");
+            write(&stage.join("lib/systemd/system").join(name), &unit)?;
+        }
         put(&root.join("dist/package/config.toml"), &stage.join(&CONFIG[1..]), 0o644)?;
         put(&root.join("dist/package/end.sh"), &stage.join("usr/share/rswarm/end.sh"), 0o644)?;
         let licence = std::fs::read_to_string(root.join("LICENSE"))? + if libc.is_none() { GLIBC_NOTICE } else { "" };

@@ -29,7 +29,7 @@ command -v sha256sum > /dev/null || echo "missing=sha256sum"
 client=$program
 [ -x "$client" ] || client=$(command -v rswarm)
 echo "client=$client"
-if folder=$(timeout 30 "$client" info --format '{{.DockerRootDir}}' 2> /dev/null); then
+if folder=$(timeout 30 "$client" --host unix:///run/rswarm/rswarm.sock info --format '{{.DockerRootDir}}' 2> /dev/null); then
     echo "answers=yes"
 else
     # A stopped daemon cannot tell its folder. Look where it would: in the unit's flags, and then in its file.

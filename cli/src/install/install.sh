@@ -1,4 +1,4 @@
-# Installs $staged as $program and $unit as its systemd unit, and starts the daemon again.
+# Installs $staged as $program and $unit and $host_unit as its systemd units, and starts the daemon again.
 # After a power failure at any point, the machine has either the old or the new file.
 umask 022
 if [ "$staged" != "$program" ]; then
@@ -12,11 +12,16 @@ if [ "$staged" != "$program" ]; then
 fi
 
 # A unit from a package or from the administrator stays as it is.
-file=/etc/systemd/system/rswarm.service
-if [ "$has_unit" = no ] || [ "$(head -n 1 $file 2> /dev/null)" = "$heading" ]; then
-    printf '%s\n%s' "$heading" "$unit" > $file.new
-    sync $file.new
-    mv -f $file.new $file
+units=/etc/systemd/system
+write_unit() {
+    printf '%s\n%s' "$heading" "$2" > "$1.new"
+    sync "$1.new"
+    mv -f "$1.new" "$1"
+}
+if [ "$has_unit" = no ] || [ "$(head -n 1 $units/rswarm.service 2> /dev/null)" = "$heading" ]; then
+    # A link means that the administrator has masked the unit.
+    [ -L $units/rswarm-host.service ] || write_unit $units/rswarm-host.service "$host_unit"
+    write_unit $units/rswarm.service "$unit"
 fi
 # As with the packages, members of this group may use the daemon's sockets.
 if command -v groupadd > /dev/null && ! getent group rswarm > /dev/null; then

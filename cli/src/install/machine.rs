@@ -15,6 +15,7 @@ use crate::output::note;
 use crate::patience::waits_for;
 
 const UNIT: &str = include_str!("../../../dist/rswarm.service");
+const HOST_UNIT: &str = include_str!("../../../dist/rswarm-host.service");
 /// Path of the program in [`UNIT`].
 const PROGRAM: &str = "/usr/local/bin/rswarm";
 /// First line of the units that we may replace. It must stay the same in all releases.
@@ -133,6 +134,7 @@ impl Machine {
             ("program", program.as_str()),
             ("staged", staged.as_str()),
             ("unit", unit),
+            ("host_unit", HOST_UNIT),
             ("heading", HEADING),
             ("has_unit", word(self.facts.has_unit())),
             ("keeps_previous", word(self.facts.runs_program && self.facts.answers)),

@@ -335,6 +335,15 @@ impl Host {
         Ok(())
     }
 
+    /// Tells the daemon that the host shuts down, and turns the host off when the daemon has ended.
+    ///
+    /// # Errors
+    /// Returns an error if the daemon does not end in time.
+    pub fn shut_down(&self) -> Result<()> {
+        self.end_daemon(Signal::SIGPWR, 3 * DEADLINE)?;
+        self.power_off()
+    }
+
     /// Boots the host after [`Host::power_off`], without starting the daemon.
     ///
     /// # Errors

@@ -7,8 +7,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use rswarm_lab::cluster::{Cluster, must, rswarm, start};
 use rswarm_lab::{Host, backup, shown, until, within};
 
@@ -116,12 +114,6 @@ impl Hosts {
         if output.is_success() { Ok(text) } else { Err(text) }
     }
 
-    fn shut_down(host: &Host) -> Result<()> {
-        kill(Pid::from_raw(host.daemon_pid()?.cast_signed()), Signal::SIGPWR)?;
-        until("the daemon has stopped", PATIENCE, || !host.is_daemon_running())?;
-        host.power_off()
-    }
-
     fn boot(&self, host: &Host) -> Result<()> {
         host.power_on()?;
         equip(host)?;
@@ -135,7 +127,7 @@ impl Stage for Hosts {
     async fn run(&self, command: &Command, is_deployer: bool) -> Result<String, String> {
         let done = match command {
             Command::Join(host) => self.cluster.join(host),
-            Command::ShutDown(host) => Self::shut_down(self.cluster.host(host)),
+            Command::ShutDown(host) => Host::shut_down(self.cluster.host(host)),
             Command::PowerOff(host) => self.cluster.host(host).power_off(),
             Command::PowerOn(host) => self.boot(self.cluster.host(host)),
             _ => return self.shell(&command.line(is_deployer)),

@@ -356,8 +356,13 @@ impl Host {
     /// Shuts the host down, as `poweroff` does.
     pub async fn shut_down(&self) {
         let worker = self.daemon().and_then(|daemon| lock(&daemon.roles).worker.clone());
-        if let Some(worker) = worker.filter(|worker| worker.connected().is_some())
+        if let Some(worker) = worker.as_ref().filter(|worker| worker.connected().is_some())
             && let Err(left) = worker.move_out(std::time::Duration::from_secs(60)).await
+        {
+            self.network.trace().note(format!("{} shuts down although {left}", self.name));
+        }
+        if let Some(worker) = worker
+            && let Err(left) = worker.stop_containers().await
         {
             self.network.trace().note(format!("{} shuts down although {left}", self.name));
         }

@@ -78,6 +78,7 @@ struct Unit {
     ports: Vec<(u16, Protocol)>,
     /// The container ignores the stop signal.
     is_deaf: bool,
+    was_shut_down: bool,
     /// Content of the first secret or config.
     secret: Vec<u8>,
 }
@@ -246,7 +247,9 @@ impl Kernel {
         let second_writer = i21_one_writer::check(&self.inner.name, task, running);
         state.next_pid += 1;
         let container = Container::Running { pid: state.next_pid, started_at_ms };
-        state.containers.insert(task.id, Unit { task: task.clone(), container, ports, is_deaf, secret });
+        state
+            .containers
+            .insert(task.id, Unit { task: task.clone(), container, ports, is_deaf, was_shut_down: false, secret });
         let all = state.containers.iter().flat_map(|(id, unit)| unit.ports.iter().map(|(port, p)| (*port, *p, *id)));
         let all: Vec<_> = all.collect();
         drop(state);
@@ -374,6 +377,14 @@ impl Host for Handle {
 
     fn containers(&self) -> Containers {
         self.kernel.lock().containers.iter().map(|(task, unit)| (*task, unit.container.clone())).collect()
+    }
+
+    fn mark_shut_down(&self, id: TaskId) {
+        self.kernel.lock().containers.entry(id).and_modify(|unit| unit.was_shut_down = true);
+    }
+
+    fn was_shut_down(&self, id: TaskId) -> bool {
+        self.kernel.lock().containers.get(&id).is_some_and(|unit| unit.was_shut_down)
     }
 
     fn argv(&self, _: TaskId) -> Vec<String> {

@@ -357,3 +357,10 @@ const _: () = assert!(4 * LEASE_RENEWAL_MS < LEASE_MS && 5 * LEASE_MS <= 4 * FEN
 
 /// The highest feature level that this build knows; see [`crate::level`].
 pub const FEATURE_LEVEL: u32 = 6;
+
+/// Time in milliseconds that other programs and disks may need to arrive after a boot. systemd waits 90 s for a disk, and
+/// the program that uses the disk starts after that.
+pub const BOOT_WAIT_MS: u64 = 300_000;
+
+/// Longest grace period at a shutdown of the host, in milliseconds. systemd cuts the power after 30 minutes.
+pub const SHUTDOWN_GRACE_MAX_MS: u64 = 25 * 60_000;

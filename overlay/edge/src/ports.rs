@@ -8,6 +8,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Instant;
 
+use rswarm_netd::PublishedPort;
+use rswarm_netd::owners::{Binder, PortOwners};
 use rswarm_types::assignment::Assignments;
 use rswarm_types::edge::table::PortState;
 use rswarm_types::spec::{PortConfig, Protocol, PublishMode};
@@ -39,8 +41,8 @@ impl Published {
     }
 }
 
-#[derive(Default)]
 pub struct Ports {
+    owners: PortOwners,
     slots: [Slot; 2],
     /// Grows when a socket is opened or closed.
     pub generation: u64,
@@ -54,6 +56,10 @@ struct Slot {
 }
 
 impl Ports {
+    pub fn new(owners: PortOwners) -> Self {
+        Self { owners, slots: Default::default(), generation: 0 }
+    }
+
     /// Takes over the sockets of an earlier daemon. Ignores descriptors that do not listen on a port of the edge.
     pub fn adopt(&mut self, descriptors: Vec<OwnedFd>) {
         for socket in descriptors.into_iter().map(Socket::from).filter(|socket| socket.is_listener().unwrap_or(false)) {
@@ -76,11 +82,18 @@ impl Ports {
     }
 
     /// Opens the ports that are free. Returns the errors.
-    pub fn open(&mut self, published: &Published) -> Vec<String> {
+    pub async fn open(&mut self, published: &Published) -> Vec<String> {
         self.yield_to(published);
+        let wanted: Vec<Port> = Port::BOTH.into_iter().filter(|port| published.0[*port as usize].is_none()).collect();
+        let numbers = wanted.iter().copied().map(on_host).collect();
+        let left = self.owners.claim(&numbers).await;
         let mut errors = Vec::new();
         for (port, slot) in Port::BOTH.into_iter().zip(&mut self.slots) {
             if slot.socket.is_some() || published.0[port as usize].is_some() {
+                continue;
+            }
+            if left.iter().any(|refused| refused.port == on_host(port)) {
+                slot.taken = Some(("a program from before the boot".into(), Instant::now()));
                 continue;
             }
             let is_resting = slot.taken.as_ref().is_some_and(|(_, at)| at.elapsed() < PORT_REST);
@@ -97,11 +110,19 @@ impl Ports {
                 Err(error) => errors.push(format!("cannot open port {}: {error}", port.number())),
             }
         }
+        let missed = wanted.into_iter().filter(|port| self.state(*port) != PortState::Open);
+        self.owners.note(Binder::Edge, numbers, &missed.map(on_host).collect::<Vec<_>>());
         errors
     }
 
+    /// Frees both ports.
+    pub fn close_all(&mut self) {
+        Port::BOTH.into_iter().for_each(|port| self.close(port));
+        self.owners.note(Binder::Edge, Default::default(), &[]);
+    }
+
     /// Frees a port at once, even if other processes still have copies of its socket.
-    pub fn close(&mut self, port: Port) {
+    fn close(&mut self, port: Port) {
         if let Some(socket) = std::mem::take(&mut self.slots[port as usize]).socket {
             // Ignore errors: the socket then no longer listens anyway.
             let _ = socket.shutdown(Shutdown::Read);
@@ -122,6 +143,10 @@ impl Ports {
         let all = Port::BOTH.into_iter().zip(&self.slots);
         all.filter_map(|(port, slot)| Some((port, slot.socket.as_ref()?.as_fd()))).unzip()
     }
+}
+
+fn on_host(port: Port) -> PublishedPort {
+    PublishedPort { protocol: Protocol::Tcp, port: port.number(), address: None }
 }
 
 /// Binds a socket for IPv4 and IPv6, or only for IPv4 if the host has no IPv6.

@@ -10,11 +10,13 @@
 //! The modules in reading order: the messages ([`protocol`]), the daemon's side ([`client`]), then the process itself
 //! with its server, and finally the parts without I/O (names, DNS messages).
 
+pub mod boot_hold;
 pub mod client;
 pub mod descriptors;
 pub mod edge_sockets;
 pub mod handover;
 pub mod limits;
+pub mod owners;
 pub mod ping;
 pub mod protocol;
 pub mod relay;

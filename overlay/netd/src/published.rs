@@ -261,6 +261,11 @@ pub fn port_problem(port: PublishedPort) -> Option<String> {
     explain(&BTreeMap::from([(port, error)])).into_values().next()
 }
 
+/// Returns whether a process listens on the port, on any address. Blocks the thread.
+pub(crate) fn has_listener(port: PublishedPort) -> bool {
+    entries(port).iter().any(|entry| entry.is_listening)
+}
+
 /// Returns whether all processes that use the port listen only on loopback addresses.
 fn is_at_loopback_alone(entries: &[Entry]) -> bool {
     let mut of_processes = entries.iter().filter(|entry| entry.inode != 0).peekable();

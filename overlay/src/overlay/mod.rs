@@ -39,6 +39,7 @@ use crate::ports::{PortPlan, PortProblem};
 use crate::shell::{Haste, Shell, numbers};
 use crate::silence::{self, Silence};
 use routing::RoutingNews;
+use rswarm_netd::owners::{Binder, PortOwners};
 use rswarm_netd::{Client, ClientError, GossipTable, GossipView, KeyFile, Launch, NetdTable, Reply};
 use serving::PortBasis;
 
@@ -69,6 +70,7 @@ pub struct OverlayConfig {
     pub no_fast_path: Option<String>,
     /// Creates the sandboxes of containers that run in user namespaces; `None` if the node has no `userns-remap`.
     pub remapped: Option<NamespaceSource>,
+    pub port_owners: PortOwners,
 }
 
 /// A fatal error of the overlay.
@@ -138,6 +140,7 @@ struct Inner {
     /// Address for gossip.
     address: IpAddr,
     netd: Client,
+    port_owners: PortOwners,
     /// Information from gossip, which `followers` updates.
     gossip: watch::Receiver<GossipView>,
     _followers: JoinSet<()>,
@@ -249,6 +252,7 @@ impl Overlay {
                 pins,
                 address,
                 netd,
+                port_owners: config.port_owners,
                 gossip,
                 _followers: followers,
                 peers,
@@ -456,6 +460,7 @@ impl Overlay {
     ///
     /// Returns everything that is left. The rest is removed anyway.
     pub async fn teardown(&self) -> Result<(), Vec<OverlayError>> {
+        self.inner.port_owners.note(Binder::Netd, Default::default(), &[]);
         let mut errors = Vec::new();
         let mut state = self.lock().await;
         if let Err(error) = self.inner.netd.stop().await {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use imbl::OrdSet;
 use rswarm_types::Table;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedService, AssignedTask, NodeOrders};
@@ -14,6 +15,7 @@ use crate::ports;
 use crate::shell::Round;
 use rswarm_netd::PublishedPort;
 use rswarm_netd::Reply;
+use rswarm_netd::owners::Binder;
 
 /// Maximum number of attempts to find a free number for a port in host mode.
 const PORT_ATTEMPTS: usize = 8;
@@ -115,10 +117,28 @@ impl Overlay {
         Ok((converged, round.steps))
     }
 
-    /// Sends the current table to netd, unless it already has it.
+    /// Configures netd, without the ports that are left to other programs. The reply lists those as refused.
     async fn serve(&self, state: &mut OwnedMutexGuard<State>) -> Result<Reply, OverlayError> {
-        let State { shell, names, plan, .. } = &mut **state;
-        let (made, published) = (shell.made_tasks(), plan.published.clone());
+        let (owners, mut published) = (&self.inner.port_owners, state.plan.published.clone());
+        let left = owners.claim(&published).await;
+        for refused in &left {
+            published.remove(&refused.port);
+        }
+        let mut reply = self.load(state, published.clone()).await?;
+        let missed: Vec<_> = reply.refused.iter().map(|refused| refused.port).chain(reply.shared.clone()).collect();
+        owners.note(Binder::Netd, published, &missed);
+        reply.refused.extend(left);
+        Ok(reply)
+    }
+
+    /// Sends the current table to netd, unless it already has it.
+    async fn load(
+        &self,
+        state: &mut OwnedMutexGuard<State>,
+        published: OrdSet<PublishedPort>,
+    ) -> Result<Reply, OverlayError> {
+        let State { shell, names, .. } = &mut **state;
+        let made = shell.made_tasks();
         let (netns, number) = (|task| shell.pin(task), |task| shell.number(task));
         let mut table = names.follow(&shell.assignments, shell.planner.names(), &made, published, netns, number);
         table.tunnels = shell.tunnels();

@@ -128,6 +128,7 @@ impl Host {
         });
         (self.jobs, self.thread) = (Some(jobs), Some(thread));
         let config = OverlayConfig {
+            port_owners: Default::default(),
             run_dir: self.run_dir.clone(),
             data_path_address,
             exe: program("netd"),

@@ -7,6 +7,7 @@ mod gates;
 mod keep_logs;
 mod program;
 mod remove;
+mod shutdown;
 mod sleep;
 mod start;
 mod table;

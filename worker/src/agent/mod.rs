@@ -37,6 +37,7 @@ mod orders;
 mod outcomes;
 mod runs;
 mod sandboxes;
+mod shutdown;
 mod standalone;
 mod task_networks;
 mod volumes;
@@ -70,6 +71,8 @@ pub enum Event {
     },
     /// The node was removed from the cluster. Other nodes now run the tasks that it had.
     Removed,
+    /// The host shuts down. All containers stop, and none starts.
+    HostStops,
     Networks {
         order: NetworkOrder,
         result: Result<Networks, String>,
@@ -144,6 +147,7 @@ pub struct Agent {
     told: BTreeMap<TaskId, ContainerFacts>,
     /// Set if a task may be waiting for a managed volume.
     holds_tasks: bool,
+    is_host_stopping: bool,
 }
 
 impl Agent {
@@ -194,6 +198,7 @@ impl Agent {
             must_exchange: false,
             told: BTreeMap::new(),
             holds_tasks: false,
+            is_host_stopping: false,
         };
         if let Some(orders) = remembered.orders {
             agent.shared.seen.send_replace(orders.log_id);
@@ -295,6 +300,9 @@ impl Agent {
                 return idle;
             };
             self.exchange_files();
+            if self.is_host_stopping {
+                self.stop_running(&orders);
+            }
             let settled = self.shared.settled.borrow().clone();
             let moment = Moment { orders: self.trust, now_ms: self.now_ms(), settled: &settled };
             let plan = self.planner.plan(&orders, &mut self.tasks, moment);
@@ -353,7 +361,7 @@ impl Agent {
         self.tell_ends(&found, &news);
         for id in news {
             let is_again = self.standalones.is_again(id);
-            let container = found.get(&id).filter(|c| c.is_running() || !is_again).cloned();
+            let container = found.get(&id).filter(|c| c.is_running() || !is_again).map(|c| self.as_planned(id, c));
             match container {
                 Some(Container::Running { started_at_ms, .. }) => self.standalones.note_running(id, started_at_ms),
                 _ => {
@@ -391,6 +399,7 @@ impl Agent {
                 self.preparing.insert(id, handle);
                 self.local(id).work = Some(Work::Prepare);
             }
+            Step::Start(_) if self.is_host_stopping => {}
             Step::Start(id) => {
                 let (Some(task), Some(orders)) = (self.assigned.get(&id).cloned(), self.merged.clone()) else {
                     return false;
@@ -507,6 +516,7 @@ impl Agent {
                 // Without the secrets, the files of the stopping containers cannot be replaced.
                 self.outdated.clear();
             }
+            Event::HostStops => self.is_host_stopping = true,
             Event::Networks { order, result } => {
                 self.take_build_networks(&order, &result);
                 self.take_networks(&order, result);

@@ -93,7 +93,8 @@ impl Agent {
             self.standalones.give_up_places(id);
         }
         let runs = self.standalones.runs.entry(id).or_default();
-        if !is_over || runs.run < record.runs || record.runs == 0 {
+        // During a shutdown, the restart policy waits for the next boot.
+        if !is_over || runs.run < record.runs || record.runs == 0 || self.is_host_stopping {
             return None;
         }
         self.follow_end(record)

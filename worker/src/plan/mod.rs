@@ -11,7 +11,7 @@ use std::time::Duration;
 use rswarm_overlay::desired::{Isolation, isolation};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
-use rswarm_types::limits::{DRAIN_WAIT_MS, STOP_GRACE_MS};
+use rswarm_types::limits::{DRAIN_WAIT_MS, SHUTDOWN_GRACE_MAX_MS, STOP_GRACE_MS};
 use rswarm_types::message::{EXITED, OUT_OF_MEMORY, UNHEALTHY};
 use rswarm_types::session::Settled;
 use rswarm_types::spec::PortConfig;
@@ -112,8 +112,8 @@ pub struct Local {
     pub stop_sent_ms: Option<u64>,
     pub killed_ms: Option<u64>,
     pub remove_failed_ms: Option<u64>,
-    /// Set if a user stops the service's container. Contains the time until SIGKILL. The cluster decides what happens
-    /// next.
+    /// Set if a user stops the service's container, or shuts the host down. Contains the time until SIGKILL. The
+    /// cluster decides what happens next.
     pub stopped_by_hand: Option<Duration>,
     /// Set if a user removes the service's container.
     pub removed_by_hand: bool,
@@ -443,6 +443,11 @@ fn remove(id: TaskId, local: &Local, moment: Moment<'_>, outlook: &mut Outlook) 
 /// Returns the time between the stop signal and SIGKILL.
 pub fn grace(task: &AssignedTask) -> Duration {
     task.spec.task.container.stop_grace.unwrap_or(Duration::from_millis(STOP_GRACE_MS))
+}
+
+/// Like [`grace`], when the host shuts down.
+pub fn shutdown_grace(task: &AssignedTask) -> Duration {
+    grace(task).min(Duration::from_millis(SHUTDOWN_GRACE_MAX_MS))
 }
 
 fn advance(id: TaskId, local: &Local, state: TaskState, message: &str, outlook: &mut Outlook) {

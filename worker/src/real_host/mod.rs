@@ -62,6 +62,7 @@ use crate::volumes::VolumeHost;
 
 mod backups;
 mod cgroups;
+mod disks;
 mod images;
 mod logs;
 mod managed;
@@ -218,6 +219,7 @@ impl Host for RealHost {
     async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
         let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
         let task = &*expanded;
+        self.await_disks(task).await.map_err(PrepareError::Failed)?;
         self.follow_cluster(task).await?;
         let image = self.bring_image(task).await?;
         self.make_volumes(task, &image).await?;
@@ -408,6 +410,14 @@ impl Host for RealHost {
         }
         *last = now;
         containers.clone()
+    }
+
+    fn mark_shut_down(&self, id: TaskId) {
+        self.runtime.mark_shut_down(&id.to_string());
+    }
+
+    fn was_shut_down(&self, id: TaskId) -> bool {
+        self.runtime.was_shut_down(&id.to_string())
     }
 
     fn argv(&self, id: TaskId) -> Vec<String> {

@@ -2,6 +2,7 @@
 
 mod alike;
 mod alone;
+mod boot;
 mod builds;
 mod cluster;
 mod compose;

@@ -20,6 +20,7 @@ use dashboard::Dashboard;
 use link::Link;
 pub use log::LogReader;
 use rswarm_netd::limits::{POLL_PERIOD, RESTART_PAUSE};
+use rswarm_netd::owners::PortOwners;
 use rswarm_netd::{edge_sockets, last_line};
 use rswarm_types::edge::table::{EdgeStatus, EdgeTable, PortState};
 use rswarm_types::sort::SortExt;
@@ -93,12 +94,12 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    pub fn new(launch: Launch) -> Self {
+    pub fn new(launch: Launch, port_owners: PortOwners) -> Self {
         let binary = fs::metadata(&launch.exe).map(|file| format!("{}-{}-{}", file.ino(), file.len(), file.mtime()));
         Self {
             launch,
             binary: binary.unwrap_or_default(),
-            ports: Ports::default(),
+            ports: Ports::new(port_owners),
             has_adopted: false,
             links: Vec::new(),
             children: Vec::new(),
@@ -130,8 +131,8 @@ impl Supervisor {
         self.connect().await;
         let mut errors = Vec::new();
         match wanted.table.is_empty() {
-            true => Port::BOTH.into_iter().for_each(|port| self.ports.close(port)),
-            false => errors = self.ports.open(&wanted.published),
+            true => self.ports.close_all(),
+            false => errors = self.ports.open(&wanted.published).await,
         }
         self.give_netd_the_sockets().await;
         errors.extend(self.dashboard.apply(&self.launch, &wanted.table).await);
@@ -284,7 +285,7 @@ impl Supervisor {
     /// If the files cannot be removed.
     pub async fn stop(&mut self) -> io::Result<()> {
         self.connect().await;
-        Port::BOTH.into_iter().for_each(|port| self.ports.close(port));
+        self.ports.close_all();
         self.dashboard.stop().await;
         for link in std::mem::take(&mut self.links) {
             link.kill().await;

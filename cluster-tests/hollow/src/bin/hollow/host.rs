@@ -93,6 +93,12 @@ impl Host for HollowHost {
         lock(&self.containers).clone()
     }
 
+    fn mark_shut_down(&self, _: TaskId) {}
+
+    fn was_shut_down(&self, _: TaskId) -> bool {
+        false
+    }
+
     fn argv(&self, _: TaskId) -> Vec<String> {
         Vec::new()
     }

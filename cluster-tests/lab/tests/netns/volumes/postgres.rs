@@ -1,7 +1,6 @@
 //! PostgreSQL under pgbench, while it moves and its hosts fail. `cargo xtask test --long` runs these tests.
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use rswarm_lab::Process;
 use rswarm_lab::cluster::{Cluster, start};
 use rswarm_lab::postgres::Postgres;
@@ -96,9 +95,7 @@ fn postgres_loses_nothing_in_a_rename_a_redeploy_and_a_reboot() {
     cluster.await_standby("db", standby);
     check();
     let host = cluster.host(owner);
-    kill(Pid::from_raw(host.daemon_pid().unwrap().cast_signed()), Signal::SIGPWR).unwrap();
-    cluster.until("the daemon has stopped", || !host.is_daemon_running());
-    host.power_off().unwrap();
+    host.shut_down().unwrap();
     cluster.until("the managers decide against a failover", || {
         cluster.managed("db").to_string().contains("announced its stop")
     });

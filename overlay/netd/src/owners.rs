@@ -1,0 +1,119 @@
+//! Knows which ports are rswarm's, and which of the wanted ones another program has, so that a boot changes no owner.
+//!
+//! After a boot, rswarm leaves the other programs' ports free until these programs have started. [`crate::boot_hold`] keeps
+//! rswarm's own ports until the daemon needs them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use imbl::OrdSet;
+use rswarm_types::limits::BOOT_WAIT_MS;
+use serde::{Deserialize, Serialize};
+
+use crate::published::has_listener;
+use crate::{PublishedPort, RefusedPort, boot_hold};
+
+/// The owners of ports, as the daemon stores them for the next boot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortRecord {
+    pub own: BTreeSet<PublishedPort>,
+    /// Ports that rswarm wanted while another program had them, perhaps only on a loopback address.
+    pub others: BTreeSet<PublishedPort>,
+}
+
+/// The part of rswarm that binds a port.
+#[derive(Clone, Copy, Debug)]
+pub enum Binder {
+    Netd,
+    Edge,
+}
+
+/// The present owners of ports. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct PortOwners(Arc<Mutex<Owners>>);
+
+#[derive(Debug, Default)]
+struct Owners {
+    run_dir: PathBuf,
+    /// The ports of each [`Binder`].
+    bound: [OrdSet<PublishedPort>; 2],
+    others: BTreeSet<PublishedPort>,
+    /// Ports from before the boot that their owners have not bound again yet.
+    expected: PortRecord,
+}
+
+impl PortOwners {
+    /// Starts with the record of the previous daemon.
+    pub fn new(run_dir: PathBuf, record: PortRecord) -> Self {
+        Self(Arc::new(Mutex::new(Owners { run_dir, expected: record, ..Owners::default() })))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Owners> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Frees the `wanted` ports that were held during the boot. Returns those that the caller must not bind.
+    pub async fn claim(&self, wanted: &OrdSet<PublishedPort>) -> Vec<RefusedPort> {
+        let (run_dir, held, foreign) = {
+            let Owners { run_dir, expected, .. } = &*self.lock();
+            let is_wanted = |port: &&PublishedPort| conflicts(wanted, **port).next().is_some();
+            let held: Vec<_> = expected.own.iter().filter(is_wanted).copied().collect();
+            let foreign: Vec<_> = expected.others.iter().flat_map(|port| conflicts(wanted, *port)).collect();
+            (run_dir.clone(), held, foreign)
+        };
+        if !held.is_empty() && boot_hold::release(&run_dir, &held).await {
+            self.lock().expected.own.retain(|port| held.binary_search(port).is_err());
+        }
+        let minutes = BOOT_WAIT_MS / 60_000;
+        let why = |port| {
+            format!("{port} belonged to another program, and stays free for it until {minutes} minutes after the boot")
+        };
+        foreign.into_iter().map(|port| RefusedPort { port, problem: why(port) }).collect()
+    }
+
+    /// Records the `wanted` ports of a binder, and those among them that it has not got for itself.
+    pub fn note(&self, binder: Binder, mut wanted: OrdSet<PublishedPort>, missed: &[PublishedPort]) {
+        let mut owners = self.lock();
+        for port in missed {
+            wanted.remove(port);
+        }
+        owners.others.retain(|port| !wanted.contains(port));
+        owners.others.extend(missed);
+        owners.bound[binder as usize] = wanted;
+    }
+
+    /// Gives up the ports from before the boot that no service or container has claimed.
+    pub async fn release_unclaimed(&self) {
+        let unclaimed = self.lock().expected.own.iter().copied().collect();
+        self.claim(&unclaimed).await;
+    }
+
+    /// Stops waiting for other programs.
+    pub fn end_boot(&self) {
+        let Owners { others, expected, .. } = &mut *self.lock();
+        others.append(&mut expected.others);
+    }
+
+    /// Looks which ports other programs have now, and returns the record for the next boot. Blocks the thread.
+    pub fn look(&self) -> PortRecord {
+        let watched: Vec<_> = {
+            let owners = self.lock();
+            owners.others.union(&owners.expected.others).copied().collect()
+        };
+        let (used, free): (Vec<_>, Vec<_>) = watched.into_iter().partition(|port| has_listener(*port));
+        let Owners { bound, others, expected, .. } = &mut *self.lock();
+        others.extend(used.iter().filter_map(|port| expected.others.take(port)));
+        others.retain(|port| free.binary_search(port).is_err() && !bound.iter().any(|own| own.contains(port)));
+        PortRecord {
+            own: bound.iter().flatten().chain(&expected.own).copied().collect(),
+            others: others.union(&expected.others).copied().collect(),
+        }
+    }
+}
+
+/// Returns the ports that cannot be bound together with `port`.
+fn conflicts(ports: &OrdSet<PublishedPort>, port: PublishedPort) -> impl Iterator<Item = PublishedPort> {
+    let from_number = ports.range(PublishedPort { address: None, ..port }..).copied();
+    from_number.take_while(move |other| other.port == port.port).filter(move |other| other.meets(port))
+}

@@ -1,0 +1,137 @@
+//! Finds the disks that this host mounts at boot, but that have not arrived. Their empty mount points must not pass for
+//! their data.
+
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+use crate::proc;
+
+const FSTAB: &str = "/etc/fstab";
+/// Folder with the links by which an administrator enables systemd's units.
+const UNITS: &str = "/etc/systemd/system";
+/// Maximum number of links in one path, as in Linux.
+const LINKS_MAX: u32 = 40;
+
+/// A file system that should be mounted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the disk at {} is not mounted; mount it, or if it is gone for good, remove it from {}", point.display(), listed_in.display())]
+pub struct MissingDisk {
+    /// Mount point, without links.
+    pub point: PathBuf,
+    pub listed_in: PathBuf,
+}
+
+/// Returns the file systems in /etc/fstab and in enabled mount units that are not mounted, and whose mount point
+/// `matters`. Blocks the thread.
+///
+/// # Errors
+/// If /etc/fstab or the kernel's list of mounts cannot be read.
+pub fn missing(matters: impl Fn(&Path) -> bool) -> io::Result<Vec<MissingDisk>> {
+    let fstab = match proc::text(FSTAB) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        read => read?,
+    };
+    let mut listed: Vec<_> = in_fstab(&fstab).map(|point| MissingDisk { point, listed_in: FSTAB.into() }).collect();
+    listed.extend(in_units(Path::new(UNITS)));
+    listed.retain(|disk| disk.point != Path::new("/"));
+    if !listed.is_empty() {
+        let mounted = proc::mount_points()?;
+        // Do not look at mounted paths, because a silent file server would block the thread.
+        listed.retain(|disk| !mounted.contains(&disk.point));
+        listed.iter_mut().for_each(|disk| disk.point = resolve(&disk.point));
+        listed.retain(|disk| !mounted.contains(&disk.point) && matters(&disk.point));
+    }
+    Ok(listed)
+}
+
+/// Returns the mount point of the file system that contains a path, or would contain it.
+///
+/// # Errors
+/// If the kernel's list of mounts cannot be read.
+pub fn mount_point_of(path: &Path) -> io::Result<PathBuf> {
+    let path = resolve(path);
+    Ok(proc::mount_points()?.into_iter().filter(|point| path.starts_with(point)).max().unwrap_or_else(|| "/".into()))
+}
+
+/// Follows the links in a path, also those whose target does not exist.
+pub fn resolve(path: &Path) -> PathBuf {
+    fn walk(resolved: &mut PathBuf, path: &Path, links_left: &mut u32) {
+        for part in path.components().filter(|part| *part != Component::CurDir) {
+            if part == Component::ParentDir {
+                resolved.pop();
+                continue;
+            }
+            resolved.push(part);
+            if let Some(target) = fs::read_link(&resolved).ok().filter(|_| *links_left > 0) {
+                *links_left -= 1;
+                resolved.pop();
+                walk(resolved, &target, links_left);
+            }
+        }
+    }
+    let (mut resolved, mut links_left) = (std::env::current_dir().unwrap_or_default(), LINKS_MAX);
+    walk(&mut resolved, path, &mut links_left);
+    resolved
+}
+
+/// Returns the mount points that fstab(5) lists for the boot.
+fn in_fstab(text: &str) -> impl Iterator<Item = PathBuf> {
+    text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
+        let mut fields = line.split_whitespace().skip(1);
+        let (point, kind, options) = (fields.next()?, fields.next(), fields.next().unwrap_or_default());
+        let is_for_boot =
+            point.starts_with('/') && kind != Some("swap") && options.split(',').all(|one| one != "noauto");
+        is_for_boot.then(|| proc::unescape(point.as_bytes()))
+    })
+}
+
+/// Returns the mount units that have a link in a folder such as `multi-user.target.wants`.
+fn in_units(units: &Path) -> Vec<MissingDisk> {
+    let entries = |folder: &Path, endings: &'static [&str]| {
+        let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths.filter(move |path| endings.iter().any(|ending| path.extension().is_some_and(|found| found == *ending)))
+    };
+    let disk = |unit: PathBuf| {
+        let text = proc::text(&unit).ok()?;
+        let (_, point) = text.lines().filter_map(|line| line.split_once('=')).find(|(key, _)| key.trim() == "Where")?;
+        Some(MissingDisk { point: point.trim().into(), listed_in: unit.parent()?.to_owned() })
+    };
+    entries(units, &["wants", "requires"]).flat_map(|folder| entries(&folder, &["mount"])).filter_map(disk).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn fstab_lists_the_disks_that_the_boot_mounts() {
+        let text = " # /dev/a /old ext4\r\n\nUUID=1\t/my\\040disk/ ext4 nofail 0 2\r\n/dev/b none swap sw\n\
+                    /dev/c /usb vfat user,noauto\nserver:/x /nfs\n";
+        assert_eq!(in_fstab(text).collect::<Vec<_>>(), ["/my disk", "/nfs"].map(PathBuf::from));
+    }
+
+    #[test]
+    fn only_enabled_mount_units_count() {
+        let units = tempfile::tempdir().unwrap();
+        let wants = units.path().join("local-fs.target.wants");
+        fs::create_dir(&wants).unwrap();
+        for name in ["on", "off"] {
+            fs::write(units.path().join(format!("{name}.mount")), format!("[Mount]\nWhere = /{name}\n")).unwrap();
+        }
+        symlink("../on.mount", wants.join("on.mount")).unwrap();
+        assert_eq!(in_units(units.path()), [MissingDisk { point: "/on".into(), listed_in: wants }]);
+    }
+
+    #[test]
+    fn links_are_followed_to_folders_that_do_not_exist() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        symlink(root.join("second"), root.join("first")).unwrap();
+        symlink("./disk/x/../data", root.join("second")).unwrap();
+        symlink("loop", root.join("loop")).unwrap();
+        assert_eq!(resolve(&root.join("first/volumes")), root.join("disk/data/volumes"));
+        assert_eq!(resolve(&root.join("loop")), root.join("loop"));
+    }
+}
