@@ -1,16 +1,21 @@
-# Stops all containers before the program is removed, because nothing would manage them any more. Tasks of services move
-# to other nodes, as during a shutdown of the host.
-if [ -d /run/systemd/system ]; then
-    if systemctl --quiet is-active rswarm.service; then
-        containers=$(rswarm ps --quiet --filter is-task=false) || containers=
-        [ -z "$containers" ] || rswarm stop $containers > /dev/null || true
-        mkdir -p /run/systemd/system/rswarm.service.d
-        printf '[Service]\nKillSignal=SIGPWR\n' > /run/systemd/system/rswarm.service.d/end.conf
-        systemctl daemon-reload
+# Stops this host's containers before the program is removed, because nothing would manage them any more. As during a
+# shutdown, tasks of services move to other nodes.
+#
+# This script must not use rswarm as a client: a context or a variable could lead it to another host.
+if [ -z "${DPKG_ROOT:-}" ] && [ -d /run/systemd/system ] && ! systemd-detect-virt --quiet --chroot; then
+    # Only a daemon removes the networks and the published ports that a stopped one has left.
+    if [ -d /sys/class/net/rswarm_gw ]; then
+        timeout 60 systemctl start rswarm.service || true
     fi
-    systemctl stop rswarm.service || true
-    rm -rf /run/systemd/system/rswarm.service.d
+    drop_ins=/run/systemd/system/rswarm.service.d
+    mkdir -p $drop_ins
+    printf '[Service]\nKillSignal=SIGPWR\n' > $drop_ins/end.conf
+    systemctl daemon-reload || true
+    systemctl stop rswarm.service rswarm-host.service || true
+    rm -f $drop_ins/end.conf
+    rmdir --ignore-fail-on-non-empty $drop_ins
+    /usr/bin/rswarm host-step stop-containers || echo "rswarm: containers may still run on this host" >&2
 fi
-if [ -f /var/lib/rswarm/node.json ]; then
-    echo "rswarm: this host was a node of a swarm, which lists it as down from now on; on a manager: rswarm node rm $(hostname)" >&2
+if [ -f "${DPKG_ROOT:-}/var/lib/rswarm/node.json" ]; then
+    echo "rswarm: this host was a node of a swarm, which lists it as down from now on; on a manager: rswarm node rm $(uname -n)" >&2
 fi

@@ -20,14 +20,17 @@ cp -a @STAGE@/. %{buildroot}/
 %post
 # Members of this group may use the daemon's sockets.
 getent group rswarm > /dev/null || groupadd --system rswarm || :
+if [ "$1" -eq 1 ]; then
+    # The presets of Fedora and RHEL would leave the service disabled.
+    systemctl --quiet enable rswarm.service || :
+    action=start
+else
+    # Containers keep running while the daemon restarts.
+    action=try-restart
+fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload || :
-    if [ "$1" -eq 1 ]; then
-        systemctl preset rswarm.service || :
-    else
-        # Containers keep running while the daemon restarts.
-        systemctl try-restart rswarm.service || :
-    fi
+    systemctl $action rswarm.service || echo "rswarm: the daemon has not started; see: journalctl --unit rswarm" >&2
 fi
 
 %preun

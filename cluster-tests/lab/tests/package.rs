@@ -14,11 +14,14 @@ mkdir "$1/upper" "$1/work" "$1/root"
 mount -t overlay -o "lowerdir=/,upperdir=$1/upper,workdir=$1/work" overlay "$1/root"
 cd "$1/root"
 mount -t proc proc proc
-mkdir -p run/systemd/system packages
+mkdir -p packages
 mount --bind "$3" packages
 rm -f usr/bin/systemctl bin/systemctl usr/sbin/policy-rc.d
 printf '#!/bin/sh\necho "$*" >> /asked\ncase "$*" in *is-enabled*) echo enabled ;; esac\n' > usr/bin/systemctl
 chmod 755 usr/bin/systemctl
+ln -sf false usr/bin/systemd-detect-virt
+mount -t tmpfs tmpfs run
+mkdir -p run/systemd/system
 chroot . /bin/bash -ec "$2"
 "#;
 
@@ -60,7 +63,7 @@ const RPM: &str = r#"
 rpm -i --force-debian --nodeps /packages/*.rpm
 rswarm --version | cut -d' ' -f1
 rpm -q --configfiles rswarm
-grep -c preset /asked
+grep -o 'enable rswarm.*\|start rswarm.*' /asked
 : > /asked
 rpm -e --force-debian rswarm
 grep 'stop rswarm' /asked
@@ -71,7 +74,7 @@ ls /usr/bin/rswarm 2> /dev/null || true
 fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
     let out = tempfile::tempdir().unwrap();
     let program = lab::binary().unwrap();
-    let made = Command::new(program.with_file_name("xtask"))
+    let made = Command::new(lab::built("xtask").unwrap().unwrap())
         // xtask finds the project through this variable, but cargo has set it to the lab's folder.
         .env_remove("CARGO_MANIFEST_DIR")
         .args(["package", "--level", "1", "--program"])
@@ -105,12 +108,18 @@ fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
             "again:",
             "restart rswarm.service",
             "removed:",
-            "stop rswarm.service",
+            "stop rswarm.service rswarm-host.service",
             "log-level = \"debug\"",
         ]
     );
     assert_eq!(
         on_a_copy(out.path(), RPM).lines().collect::<Vec<_>>(),
-        ["rswarm", "/etc/rswarm/config.toml", "1", "stop rswarm.service"]
+        [
+            "rswarm",
+            "/etc/rswarm/config.toml",
+            "enable rswarm.service",
+            "start rswarm.service",
+            "stop rswarm.service rswarm-host.service"
+        ]
     );
 }
