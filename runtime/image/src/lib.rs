@@ -2,60 +2,83 @@
 //!
 //! The digest of its config identifies an image. A name is resolved to a digest once, at its registry. Blobs are
 //! checked against their digests during the download, and layers against the config while they are unpacked.
+//!
+//! Without the feature `store`, the crate only has what a client needs, and also compiles for macOS.
+#![cfg_attr(not(feature = "store"), expect(dead_code, reason = "the store uses the rest of the shared modules"))]
 
-mod blocking;
-mod built;
-mod config;
+mod auth;
+mod confined;
 mod copy;
 mod digest;
-mod error;
-mod fetched;
-mod layer;
 pub mod limits;
-mod manifest;
-mod neighbours;
-mod platform;
 mod reference;
-mod registry;
-pub mod rootfs;
-mod store;
 mod tarball;
 
-pub use blocking::{Blocking, blocking, blocking_in};
-pub use built::{Blob, BuiltImage, Bundle, ImageDraft, Layer, LayerId, remove_mount_points};
-pub use config::{ConfigError, ImageConfig, ImageHealthcheck};
+#[cfg(feature = "store")]
+mod blocking;
+#[cfg(feature = "store")]
+mod built;
+#[cfg(feature = "store")]
+mod config;
+#[cfg(feature = "store")]
+mod error;
+#[cfg(feature = "store")]
+mod fetched;
+#[cfg(feature = "store")]
+mod layer;
+#[cfg(feature = "store")]
+mod manifest;
+#[cfg(feature = "store")]
+mod neighbours;
+#[cfg(feature = "store")]
+mod platform;
+#[cfg(feature = "store")]
+mod registry;
+#[cfg(feature = "store")]
+pub mod rootfs;
+#[cfg(feature = "store")]
+mod store;
+
+pub use auth::{AuthError, RegistryAuth};
 pub use copy::{CopyError, Destination, pack_files, unpack_files};
 pub use digest::{Digest, DigestError, Hasher, ImageId};
-pub use error::ImageError;
-pub use fetched::{Download, without_password};
-pub use layer::changed::{Change, ChangeKind, INIT_PATH, changes, pack_whole};
-pub use layer::merged::{Merged, MergedFile};
-pub use layer::mount::{MountError, Writes, mount_layers, mount_rootfs, unmount_rootfs};
-pub use layer::unpack::LayerError;
-pub use layer::writer::{LayerWriter, is_archive};
-pub use manifest::ManifestError;
-pub use neighbours::{NeighbourError, Neighbours, Piece, WantedPart};
-pub use platform::{can_run, host_platform, is_same_platform};
 pub use reference::{Reference, ReferenceError, ReferenceProblem};
-pub use registry::auth::{AuthError, RegistryAuth};
-pub use registry::error::RegistryError;
-pub use registry::hub::HubImage;
-pub use registry::policy::RegistryPolicy;
-pub use registry::pull::Resolved;
-pub use registry::push::Pushed;
-pub use registry::trust::Trust;
 pub use rswarm_dockerfile::ChangeError;
-pub use store::archive::{ArchiveError, LoadedImage};
-pub use store::disk::{NoRoom, is_disk_full};
-pub use store::make::{Committed, NewImage};
-pub use store::names::{Origin, OwnName};
-pub use store::remove::Removed;
-pub use store::save::ImageDetails;
-pub use store::{DigestLocks, Image, ImageStore, ImageSummary, PullProgress, PullStep};
 pub use tarball::compression::TooLong;
 pub use tarball::tree::TreeError;
 pub use tarball::{Kind, Member, TarError};
 
+#[cfg(feature = "store")]
+pub use self::{
+    blocking::{Blocking, blocking, blocking_in},
+    built::{Blob, BuiltImage, Bundle, ImageDraft, Layer, LayerId, remove_mount_points},
+    config::{ConfigError, ImageConfig, ImageHealthcheck},
+    error::ImageError,
+    fetched::{Download, without_password},
+    layer::changed::{Change, ChangeKind, INIT_PATH, changes, pack_whole},
+    layer::merged::{Merged, MergedFile},
+    layer::mount::{MountError, Writes, mount_layers, mount_rootfs, unmount_rootfs},
+    layer::unpack::LayerError,
+    layer::writer::{LayerWriter, is_archive},
+    manifest::ManifestError,
+    neighbours::{NeighbourError, Neighbours, Piece, WantedPart},
+    platform::{can_run, host_platform, is_same_platform},
+    registry::error::RegistryError,
+    registry::hub::HubImage,
+    registry::policy::RegistryPolicy,
+    registry::pull::Resolved,
+    registry::push::Pushed,
+    registry::trust::Trust,
+    store::archive::{ArchiveError, LoadedImage},
+    store::disk::{NoRoom, is_disk_full},
+    store::make::{Committed, NewImage},
+    store::names::{Origin, OwnName},
+    store::remove::Removed,
+    store::save::ImageDetails,
+    store::{DigestLocks, Image, ImageStore, ImageSummary, PullProgress, PullStep},
+};
+
 // For the fuzz targets.
+#[cfg(feature = "store")]
 #[doc(hidden)]
 pub use layer::unpack::unpack_stream as unpack_layer;

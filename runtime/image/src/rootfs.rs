@@ -7,21 +7,21 @@ use std::collections::btree_map::Entry;
 use std::ffi::{CStr, OsStr};
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags, chownat,
-    fchmod, futimens, linkat, mkdirat, mknodat, openat, openat2, readlinkat, statat, symlinkat,
+    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod, futimens,
+    linkat, mkdirat, mknodat, openat, readlinkat, statat, symlinkat,
 };
 use rustix::io::Errno;
 
+use crate::confined;
+
 /// Maximum number of bytes to read from `/etc/passwd` and `/etc/group`.
 const TEXT_BYTES_MAX: u64 = 4 * 1_024 * 1_024;
-/// Maximum number of attempts to resolve a path.
-const OPEN_TRIES: u32 = 128;
 /// Maximum number of dangling symlinks to follow for one path. The kernel has the same limit for all symlinks.
 const LINKS_MAX: u32 = 40;
 const DEPTH_MAX: usize = 256;
@@ -37,19 +37,12 @@ impl Root {
 
     /// Opens `path` as a process in the container would.
     pub fn open_in(&self, path: impl AsRef<Path>, flags: OFlags) -> io::Result<OwnedFd> {
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let open = || openat2(&self.0, path.as_ref(), flags | OFlags::CLOEXEC, Mode::empty(), resolve);
-        // The kernel gives up on a path with `..` if anything on the host is renamed or mounted in the meantime.
-        let answer = (0..OPEN_TRIES).map(|_| open()).find(|opened| !matches!(opened, Err(Errno::AGAIN)));
-        Ok(answer.unwrap_or(Err(Errno::AGAIN))?)
+        Ok(confined::open_in(&self.0, path.as_ref().as_os_str().as_bytes(), flags)?)
     }
 
     /// Returns the path of an open file in the container, without symlinks.
     pub fn path_of(&self, found: &OwnedFd) -> io::Result<Vec<u8>> {
-        let path = |fd: &OwnedFd| readlinkat(CWD, format!("/proc/self/fd/{}", fd.as_raw_fd()), Vec::new());
-        let (root, path) = (path(&self.0)?.into_bytes(), path(found)?.into_bytes());
-        let inside = path.strip_prefix(root.as_slice()).map(<[u8]>::to_vec);
-        inside.ok_or_else(|| io::Error::other("the path is outside the container's root"))
+        confined::path_in(&self.0, found)
     }
 
     /// Returns the content of a text file, or an empty string if the file does not exist.

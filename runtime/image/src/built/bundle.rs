@@ -11,11 +11,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::Layer;
+use crate::auth::RegistryAuth;
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::manifest::{self, Descriptor};
 use crate::reference::Reference;
-use crate::registry::auth::RegistryAuth;
 use crate::registry::pull::troubles;
 use crate::registry::push;
 use crate::registry::source::Source;

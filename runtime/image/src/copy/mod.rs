@@ -1,6 +1,6 @@
 //! Copies files between a directory tree and a tar archive, as `docker cp` does. The tree may be in use by a container.
 //!
-//! All paths are resolved with `openat2(RESOLVE_IN_ROOT)`, so that no path or symbolic link can leave the tree.
+//! All paths are resolved by `confined`, so that no path or symbolic link can leave the tree.
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Write};
@@ -8,12 +8,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, FileType, OFlags, Stat, fstat, statat};
+use rustix::fs::{AtFlags, CWD, FileType, OFlags, Stat, statat};
 
-use crate::layer::layered::{look, names};
-use crate::rootfs::Root;
+use crate::confined::{self, Located};
 use crate::tarball::compression::decoder;
-use crate::tarball::pack::{Found, Packer, open};
+use crate::tarball::pack::{Found, Packer, look, names, open};
 use crate::tarball::tree::{Tree, TreeError};
 use crate::tarball::{Kind, Member, TarError, each_member, parts};
 
@@ -64,6 +63,15 @@ fn looked(path: &str) -> impl Fn(io::Error) -> CopyError {
     }
 }
 
+/// Opens the root of a tree, which may be a symbolic link.
+fn open_root(root: &Path) -> Result<OwnedFd, CopyError> {
+    confined::enter(CWD, root.join(".").as_os_str().as_bytes()).map_err(|errno| failed(root)(errno.into()))
+}
+
+fn find(root: &OwnedFd, path: &str, follows: bool) -> io::Result<Located> {
+    Ok(Located::find(root, path.as_bytes(), follows)?)
+}
+
 /// Returns the last component of a path, or `None` if the path means the content of a folder (`dir/.`, `/`).
 fn last_name(path: &str) -> Option<&str> {
     let trimmed = path.trim_end_matches('/');
@@ -78,21 +86,17 @@ fn last_name(path: &str) -> Option<&str> {
 /// # Errors
 /// If the file or folder does not exist, if a part of it cannot be read, or if `out` cannot be written.
 pub fn pack_files(root: &Path, path: &str, follows: bool, out: impl Write) -> Result<(), CopyError> {
-    let tree = Root::open(root).map_err(failed(root))?;
+    let tree = open_root(root)?;
     let name = last_name(path);
     // With a slash or a dot at the end, the path means a folder. In this case, the last component may be a symbolic
     // link to the folder.
-    let follow = if follows || path.ends_with('/') || name.is_none() { OFlags::empty() } else { OFlags::NOFOLLOW };
-    let mut found = tree.open_in(path, OFlags::PATH | follow).map_err(looked(path))?;
-    let stat = fstat(&found).map_err(|e| failed(Path::new(path))(e.into()))?;
+    let found = find(&tree, path, follows || path.ends_with('/') || name.is_none()).map_err(looked(path))?;
+    let stat = found.stat;
     if path.ends_with('/') && FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
         return Err(CopyError::NotFolder(path.to_owned()));
     }
-    if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
-        found = tree.open_in(path, OFlags::RDONLY | OFlags::DIRECTORY).map_err(looked(path))?;
-    }
     let mut packing = Packing(Packer::new(out, false));
-    packing.entry(&Found::Open(&found), &stat, Path::new(name.unwrap_or(".")), 0)?;
+    packing.entry(&found.to_pack(), &stat, Path::new(name.unwrap_or(".")), 0)?;
     packing.0.finish().map_err(failed(Path::new(path)))
 }
 
@@ -153,7 +157,7 @@ pub struct Destination<'a> {
 pub fn unpack_files(to: Destination<'_>, archive: impl Read) -> Result<(), CopyError> {
     // The root may be a symbolic link. The added `.` makes the kernel follow it.
     let mut tree = Tree::open(&to.root.join("."))?;
-    let root = Root::open(to.root).map_err(failed(to.root))?;
+    let root = open_root(to.root)?;
     let whole = to.is_whole.then(|| folder_there(&root, to.path)).transpose()?;
     let mut place: Option<Target> = whole.map(|()| Target { above: owned(to.path), renames: None, is_made: false });
     let mut times: Vec<(PathParts, (i64, i64))> = Vec::new();
@@ -210,8 +214,8 @@ fn check_kind(parent: &OwnedFd, name: &[u8], member: &Member) -> Result<(), Copy
     }
 }
 
-fn folder_there(root: &Root, path: &str) -> Result<(), CopyError> {
-    root.open_in(path, OFlags::PATH | OFlags::DIRECTORY).map(drop).map_err(looked(path))
+fn folder_there(root: &OwnedFd, path: &str) -> Result<(), CopyError> {
+    confined::folder_in(root, path.as_bytes()).map(drop).map_err(|errno| looked(path)(errno.into()))
 }
 
 fn owned(path: &str) -> PathParts {
@@ -229,13 +233,12 @@ struct Target {
 
 impl Target {
     /// Applies Docker's rules for the destination, based on the archive's first entry.
-    fn of(root: &Root, path: &str, first: &Member) -> Result<Self, CopyError> {
+    fn of(root: &OwnedFd, path: &str, first: &Member) -> Result<Self, CopyError> {
         let is_folder = first.kind == Kind::Directory;
         let is_content = parts(&first.path)?.is_empty();
-        match root.open_in(path, OFlags::PATH) {
+        match find(root, path, true) {
             Ok(found) => {
-                let stat = fstat(&found).map_err(|e| failed(Path::new(path))(e.into()))?;
-                match FileType::from_raw_mode(stat.st_mode) {
+                match FileType::from_raw_mode(found.stat.st_mode) {
                     FileType::Directory => return Ok(Self { above: owned(path), renames: None, is_made: false }),
                     FileType::RegularFile => {}
                     // Do not replace a device or socket with a regular file.
@@ -245,7 +248,7 @@ impl Target {
                     return Err(CopyError::FolderToFile(path.to_owned()));
                 }
                 // Replace the file that a symbolic link leads to, not the link.
-                let real = root.path_of(&found).map_err(failed(Path::new(path)))?;
+                let real = found.path(root).map_err(failed(Path::new(path)))?;
                 let mut above: PathParts = parts(&real)?.into_iter().map(<[u8]>::to_vec).collect();
                 let renames = above.pop();
                 Ok(Self { above, renames, is_made: false })

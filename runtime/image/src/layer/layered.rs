@@ -7,9 +7,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, fgetxattr, openat, statat};
-use rustix::io::Errno;
+use rustix::fs::{CWD, FileType, Mode, OFlags, Stat, fgetxattr, openat};
 
+pub(crate) use crate::tarball::pack::{look, names};
 use crate::tarball::tree::{OPAQUE, is_whiteout};
 
 /// A folder of the merged file system: the folders of the individual layers, top layer first.
@@ -35,26 +35,6 @@ pub(crate) fn open_folder(parent: &OwnedFd, name: &CStr) -> io::Result<OwnedFd> 
 pub(crate) fn is_opaque(folder: &OwnedFd) -> bool {
     let mut value = [0; 1];
     matches!(fgetxattr(folder, OPAQUE, &mut value[..]), Ok(1) if value == *b"y")
-}
-
-/// Returns all names in a folder, including whiteouts.
-pub(crate) fn names(folder: &OwnedFd) -> io::Result<BTreeSet<CString>> {
-    let mut names = BTreeSet::new();
-    for entry in Dir::read_from(folder)? {
-        let entry = entry?;
-        if ![c".", c".."].contains(&entry.file_name()) {
-            names.insert(entry.file_name().to_owned());
-        }
-    }
-    Ok(names)
-}
-
-/// Returns the metadata of a file in a folder, or `None` if the file does not exist.
-pub(crate) fn look(folder: &OwnedFd, name: &CStr) -> io::Result<Option<Stat>> {
-    match statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) {
-        Err(Errno::NOENT) => Ok(None),
-        other => Ok(Some(other?)),
-    }
 }
 
 impl Layered {

@@ -4,11 +4,11 @@
 use reqwest::StatusCode;
 use serde::Deserialize;
 
+use crate::auth::RegistryAuth;
 use crate::config::null_is_default;
 use crate::error::ImageError;
 use crate::limits::JSON_MAX;
 use crate::reference::is_registry;
-use crate::registry::auth::RegistryAuth;
 use crate::registry::endpoint::{Endpoint, retry_after};
 use crate::registry::error::{RegistryError, words};
 use crate::registry::retry::{Patience, retry};

@@ -2,7 +2,6 @@
 //! distribution specification.
 
 pub(crate) mod arriving;
-pub(crate) mod auth;
 pub(crate) mod endpoint;
 pub(crate) mod error;
 pub(crate) mod hosts;
@@ -24,13 +23,13 @@ use futures::TryStreamExt as _;
 use reqwest::header::{ACCEPT, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderValue, LOCATION, RANGE};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
+use crate::auth::RegistryAuth;
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::limits::{ANSWER_MAX, JSON_MAX, PROGRESS_STEP};
 use crate::manifest::{ACCEPTED, Descriptor};
 use crate::reference::Reference;
 use crate::registry::arriving::{Arriving, BUFFER};
-use crate::registry::auth::RegistryAuth;
 use crate::registry::endpoint::{Endpoint, retry_after};
 use crate::registry::error::{Asking, RegistryError};
 use crate::registry::hosts::HostSettings;

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use rswarm_types::node::Naming;
 
+use crate::auth::RegistryAuth;
 use crate::config::{self, ConfigError};
 use crate::digest::{Digest, ImageId};
 use crate::error::ImageError;
@@ -15,7 +16,6 @@ use crate::manifest::{self, Descriptor, Document, Manifest};
 use crate::neighbours::Neighbours;
 use crate::platform::{HOST, Machine, Platform, places};
 use crate::reference::Reference;
-use crate::registry::auth::RegistryAuth;
 use crate::registry::search::Search;
 use crate::registry::source::Source;
 use crate::registry::{Fetched, News, Purpose};

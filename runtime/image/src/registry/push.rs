@@ -6,13 +6,13 @@ use std::sync::{Arc, PoisonError};
 
 use futures::TryStreamExt as _;
 
+use crate::auth::RegistryAuth;
 use crate::digest::{Digest, ImageId};
 use crate::error::ImageError;
 use crate::layer::unpack::LayerError;
 use crate::limits::DOWNLOADS_AT_ONCE;
 use crate::manifest;
 use crate::reference::Reference;
-use crate::registry::auth::RegistryAuth;
 use crate::registry::pull::troubles;
 use crate::registry::{News, Purpose, Session};
 use crate::store::index::{LayerRecord, Record};

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::OnceCell;
 
+use crate::auth::RegistryAuth;
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::manifest::Descriptor;
 use crate::neighbours::{self, Neighbours};
 use crate::platform::Machine;
 use crate::reference::Reference;
-use crate::registry::auth::RegistryAuth;
 use crate::registry::error::RegistryError;
 use crate::registry::hosts::{self, HostSettings};
 use crate::registry::policy::RegistryPolicy;

@@ -4,11 +4,11 @@ use reqwest::header::LINK;
 use reqwest::{Method, Response, Url};
 use serde::Deserialize;
 
+use crate::auth::RegistryAuth;
 use crate::config::null_is_default;
 use crate::error::ImageError;
 use crate::limits::{JSON_MAX, TAGS_MAX};
 use crate::reference::Reference;
-use crate::registry::auth::RegistryAuth;
 use crate::registry::error::RegistryError;
 use crate::registry::source::Source;
 use crate::registry::{Purpose, Session};

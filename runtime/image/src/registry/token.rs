@@ -10,8 +10,8 @@ use reqwest::{RequestBuilder, StatusCode, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
+use crate::auth::RegistryAuth;
 use crate::limits::ANSWER_MAX;
-use crate::registry::auth::RegistryAuth;
 use crate::registry::endpoint::{Endpoint, challenge, retry_after};
 use crate::registry::error::{RegistryError, words};
 

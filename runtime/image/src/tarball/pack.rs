@@ -1,8 +1,8 @@
 //! Writes files from the disk as entries of a tar archive.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ffi::{CStr, OsStr};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -10,7 +10,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rswarm_types::sort::SortExt;
-use rustix::fs::{FileType, Mode, OFlags, Stat, fgetxattr, flistxattr, major, minor, openat, readlinkat};
+use rustix::fs::{
+    AtFlags, Dev, Dir, FileType, Mode, OFlags, Stat, fgetxattr, flistxattr, major, minor, openat, readlinkat, statat,
+};
 use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
 
@@ -31,13 +33,33 @@ pub(crate) enum Found<'a> {
 pub(crate) struct Packer<W: Write> {
     archive: Builder<W>,
     /// Path of the first entry for each file that has several hard links.
-    links: BTreeMap<(u64, u64), PathBuf>,
+    links: BTreeMap<(Dev, u64), PathBuf>,
     /// Whether to include extended attributes in the `user` namespace.
     keeps_attributes: bool,
 }
 
 pub(crate) fn open(parent: &OwnedFd, name: &CStr, flags: OFlags) -> io::Result<OwnedFd> {
     Ok(openat(parent, name, flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+/// Returns all names in a folder, including whiteouts.
+pub(crate) fn names(folder: &OwnedFd) -> io::Result<BTreeSet<CString>> {
+    let mut names = BTreeSet::new();
+    for entry in Dir::read_from(folder)? {
+        let entry = entry?;
+        if ![c".", c".."].contains(&entry.file_name()) {
+            names.insert(entry.file_name().to_owned());
+        }
+    }
+    Ok(names)
+}
+
+/// Returns the metadata of a file in a folder, or `None` if the file does not exist.
+pub(crate) fn look(folder: &OwnedFd, name: &CStr) -> io::Result<Option<Stat>> {
+    match statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) {
+        Err(Errno::NOENT) => Ok(None),
+        other => Ok(Some(other?)),
+    }
 }
 
 impl<W: Write> Packer<W> {
@@ -63,7 +85,7 @@ impl<W: Write> Packer<W> {
     /// Writes one entry. The content of a folder is not included.
     pub fn entry(&mut self, found: &Found<'_>, stat: &Stat, path: &Path) -> io::Result<()> {
         let mut header = Header::new_gnu();
-        header.set_mode(stat.st_mode & 0o7777);
+        header.set_mode((stat.st_mode & 0o7777) as _);
         header.set_uid(stat.st_uid.into());
         header.set_gid(stat.st_gid.into());
         header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));

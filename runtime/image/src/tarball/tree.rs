@@ -1,27 +1,25 @@
 //! Unpacks an untrusted archive to a folder.
 //!
-//! Parent folders are opened with `openat2(RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS)` relative to the root, and the last
-//! component of a path is never followed. No name or symbolic link can therefore lead outside the root.
+//! Parent folders are resolved within the root by `confined`, and the last component of a path is never followed. No
+//! name or symbolic link can therefore lead outside the root.
 
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::rc::Rc;
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, RawMode, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
-    chmodat, chownat, linkat, lsetxattr, makedev, mkdirat, mknodat, openat, openat2, readlinkat, setxattr, statat,
-    symlinkat, unlinkat, utimensat,
+    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RawMode, Stat, Timespec, Timestamps, Uid, chmodat, chownat, linkat,
+    makedev, mkdirat, openat, readlinkat, statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 
+use crate::confined::{self, Depth};
 use crate::limits::{DEPTH_MAX, LAYER_ENTRIES_MAX, SYMLINKS_MAX};
 use crate::tarball::{Member, TarError, printable};
 
 /// Attribute that hides the content of the same folder in lower layers. It is never copied from an archive.
 pub(crate) const OPAQUE: &str = "trusted.overlay.opaque";
-/// Number of attempts if a concurrent rename makes `openat2` fail with `EAGAIN`.
-const OPEN_TRIES: u32 = 8;
 
 /// The archive could not be unpacked.
 #[derive(Debug, thiserror::Error)]
@@ -55,8 +53,7 @@ enum Found {
 /// The folder to which the archive is unpacked.
 pub(crate) struct Tree {
     root: Rc<OwnedFd>,
-    /// Absolute path of the root. The depth of an open folder is the number of folders in its path below the root.
-    root_path: Vec<u8>,
+    depth: Depth,
     /// The most recently used parent folder. Archives usually list all files of a folder together, so it is often
     /// needed again.
     cached: Option<(Vec<u8>, Rc<OwnedFd>)>,
@@ -81,24 +78,13 @@ pub(crate) fn is_whiteout(stat: &Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
 }
 
-fn descriptor_path(fd: &OwnedFd) -> String {
-    format!("/proc/self/fd/{}", fd.as_raw_fd())
-}
-
 impl Tree {
     /// Opens an existing, empty folder.
     pub(crate) fn open(path: &Path) -> Result<Self, TreeError> {
         let shown = path.as_os_str().as_encoded_bytes();
-        let root = rustix::fs::open(
-            path,
-            OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-        )
-        .map_err(failed("open the folder", shown))?;
-        let root_path = rustix::fs::readlink(descriptor_path(&root), Vec::new())
-            .map_err(failed("find the folder", shown))?
-            .into_bytes();
-        Ok(Self { root: Rc::new(root), root_path, cached: None, made: 0, skipped_xattrs: 0 })
+        let root = confined::enter(CWD, shown).map_err(failed("open the folder", shown))?;
+        let depth = Depth::below(&root).map_err(failed("find the folder", shown))?;
+        Ok(Self { root: Rc::new(root), depth, cached: None, made: 0, skipped_xattrs: 0 })
     }
 
     /// Returns the number of skipped extended attributes, which have no meaning on this host or are not supported by
@@ -118,21 +104,7 @@ impl Tree {
     }
 
     fn open_directory(&self, path: &[u8]) -> Result<OwnedFd, Errno> {
-        let mut tries = 0;
-        loop {
-            let opened = openat2(
-                &*self.root,
-                path,
-                OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-                Mode::empty(),
-                ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
-            );
-            tries += 1;
-            match opened {
-                Err(Errno::AGAIN) if tries < OPEN_TRIES => {}
-                other => return other,
-            }
-        }
+        confined::folder_in(&self.root, path)
     }
 
     /// Returns the folder at a path. Missing parent folders are created.
@@ -174,13 +146,12 @@ impl Tree {
 
     /// Checks the depth of the real path, because symbolic links can make a short path deep.
     fn check_depth(&self, fd: &OwnedFd, path: &[u8]) -> Result<(), TreeError> {
-        let too_deep = || refused(path, "it is more than 256 folders deep");
-        let real = rustix::fs::readlink(descriptor_path(fd), Vec::new()).map_err(|_| too_deep())?;
-        let inside = real
-            .as_bytes()
-            .strip_prefix(self.root_path.as_slice())
-            .ok_or_else(|| refused(path, "its folder is outside the layer"))?;
-        if inside.iter().filter(|byte| **byte == b'/').count() > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
+        match self.depth.of(fd) {
+            Ok(Some(..=DEPTH_MAX)) => Ok(()),
+            Ok(None) => Err(refused(path, "its folder is outside the layer")),
+            Ok(Some(_)) | Err(Errno::NAMETOOLONG) => Err(refused(path, "it is more than 256 folders deep")),
+            Err(errno) => Err(failed("find the folder", path)(errno)),
+        }
     }
 
     /// Creates all missing folders of a path. If the path contains a symbolic link to a folder that only exists in a
@@ -288,12 +259,7 @@ impl Tree {
         };
         if let Some(opaque) = opaque {
             mkdirat(parent, name, Mode::from_raw_mode(0o700)).map_err(failed("create the folder", &member.path))?;
-            let fd = openat(
-                parent,
-                name,
-                OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-                Mode::empty(),
-            );
+            let fd = confined::enter(parent, name);
             self.check_depth(&fd.map_err(failed("open the folder", &member.path))?, &member.path)?;
             if opaque {
                 set_opaque(parent, name, &member.path)?;
@@ -351,7 +317,7 @@ impl Tree {
     ) -> Result<(), TreeError> {
         self.clear(parent, name, &member.path, false)?;
         let device = makedev(member.device.0, member.device.1);
-        mknodat(parent, name, kind, Mode::from_raw_mode(0o600), device)
+        confined::make_node(parent, name, kind, Mode::from_raw_mode(0o600), device)
             .map_err(failed("create the device", &member.path))?;
         self.dress(parent, name, member)
     }
@@ -361,7 +327,7 @@ impl Tree {
         match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => set_opaque(parent, name, path),
             Ok(_) => Ok(()),
-            Err(Errno::NOENT) => mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), 0)
+            Err(Errno::NOENT) => confined::make_node(parent, name, FileType::CharacterDevice, Mode::empty(), 0)
                 .map_err(failed("create the whiteout", path)),
             Err(errno) => Err(failed("look at", path)(errno)),
         }
@@ -369,7 +335,7 @@ impl Tree {
 
     /// Hides the content of the same folder in lower layers.
     pub(crate) fn opaque(&mut self, folder: &OwnedFd, path: &[u8]) -> Result<(), TreeError> {
-        setxattr(descriptor_path(folder), OPAQUE, b"y", XattrFlags::empty()).map_err(failed("make opaque", path))
+        set_opaque(folder, b".", path)
     }
 
     /// Sets the modification time of a folder, after all files in it were created.
@@ -425,10 +391,7 @@ impl Tree {
             self.skipped_xattrs += 1;
             return Ok(());
         }
-        let mut file = descriptor_path(parent).into_bytes();
-        file.push(b'/');
-        file.extend_from_slice(name);
-        match lsetxattr(file, key, value, XattrFlags::empty()) {
+        match confined::set_attribute(parent, name, key, value) {
             Err(Errno::NOTSUP | Errno::PERM) if key.starts_with(b"user.") => {
                 self.skipped_xattrs += 1;
                 Ok(())
@@ -439,10 +402,7 @@ impl Tree {
 }
 
 fn set_opaque(parent: &OwnedFd, name: &[u8], path: &[u8]) -> Result<(), TreeError> {
-    let mut folder = descriptor_path(parent).into_bytes();
-    folder.push(b'/');
-    folder.extend_from_slice(name);
-    lsetxattr(folder, OPAQUE, b"y", XattrFlags::empty()).map_err(failed("make opaque", path))
+    confined::set_attribute(parent, name, OPAQUE.as_bytes(), b"y").map_err(failed("make opaque", path))
 }
 
 /// Returns the target of a link in `folder`, based only on its text and never above the root.
