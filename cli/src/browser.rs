@@ -17,7 +17,11 @@ impl Browser {
     /// browser for terminals, which cannot show the dashboard.
     pub fn find() -> Option<Self> {
         let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-        let of_desktop = || set("DISPLAY").or_else(|| set("WAYLAND_DISPLAY")).map(|_| "xdg-open".into());
+        let of_desktop = || match cfg!(target_os = "macos") {
+            // A Mac always has a desktop, but a user who has logged in over SSH does not see it.
+            true => set("SSH_CONNECTION").is_none().then(|| "open".into()),
+            false => set("DISPLAY").or_else(|| set("WAYLAND_DISPLAY")).map(|_| "xdg-open".into()),
+        };
         set("BROWSER").or_else(of_desktop).map(Self)
     }
 

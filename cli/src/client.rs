@@ -18,6 +18,7 @@ pub use rswarm_client::reference;
 
 use crate::errors::{Error, Result};
 use crate::host::{Host, Stream, ssh_end};
+use crate::local_daemon::{self, USE_A_CONTEXT};
 use crate::patience::{SILENCE_MAX, waits_for};
 
 /// Time after which the client asks this node why the cluster has not answered yet.
@@ -370,6 +371,14 @@ fn no_daemon(host: &Host, error: &std::io::Error) -> Error {
             None => "run the command as root".into(),
         };
         return Error::Denied(format!("cannot open the daemon's socket {host}: {error}\n       {help}"));
+    }
+    if !local_daemon::IS_INCLUDED {
+        return Error::NoManager(format!(
+            "cannot connect to the daemon at {host}: {error}\n       \
+             this program is only a client for nodes on other machines\n       {USE_A_CONTEXT}\n       \
+             to sign in at its dashboard's domain: rswarm sign-in https://DOMAIN\n       \
+             to create one: rswarm node add --init --program FILE USER@HOST"
+        ));
     }
     Error::NoManager(format!(
         "cannot connect to the daemon at {host}: {error}\n       is it running? start it with: systemctl start rswarm, or: rswarm daemon"

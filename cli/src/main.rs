@@ -26,6 +26,7 @@ mod human;
 mod inspect;
 mod install;
 mod listing;
+mod local_daemon;
 mod logs;
 mod output;
 mod patience;
@@ -43,27 +44,9 @@ mod volume_wait;
 mod wait;
 
 fn main() -> ExitCode {
-    #[cfg(target_env = "gnu")]
-    if cfg!(target_feature = "crt-static")
-        && let Err(error) = rswarm_runtime::use_built_in_lookups()
-    {
-        output::note(&errors::Error::Failed(format!("cannot set up name resolution: {error}")).report());
-        return ExitCode::FAILURE;
-    }
     let line: Vec<OsString> = std::env::args_os().collect();
-    // The daemon starts this program as `rswarm shim`, `rswarm copier`, `rswarm netd`, `rswarm edge --run-dir` and
-    // `rswarm dashboard --run-dir`. They fork or give up rights, so they must start before any other thread exists.
-    match line.get(1).and_then(|word| word.to_str()) {
-        Some("shim") => return rswarm_runtime::shim_main(line.get(2..).unwrap_or_default()),
-        Some("copier") if line.len() == 2 => return rswarm_copier::main(),
-        Some("netd") => return rswarm_netd::main(line.get(2..).unwrap_or_default()),
-        Some("host-step") => return rswarm_node::run_host_step(line.get(2..).unwrap_or_default()),
-        Some("tied") => return rswarm_runtime::tied_main(line.get(2..).unwrap_or_default()),
-        Some("edge") if line.get(2).is_some_and(|word| word == "--run-dir") => return rswarm_edge::main(&line[3..]),
-        Some("dashboard") if line.get(2).is_some_and(|word| word == "--run-dir") => {
-            return rswarm_node::run_dashboard(&line[3..]);
-        }
-        _ => {}
+    if let Some(code) = local_daemon::start_process(&line) {
+        return code;
     }
     complete::answer();
     let cli = match args::parse(line) {
@@ -79,7 +62,7 @@ fn main() -> ExitCode {
         }
     };
     if let Command::Daemon(daemon) = cli.command {
-        return rswarm_node::run_daemon(*daemon);
+        return local_daemon::run(*daemon);
     }
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -32,6 +32,15 @@ impl PlatformFlag {
     }
 }
 
+/// Returns the node's platform, such as `linux/amd64`. The client may have another one.
+///
+/// # Errors
+/// Returns the daemon's error.
+pub async fn of_node(client: &Client) -> Result<String> {
+    let node = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    Ok(format!("linux/{}", usual(&node.architecture)))
+}
+
 /// Returns whether `OS`, `ARCH`, `OS/ARCH` or `OS/ARCH/VARIANT` is the node's platform.
 fn is_platform(wanted: &str, own: &str) -> bool {
     let wanted = wanted.to_ascii_lowercase();

@@ -7,6 +7,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use rswarm_types::host_network::HostNetwork;
 use rswarm_types::limits::CONTROL_PORT;
+pub use rswarm_types::machine::is_address;
 use rswarm_types::network::overlap;
 
 use crate::options::CONFIG_FILE;
@@ -161,12 +162,6 @@ fn parts(flag: &'static str, text: &str) -> Result<(String, Option<u16>), Addres
     };
     let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
     if is_name { Ok((host.to_owned(), port)) } else { Err(form()) }
-}
-
-/// Returns whether the text is an IP address, not the name of an interface or host.
-pub fn is_address(text: &str) -> bool {
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    bare.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok()
 }
 
 /// Returns the port of `--listen-addr`, which is the default port of `--advertise-addr`.

@@ -47,14 +47,12 @@ mod process_logs;
 mod serve;
 mod shutdown;
 
-pub use address::is_address;
 pub use admission::{AdmissionError, join};
 pub use boot::run_host_step;
 pub use daemon::run_daemon;
 pub use daemon_options::DaemonOptions;
 pub use dashboard::run_dashboard;
 pub use describe::VERSION;
-pub use kernel::too_old as kernel_problem;
 pub use membership::leaving::ask_for_role;
 pub use membership::runner;
 pub use options::{CONFIG_FILE, ConfigProblem, DATA_DIR, RUN_DIR, check_config};

@@ -10,6 +10,7 @@ use rswarm_image::RegistryPolicy;
 use rswarm_runtime::DefaultCapabilities;
 use rswarm_types::limits::{CONTROL_PORT, FEATURE_LEVEL};
 use rswarm_types::log;
+pub use rswarm_types::machine::{CONFIG_FILE, DATA_DIR};
 use rswarm_types::node::GenericResource;
 use rswarm_types::parse::{format_duration, parse_bytes, parse_duration};
 use rswarm_types::spec::LogDriver;
@@ -20,12 +21,8 @@ use crate::config_file::FileError;
 use crate::docker_listeners::{DockerListeners, DockerOptions, ListenersError};
 use crate::remap::{Remap, RemapError};
 
-/// Folder for persistent data.
-pub const DATA_DIR: &str = "/var/lib/rswarm";
 /// Folder for sockets and namespaces.
 pub const RUN_DIR: &str = "/run/rswarm";
-/// Default configuration file, which is optional.
-pub const CONFIG_FILE: &str = "/etc/rswarm/config.toml";
 /// Parent cgroup of all containers.
 pub const CGROUP_PARENT: &str = "/rswarm";
 /// Default lifetime of keys for encrypted networks.

@@ -42,12 +42,13 @@ pub mod volume;
 use crate::errors;
 use crate::host::{self, Host};
 use crate::listing::ListArgs;
+use crate::local_daemon;
 
 /// Run containers on a cluster of hosts
 #[derive(Parser, Debug)]
 #[command(
     name = "rswarm",
-    version,
+    version = local_daemon::VERSION,
     disable_version_flag = true,
     disable_help_subcommand = true,
     after_help = "Examples:\n  rswarm init\n  rswarm service create --name web --publish 8080:80 nginx\n  rswarm service ls\n\n\
@@ -117,7 +118,7 @@ impl Addressee {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    Daemon(Box<rswarm_node::DaemonOptions>),
+    Daemon(Box<local_daemon::Options>),
     Init(cluster::Init),
     Join(cluster::Join),
     JoinToken(cluster::JoinToken),

@@ -71,8 +71,7 @@ pub struct Upgrade {
 /// Flags for installing rswarm on other machines.
 #[derive(Args, Debug)]
 pub struct Installation {
-    /// Program to install on hosts with its processor; can be repeated [default: this program]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help = crate::local_daemon::PROGRAM_HELP)]
     pub program: Vec<PathBuf>,
     /// Read the password for sudo from standard input instead of asking for it
     #[arg(long)]

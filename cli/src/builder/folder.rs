@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use rswarm_api::pb::channel_message::{Entries, FilePart, FileParts, Message};
 use rswarm_api::pb::open_channel::ReadFolder;
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{FileType, Mode, OFlags, RawMode, openat};
 
 use super::channel::{CHUNK_BYTES, Channel};
 use super::listing::{self, unreadable};
@@ -23,7 +23,9 @@ pub fn serve(root: &Path, wanted: &ReadFolder, Channel { to_node, mut from_node 
     let mut files: Vec<Option<Bytes>> = Vec::new();
     let (mut entries, mut bytes) = (Vec::new(), 0);
     listing::list(root, wanted, &mut |entry| {
-        files.push((FileType::from_raw_mode(entry.mode) == FileType::RegularFile).then(|| entry.path.clone()));
+        files.push(
+            (FileType::from_raw_mode(entry.mode as RawMode) == FileType::RegularFile).then(|| entry.path.clone()),
+        );
         bytes += entry.encoded_len();
         entries.push(entry);
         if bytes >= CHUNK_BYTES {
@@ -68,9 +70,14 @@ pub fn serve(root: &Path, wanted: &ReadFolder, Channel { to_node, mut from_node 
 /// Opens a regular file and returns it with its size. Fails if a symlink has replaced a part of its path since it was
 /// listed.
 fn open(folder: &OwnedFd, path: &Path) -> io::Result<(File, usize)> {
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file =
-        File::from(openat2(folder, path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?);
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    // `NOFOLLOW` only covers the last name, so each name is opened by itself. Listed paths are relative and have no `..`.
+    let mut parent = None;
+    for name in path.parent().into_iter().flatten() {
+        parent = Some(openat(parent.as_ref().unwrap_or(folder), name, flags | OFlags::DIRECTORY, Mode::empty())?);
+    }
+    let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
+    let file = File::from(openat(parent.as_ref().unwrap_or(folder), name, flags, Mode::empty())?);
     let found = file.metadata()?;
     if !found.is_file() {
         return Err(io::Error::other("it is no longer a regular file"));

@@ -179,7 +179,7 @@ impl Walk<'_> {
         })
     }
 
-    /// Returns the extended attributes that can be read, except for the label that only this machine's SELinux knows.
+    /// Returns the extended attributes that can be read, except for those that only this machine's SELinux or macOS knows.
     fn xattrs(&mut self, full: &Path) -> BTreeMap<String, Bytes> {
         let length = llistxattr(full, &mut self.buffer[..]).unwrap_or(0);
         let names = String::from_utf8_lossy(&self.buffer[..length]).into_owned();
@@ -187,7 +187,8 @@ impl Walk<'_> {
             let length = lgetxattr(full, name, &mut self.buffer[..]).ok()?;
             Some((name.to_owned(), Bytes::copy_from_slice(&self.buffer[..length])))
         };
-        names.split_terminator('\0').filter(|name| *name != "security.selinux").filter_map(attribute).collect()
+        let is_sent = |name: &&str| *name != "security.selinux" && !name.starts_with("com.apple.");
+        names.split_terminator('\0').filter(is_sent).filter_map(attribute).collect()
     }
 }
 

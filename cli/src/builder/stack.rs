@@ -34,11 +34,13 @@ pub async fn build_services(
     names_images: bool,
     style: Style,
 ) -> Result<Built> {
-    let with_needs = |(build, job): (_, Job)| (build, Needs::of(build, &job.request, builds), job);
-    let mut waiting: Vec<(&Build, Needs, Job)> = jobs(builds, runs_unbuilt)?.into_iter().map(with_needs).collect();
-    if waiting.is_empty() {
+    let jobs = jobs(builds, runs_unbuilt)?;
+    if jobs.is_empty() {
         return Ok(Built::new());
     }
+    let platform = crate::platform::of_node(client).await?;
+    let with_needs = |(build, job): (_, Job)| (build, Needs::of(build, &job.request, builds, &platform), job);
+    let mut waiting: Vec<(&Build, Needs, Job)> = jobs.into_iter().map(with_needs).collect();
     let progress = Progress::new(style);
     let all = async {
         let (mut built, mut running) = (Built::new(), FuturesUnordered::new());

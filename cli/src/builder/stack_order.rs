@@ -6,7 +6,6 @@ use rswarm_api::pb;
 use rswarm_api::pb::build_context::Source;
 use rswarm_dockerfile::{Options, Planned, plan};
 use rswarm_stack::{Build, SERVICE_CONTEXT};
-use rswarm_types::constraint::go_arch;
 use rswarm_types::parse::ImageName;
 use rswarm_types::sort::CollectExt;
 
@@ -22,7 +21,7 @@ pub(super) struct Needs {
 }
 
 impl Needs {
-    pub(super) fn of(build: &Build, request: &pb::BuildRequest, all: &[Build]) -> Self {
+    pub(super) fn of(build: &Build, request: &pb::BuildRequest, all: &[Build], node_platform: &str) -> Self {
         let contexts = build.contexts.iter().filter_map(|(name, source)| {
             let service = source.strip_prefix(SERVICE_CONTEXT)?;
             Some((name.clone(), ImageName::of(&all.iter().find(|other| other.service == service)?.image)))
@@ -37,7 +36,7 @@ impl Needs {
             let image = all.iter().filter(gives).map(|other| ImageName::of(&other.image)).find(|it| *it != own)?;
             Some((reference, image))
         };
-        let images = images_in(request, contexts.keys()).into_iter().filter_map(builder_of).collect();
+        let images = images_in(request, contexts.keys(), node_platform).into_iter().filter_map(builder_of).collect();
         Self { contexts, images, is_unknown: request.dockerfile.is_none() }
     }
 
@@ -48,12 +47,16 @@ impl Needs {
 
 /// Returns the images in `FROM`, `COPY --from` and `RUN --mount` of the stages that a build needs. `replaced` are the
 /// names of further contexts. Errors in the Dockerfile are left to the build, which shows them with their lines.
-fn images_in<'a>(request: &pb::BuildRequest, replaced: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
+fn images_in<'a>(
+    request: &pb::BuildRequest,
+    replaced: impl Iterator<Item = &'a String>,
+    node_platform: &str,
+) -> BTreeSet<String> {
     let mut options = Options {
         target: request.target.clone(),
         args: request.args.clone(),
         target_platform: request.platform.clone(),
-        build_platform: format!("linux/{}", go_arch(std::env::consts::ARCH)),
+        build_platform: node_platform.to_owned(),
         file_contexts: replaced.cloned().collect(),
         ..Options::default()
     };
@@ -114,9 +117,15 @@ mod tests {
             ("FROM app", &[]),
             ("not a Dockerfile", &[]),
         ] {
-            let needs = Needs::of(&all[0], &request(dockerfile), &all);
+            let needs = Needs::of(&all[0], &request(dockerfile), &all, "linux/arm64");
             assert_eq!(needs.all().map(|image| image.name.as_str()).collect::<Vec<_>>(), expected, "{dockerfile}");
         }
+    }
+
+    #[test]
+    fn the_platform_in_a_dockerfile_is_that_of_the_node() {
+        let images = images_in(&request("FROM base:$BUILDARCH"), [].iter(), "linux/riscv64");
+        assert_eq!(images, ["base:riscv64".to_owned()].into());
     }
 
     #[test]
@@ -126,7 +135,7 @@ mod tests {
             let mut request = request(dockerfile);
             request.contexts.insert("tools".into(), pb::BuildContext { source: Some(Source::Image("base".into())) });
             replace_image(&mut request, "base", &id);
-            assert_eq!(images_in(&request, [].iter()), [expected.to_owned()].into(), "{dockerfile}");
+            assert_eq!(images_in(&request, [].iter(), "linux/arm64"), [expected.to_owned()].into(), "{dockerfile}");
         }
     }
 }

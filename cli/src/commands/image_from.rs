@@ -1,5 +1,8 @@
 //! The commands `create`, `commit`, `diff`, `export`, `import` and `search`.
 
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::PathBuf;
+
 use futures::{StreamExt as _, stream};
 use rswarm_api::pb;
 use rswarm_api::pb::import_part::Part;
@@ -19,6 +22,15 @@ use crate::output::{line, out};
 use crate::render;
 use crate::specs::not_run;
 use crate::visible::visible;
+
+/// Returns the file that `--from` names, or `None` if it names the socket or port of a swarm's manager.
+pub fn settings_file(args: &Import) -> Option<PathBuf> {
+    let path = PathBuf::from(args.from.as_deref()?);
+    let is_socket = std::fs::metadata(&path).is_ok_and(|data| data.file_type().is_socket());
+    let is_json = path.extension().is_some_and(|extension| extension == "json");
+    let is_address = args.from.as_ref()?.contains("://");
+    (!is_address && !is_socket && (is_json || path.is_file())).then_some(path)
+}
 
 pub async fn create(client: &Client, args: Create) -> Result<()> {
     let of_run = [

@@ -60,6 +60,8 @@ pub async fn containers(client: &Client, args: &Ps) -> Result<()> {
     let size = args.size || args.list.format.as_deref().is_some_and(|format| format.contains(".Size"));
     let request = pb::ContainersRequest { all: all || is_by_age, size };
     let list = client.node(request, async |mut c, r| c.containers(r).await).await?;
-    let shown = render::container::Shown { all, last, no_trunc: args.no_trunc, size: args.size, now: now() };
+    // The default table has no platform, and saves the call.
+    let platform = &if args.list.format.is_some() { crate::platform::of_node(client).await? } else { String::new() };
+    let shown = render::container::Shown { all, platform, last, no_trunc: args.no_trunc, size: args.size, now: now() };
     out(&render::container::listing(list.containers, &filters, shown)?.show(&args.list)?)
 }

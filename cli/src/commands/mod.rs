@@ -37,7 +37,6 @@ mod context;
 mod copy;
 mod data_checks;
 mod df;
-mod docker_settings;
 mod doctor;
 mod drain;
 mod edge;
@@ -109,8 +108,8 @@ pub async fn run(cli: Cli) -> Result<()> {
         Command::Node(Node::Add(args)) => Box::pin(node_add::run(&host, &args)).await,
         Command::Stack(Stack::Config(args)) => stack::config(&args),
         Command::Backup(Backup::Inspect(args)) => backup::inspect(&args),
-        Command::Import(args) => match docker_settings::file_in(&args) {
-            Some(file) => docker_settings::import(&host, &file, &args),
+        Command::Import(args) => match image_from::settings_file(&args) {
+            Some(file) => crate::local_daemon::import_settings(&host, &file, &args),
             None => with_daemon(host, Command::Import(args)).await,
         },
         command => with_daemon(host, command).await,

@@ -163,7 +163,7 @@ fn read_flags(args: &Add) -> Result<Flags> {
     let addresses = match &args.advertise_addr[..] {
         [] => vec![String::new(); count],
         all if all.len() == count => all.to_vec(),
-        [interface] if !rswarm_node::is_address(interface) => vec![interface.clone(); count],
+        [interface] if !rswarm_types::machine::is_address(interface) => vec![interface.clone(); count],
         _ => {
             problems.add(
                 "--advertise-addr",

@@ -105,7 +105,7 @@ async fn chosen(client: &Client, names: &[String]) -> Result<Vec<NodeView>> {
 fn destination(view: &NodeView, daemon: &Host, user: Option<&str>) -> Result<Destination> {
     let name = view.node.display_name();
     let found = match (view.node.spec.labels.get(Destination::LABEL), daemon, view.node.status.address) {
-        (_, Host::Socket(_), _) if view.is_self => Ok(Destination::Local),
+        (_, Host::Socket(_), _) if view.is_self && crate::local_daemon::IS_INCLUDED => Ok(Destination::Local),
         (Some(label), ..) => Destination::parse(label),
         (None, Host::Ssh { target, port }, _) if view.is_self => {
             Ok(Destination::Ssh { target: target.clone(), port: *port })

@@ -14,6 +14,7 @@ use crate::args::stack::Wanted;
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::host::Host;
+use crate::local_daemon;
 use crate::output::note;
 use crate::patience::waits_for;
 use crate::view::ServiceView;
@@ -55,11 +56,12 @@ pub async fn find(
     if let Host::Socket(socket) = client.host()
         && !client.daemon().is_limited()
     {
-        let is_direct = is_served_by_rswarm(socket).await;
+        let is_direct = local_daemon::IS_INCLUDED && is_served_by_rswarm(socket).await;
         // A client in a container, or behind a forwarded socket, does not see the node's folders.
         let is_same = |info: &pb::NodeInfo| {
-            info.hostname == rustix::system::uname().nodename().to_string_lossy()
-                || is_direct && Path::new(&info.data_dir).exists()
+            local_daemon::IS_INCLUDED
+                && (info.hostname == rustix::system::uname().nodename().to_string_lossy()
+                    || is_direct && Path::new(&info.data_dir).exists())
         };
         local = Some(client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?).filter(is_same);
         if let Some(other) = running(client)
@@ -76,6 +78,9 @@ pub async fn find(
     home.is_here = local.as_ref().is_some_and(|info| info.node == home.node.to_pb());
     match local {
         _ if !flags.here => {}
+        None if !local_daemon::IS_INCLUDED => {
+            return Err(local_daemon::refusal("--here", "run the command on the node"));
+        }
         None => return Err(Error::Usage("--here works only on a node, for an admin".into())),
         Some(_) if own().next().is_some() => {
             return Err(Error::Conflict(format!(
@@ -333,17 +338,5 @@ async fn copy(client: &Client, stack: &str, folder: &str, name: &str) -> Result<
         .await?;
     note(&format!("Copying {folder} to volume {name}\n"));
     waits_for(format!("{folder} is being copied"));
-    let copied = async {
-        let target = std::fs::File::open(&volume.mountpoint)?;
-        let status = tokio::process::Command::new("cp")
-            .args(["-a", &format!("{folder}/."), &volume.mountpoint])
-            .status()
-            .await?;
-        if status.success() {
-            Ok(rustix::fs::syncfs(target)?)
-        } else {
-            Err(std::io::Error::other(format!("cp ended with {status}")))
-        }
-    };
-    copied.await.map_err(|error| Error::Failed(format!("cannot copy {folder}: {error}")))
+    local_daemon::copy_folder(folder, &volume.mountpoint).await
 }

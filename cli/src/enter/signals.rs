@@ -7,36 +7,33 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::errors::{Error, Result};
 
+/// Signals that end a program, with their numbers.
+const ENDING: &[(u8, SignalKind)] =
+    &[(2, SignalKind::interrupt()), (15, SignalKind::terminate()), (1, SignalKind::hangup()), (3, SignalKind::quit())];
+/// Containers need Linux's numbers for these signals. On macOS, they are 30 and 31.
+const USER_DEFINED: &[(u8, SignalKind)] = &[(10, SignalKind::user_defined1()), (12, SignalKind::user_defined2())];
+
 /// Signals that this command handles. Other signals keep their default effect.
 pub struct Signals(Vec<(u8, Signal)>);
 
 impl Signals {
     /// Listens for signals to forward to the container. If `is_wanted` is false, listens for none.
     pub fn proxied(is_wanted: bool) -> Result<Self> {
-        let kinds = [
-            SignalKind::interrupt(),
-            SignalKind::terminate(),
-            SignalKind::hangup(),
-            SignalKind::quit(),
-            SignalKind::user_defined1(),
-            SignalKind::user_defined2(),
-        ];
-        Self::of(if is_wanted { &kinds } else { &[] })
+        Self::of(&if is_wanted { [ENDING, USER_DEFINED].concat() } else { Vec::new() })
     }
 
     /// Listens for signals that end this command, because it must restore the terminal first.
     pub fn ends() -> Result<Self> {
-        Self::of(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()])
+        Self::of(ENDING)
     }
 
-    fn of(kinds: &[SignalKind]) -> Result<Self> {
-        let number = |kind: SignalKind| u8::try_from(kind.as_raw_value()).unwrap_or(0);
-        let listen = |kind: &SignalKind| signal(*kind).map(|signal| (number(*kind), signal));
+    fn of(kinds: &[(u8, SignalKind)]) -> Result<Self> {
+        let listen = |(number, kind): &(u8, SignalKind)| signal(*kind).map(|signal| (*number, signal));
         let all: std::io::Result<Vec<_>> = kinds.iter().map(listen).collect();
         all.map(Self).map_err(|error| Error::Failed(format!("signals cannot be heard: {error}")))
     }
 
-    /// Waits for the next signal and returns its number.
+    /// Waits for the next signal and returns its number on Linux.
     pub async fn next(&mut self) -> u8 {
         poll_fn(|context| {
             for (number, signal) in &mut self.0 {

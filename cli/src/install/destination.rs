@@ -8,6 +8,7 @@ use tokio::process::Command;
 
 use crate::errors::{Error, Result};
 use crate::host::{self, Host, Proofs};
+use crate::local_daemon;
 
 const LOCAL: &str = "localhost";
 /// Options for SSH: ignore a command and forwarded ports in the user's configuration, and notice a dead connection
@@ -37,7 +38,9 @@ impl Destination {
     /// Returns an error for anything that SSH could take as an option, or that a shell in `ProxyCommand` would expand.
     pub fn parse(text: &str) -> Result<Self> {
         if text == LOCAL {
-            return Ok(Self::Local);
+            let refusal =
+                || local_daemon::refusal("the destination localhost", "name a Linux machine: [USER@]HOST[:PORT]");
+            return local_daemon::IS_INCLUDED.then_some(Self::Local).ok_or_else(refusal);
         }
         let rest = text.strip_prefix("ssh://").unwrap_or(text);
         let (user, host) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));

@@ -1,6 +1,7 @@
 //! The facts about a machine, and the problems that follow from them.
 
 use rswarm_types::limits::{CONTROL_PORT, GOSSIP_PORT};
+use rswarm_types::machine::{is_address, kernel_problem};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::{ClusterId, NodeId};
 use serde::Deserialize;
@@ -131,13 +132,13 @@ impl Facts {
         };
         let missing =
             self.missing.iter().map(|name| format!("it has no program {name}\n       install coreutils there"));
-        rswarm_node::kernel_problem(&self.kernel).into_iter().chain(service).chain(missing).collect()
+        kernel_problem(&self.kernel).into_iter().chain(service).chain(missing).collect()
     }
 
     /// Returns the problem if `--advertise-addr` names an interface that the machine does not have.
     pub fn problem_to_advertise(&self, text: &str) -> Option<String> {
         let name = text.split(':').next().unwrap_or_default();
-        let is_fine = text.is_empty() || rswarm_node::is_address(text) || self.interfaces.iter().any(|own| own == name);
+        let is_fine = text.is_empty() || is_address(text) || self.interfaces.iter().any(|own| own == name);
         (!is_fine).then(|| {
             format!(
                 "invalid --advertise-addr \"{text}\": must be an IP address or one of its interfaces: {}",

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt as _, stream};
 use rswarm_client::shell::quoted;
-use rswarm_node::{CONFIG_FILE, DATA_DIR};
+use rswarm_types::machine::{CONFIG_FILE, DATA_DIR};
 
 use super::facts::Facts;
 use super::program::Program;
@@ -96,6 +96,11 @@ impl Machine {
         let output = self.run("timeout 60 \"$staged\" --version", &variables, failure).await?;
         let version = output.lines().find_map(|line| line.strip_prefix("rswarm ")?.split(' ').next());
         self.version = version.ok_or_else(|| self.error("the file of --program is not rswarm"))?.to_owned();
+        if output.contains("(client only)") {
+            return Err(self.error(
+                "the file of --program is only a client, without the daemon\n       use the program from a Linux package of rswarm",
+            ));
+        }
         let failure = "the program does not accept the configuration there";
         self.run("\"$staged\" daemon --validate", &variables, failure).await?;
         self.staged = staged;

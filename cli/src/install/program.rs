@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use ring::digest::{SHA256, digest};
 
 use crate::errors::{Error, Result};
+use crate::local_daemon;
 
 /// Supported processors: their numbers in ELF headers, and their names in `uname -m`.
 const PROCESSORS: [(u16, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
@@ -28,11 +29,18 @@ pub struct Program {
 pub struct Programs(Vec<Program>);
 
 impl Programs {
-    /// Reads the files of `--program`, and this program unless one of them is for the same processor.
+    /// Reads the files of `--program`, and this program if it has the daemon and no file is for its processor.
     ///
     /// # Errors
-    /// Returns an error if a file is no program, or if two are for the same processor.
+    /// Returns an error if a file is no program, if two are for the same processor, or if a client gets none.
     pub fn read(files: &[PathBuf]) -> Result<Self> {
+        if files.is_empty() && !local_daemon::IS_INCLUDED {
+            return Err(Error::Usage(
+                "--program is missing: this program is only a client, and cannot be a node's daemon\n       \
+                 unpack rswarm's Linux package for the hosts' processor, and add: --program FILE"
+                    .into(),
+            ));
+        }
         let mut all: Vec<Program> = Vec::new();
         for file in files {
             let invalid = |why: String| Error::Usage(format!("invalid --program \"{}\": {why}", file.display()));
@@ -42,7 +50,7 @@ impl Programs {
             }
             all.push(program);
         }
-        if all.iter().all(|program| program.processor != std::env::consts::ARCH) {
+        if local_daemon::IS_INCLUDED && all.iter().all(|program| program.processor != std::env::consts::ARCH) {
             all.push(read(Path::new(OWN)).map_err(|why| Error::Failed(format!("cannot read {OWN}: {why}")))?);
         }
         Ok(Self(all))
@@ -55,6 +63,9 @@ impl Programs {
     pub fn for_processor(&self, processor: &str) -> std::result::Result<&Program, String> {
         self.0.iter().find(|program| program.processor == processor).ok_or_else(|| {
             match PROCESSORS.iter().any(|(_, name)| *name == processor) {
+                true if !local_daemon::IS_INCLUDED => format!(
+                    "its processor is {processor}, and no --program is for it\n       add rswarm's Linux program for it: --program FILE"
+                ),
                 true => format!(
                     "its processor is {processor}, unlike this machine's\n       add a build of rswarm for it: --program FILE"
                 ),
@@ -72,7 +83,7 @@ fn read(path: &Path) -> std::result::Result<Program, String> {
     let (mut file, mut bytes) = (File::open(path).map_err(|error| error.to_string())?, Vec::new());
     file.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     let processor = processor(&bytes)
-        .ok_or("must be the program rswarm for x86_64 or aarch64; if this is a package, unpack it first")?;
+        .ok_or("must be the Linux program rswarm for x86_64 or aarch64; if this is a package, unpack it first")?;
     file.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     let mut checksum = String::new();
     for byte in digest(&SHA256, &bytes).as_ref() {

@@ -28,7 +28,7 @@ const MOUNT_LENGTH: usize = 15;
 
 /// Options for the list of containers.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Shown {
+pub struct Shown<'a> {
     /// Also show containers that are not running.
     pub all: bool,
     /// Maximum number of containers. The newest ones are shown.
@@ -36,6 +36,8 @@ pub struct Shown {
     pub no_trunc: bool,
     /// Add a column with sizes.
     pub size: bool,
+    /// The node's platform, such as `linux/amd64`.
+    pub platform: &'a str,
     pub now: TimestampMs,
 }
 
@@ -43,7 +45,7 @@ pub struct Shown {
 ///
 /// # Errors
 /// Returns an error if a filter has an invalid value, or if the daemon's answer cannot be read.
-pub fn listing(containers: Vec<pb::Container>, filters: &Filters, shown: Shown) -> Result<Listing> {
+pub fn listing(containers: Vec<pb::Container>, filters: &Filters, shown: Shown<'_>) -> Result<Listing> {
     filters.check("status", &STATES)?;
     filters.check("health", &HEALTH)?;
     filters.check("is-task", &["true", "false", "1", "0"])?;
@@ -129,7 +131,7 @@ fn sizes(container: &pb::Container) -> String {
     }
 }
 
-fn record(read: Listed, shown: Shown) -> Object {
+fn record(read: Listed, shown: Shown<'_>) -> Object {
     let Listed { container, mounts: mounted, ports: published } = read;
     let labels = labels(&container);
     let no_trunc = shown.no_trunc;
@@ -153,8 +155,8 @@ fn record(read: Listed, shown: Shown) -> Object {
         .with("Mounts", mounts(&mounted, no_trunc))
         .with("LocalVolumes", volumes.to_string())
         .with("Networks", container.networks.join(","))
-        // Images for other platforms do not run here, so this is always the host's platform.
-        .with("Platform", format!("{}/{}", std::env::consts::OS, crate::docker_json::go_arch(std::env::consts::ARCH)))
+        // Images for other platforms do not run here, so this is always the node's platform.
+        .with("Platform", shown.platform)
         .with("Service", container.service)
         .with("Pid", container.pid)
         .with(LABELS, &labels)

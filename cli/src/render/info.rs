@@ -86,12 +86,17 @@ fn docker_api_version() -> String {
     format!("1.{VERSION_MAX}")
 }
 
+/// Returns Docker's name for this machine's operating system.
+fn own_system() -> &'static str {
+    if cfg!(target_os = "macos") { "darwin" } else { std::env::consts::OS }
+}
+
 /// Returns the version of this program for templates.
 pub fn client_json() -> Object {
     Object::new()
-        .with("Version", rswarm_node::VERSION)
+        .with("Version", env!("CARGO_PKG_VERSION"))
         .with("APIVersion", docker_api_version())
-        .with("Os", std::env::consts::OS)
+        .with("Os", own_system())
         .with("Arch", go_arch(std::env::consts::ARCH))
 }
 
@@ -112,8 +117,8 @@ pub fn version_json(server: Option<&pb::NodeInfo>) -> Json {
 
 /// Formats both versions for people.
 pub fn version_text(server: Option<&pb::NodeInfo>) -> String {
-    let (os, arch) = (std::env::consts::OS, go_arch(std::env::consts::ARCH));
-    let mut out = format!("Client:\n Version:      {}\n OS/Arch:      {os}/{arch}\n", rswarm_node::VERSION);
+    let (os, arch) = (own_system(), go_arch(std::env::consts::ARCH));
+    let mut out = format!("Client:\n Version:      {}\n OS/Arch:      {os}/{arch}\n", env!("CARGO_PKG_VERSION"));
     if let Some(info) = server {
         // Writing to a String cannot fail.
         let _ = write!(out, "\nServer:\n Version:      {}\n", info.version);

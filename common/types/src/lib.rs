@@ -48,6 +48,7 @@ pub mod ipam;
 pub mod level;
 pub mod load;
 pub mod log;
+pub mod machine;
 pub mod message;
 pub mod parse;
 pub mod refusal;

@@ -49,7 +49,9 @@ fn file_type(go_mode: u32) -> FileType {
 
 fn linux_mode(go_mode: u32) -> u32 {
     let flags: u32 = FLAGS.iter().filter(|(go, _)| go_mode & go != 0).map(|(_, linux)| linux).sum();
-    file_type(go_mode).as_raw_mode() | flags | go_mode & 0o777
+    // The mode has only 16 bits on macOS.
+    let kind: u32 = file_type(go_mode).as_raw_mode() as _;
+    kind | flags | go_mode & 0o777
 }
 
 /// Converts a type and permissions to Go's `FileMode`.

@@ -68,7 +68,7 @@ pub fn standalone(details: pb::ContainerDetails, image: &[u8]) -> Result<Json, W
         .with("RestartCount", record.restarts)
         .with("Driver", "overlay2")
         .with("GraphDriver", graph_driver(&details.folders))
-        .with("Platform", std::env::consts::OS)
+        .with("Platform", "linux")
         .with("AppArmorProfile", &container.privileges.apparmor)
         .with("HostConfig", host)
         .with("Mounts", mounts)

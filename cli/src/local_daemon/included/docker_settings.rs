@@ -2,8 +2,8 @@
 //! Docker's file, because both daemons may run on one host.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use rswarm_node::{CONFIG_FILE, ConfigProblem, check_config};
 use rswarm_types::sort::CollectExt;
@@ -39,15 +39,6 @@ struct Converted {
     lines: Vec<String>,
     /// Settings that are not copied, each with the reason.
     left_out: Vec<String>,
-}
-
-/// Returns the file that `--from` names, or `None` if it names the socket or port of a swarm's manager.
-pub fn file_in(args: &Import) -> Option<PathBuf> {
-    let path = PathBuf::from(args.from.as_deref()?);
-    let is_socket = std::fs::metadata(&path).is_ok_and(|data| data.file_type().is_socket());
-    let is_json = path.extension().is_some_and(|extension| extension == "json");
-    let is_address = args.from.as_ref()?.contains("://");
-    (!is_address && !is_socket && (is_json || path.is_file())).then_some(path)
 }
 
 /// Adds the settings in Docker's file to this machine's `config.toml`, or only shows them with `--dry-run`.

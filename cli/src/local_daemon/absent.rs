@@ -1,0 +1,44 @@
+//! The program without the daemon, which refuses everything that needs one on this machine.
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::ExitCode;
+
+use super::{USE_A_CONTEXT, refusal};
+use crate::args::image_from::Import;
+use crate::errors::Result;
+use crate::host::Host;
+use crate::output::note;
+
+pub const IS_INCLUDED: bool = false;
+/// The text of `--version`, by which `node add` recognizes a client.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (client only)");
+/// The help for `--program`.
+pub const PROGRAM_HELP: &str = "Linux program to install on hosts with its processor; required, and can be repeated";
+
+/// Not available: this program is only a client
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    flags: Vec<OsString>,
+}
+
+/// Returns `None`, because a client is never one of the daemon's processes.
+pub fn start_process(_line: &[OsString]) -> Option<ExitCode> {
+    None
+}
+
+/// Fails with all flags. Because `--validate` fails too, not even an older release installs this program on a node.
+pub fn run(_options: Options) -> ExitCode {
+    let error = refusal("\"rswarm daemon\"", USE_A_CONTEXT);
+    note(&error.report());
+    error.exit_code()
+}
+
+pub fn import_settings(_host: &Host, _from: &Path, _args: &Import) -> Result<()> {
+    Err(refusal("\"import --from FILE\"", "run the command on the node whose settings it should change"))
+}
+
+pub async fn copy_folder(folder: &str, _mountpoint: &str) -> Result<()> {
+    Err(refusal("--to-volume", &format!("run the command on the node that has {folder}")))
+}
