@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use crate::rights::Rights;
-use crate::{Result, cross, deps, docs, fuzz, lab, npm, sh, stacks, test, tidy};
+use crate::{Result, client, cross, deps, docs, fuzz, lab, npm, sh, stacks, test, tidy};
 
 /// Runs all checks, even if one fails. The tests come last, so that their result is the last line.
 pub fn run() -> Result<ExitCode> {
@@ -35,6 +35,7 @@ pub fn run() -> Result<ExitCode> {
     check("clippy", &mut || cargo(&clippy));
     check("doc", &mut document);
     check("arm64", &mut cross::check_arm64);
+    check("macos", &mut client::check_macos);
     check("size", &mut report_size);
     match Rights::Hosts.require("accept-stacks") {
         Ok(()) => check("stacks", &mut || stacks::run(None, stacks::Client::Rswarm)),

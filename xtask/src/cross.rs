@@ -8,7 +8,7 @@ use crate::unpacked::Lists;
 use crate::{Result, install, sh, unpacked};
 
 /// Maximum time in seconds for rustup to download a standard library, which has about 30 MB.
-const RUSTUP_TIMEOUT_S: &str = "300";
+pub const RUSTUP_TIMEOUT_S: &str = "300";
 
 /// Rust compiler with the standard library for a processor.
 pub struct Compiler {

@@ -7,6 +7,7 @@ mod arch;
 mod backup;
 mod bench;
 mod ci;
+mod client;
 mod cross;
 mod demo;
 mod deps;
@@ -68,12 +69,14 @@ cargo xtask COMMAND
   fuzz [TARGET [FILE]]
                       search for inputs that break a parser until you stop it, or repeat the
                       input in FILE; without TARGET, list the targets
-  ci                  run fmt, tidy, deps, docs, check-web, clippy, doc, check-arm64 and
-                      accept-stacks, report the program's size, then run the tests,
+  ci                  run fmt, tidy, deps, docs, check-web, clippy, doc, check-arm64, check-macos
+                      and accept-stacks, report the program's size, then run the tests,
                       including the shorter ones of --long
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
                       unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
+  check-macos         type-check the client for macOS; adds Rust's standard library for it
+  client              build target/client/debug/rswarm, the program without the daemon
   docs [--serve]      build the manual in target/site with MkDocs, and check its links;
                       --serve shows it at http://127.0.0.1:8000, where search works
   tidy                check the project's rules that no compiler checks
@@ -137,6 +140,8 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["ci"] => ci::run(),
         ["fuzz", rest @ ..] => fuzz::run(rest),
         ["check-arm64"] => cross::check_arm64(),
+        ["check-macos"] => client::check_macos(),
+        ["client"] => client::build().map(|()| ExitCode::SUCCESS),
         ["check-web"] => npm::check(),
         ["docs"] => docs::build(),
         ["docs", "--serve"] => docs::serve(),
@@ -167,6 +172,8 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "tools",
                 "ci",
                 "check-arm64",
+                "check-macos",
+                "client",
                 "check-web",
                 "docs",
                 "tidy",

@@ -91,6 +91,15 @@ pub fn binary() -> Result<PathBuf> {
     }
 }
 
+/// Returns the folder with the `rswarm` that is only a client, as on macOS.
+///
+/// # Errors
+/// Returns an error if it has not been built.
+pub fn client_folder() -> Result<PathBuf> {
+    let folder = built("client/debug")?.filter(|folder| folder.join("rswarm").is_file());
+    folder.context("the client has not been built: cargo xtask client")
+}
+
 /// Returns the archive of an image from `cargo xtask images`, in `RSWARM_IMAGES` or cargo's target folder.
 ///
 /// # Errors

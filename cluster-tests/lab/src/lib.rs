@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::{Context as _, Result, bail, ensure};
 
 pub use self::command::{Output, feed, without_waits};
-pub use self::files::{binary, built, image};
+pub use self::files::{binary, built, client_folder, image};
 pub use self::host::Host;
 pub use self::outside::{NameServer, OUTSIDE, within};
 pub use self::process::Identity as Process;

@@ -74,6 +74,9 @@ pub fn run(suite: Suite) -> Result<ExitCode> {
     })?;
     let build = ["build", "--workspace", "--bins", "--examples", "--tests"];
     times.phase("compiling", || sh::run(&mut sh::command("cargo", &build)))?;
+    if !is_quick && rights == Rights::Hosts {
+        times.phase("compiling the client", crate::client::build)?;
+    }
     let skipped = Skipped::new(rights, reason, is_quick)?;
     skipped.show();
     let mut total = Counts::default();

@@ -24,6 +24,7 @@ mod hosts;
 mod images;
 mod keys;
 mod lab;
+mod laptop;
 mod local_networks;
 mod logs;
 mod managers;

@@ -12,14 +12,14 @@ use rswarm_lab::{self as lab, Host, Lab, Output, until};
 const DEADLINE: Duration = Duration::from_secs(300);
 
 /// Runs a shell line. `$PASSWORD` is the password for sudo.
-fn sh(host: &Host, line: &str) -> Output {
+pub fn sh(host: &Host, line: &str) -> Output {
     let line = format!("PASSWORD=$(cat /run/lab/password 2> /dev/null); {line}");
     host.exec_within(&["sh", "-c", &line], DEADLINE).unwrap()
 }
 
 /// Checks the result of a command, and that its output contains these texts in this order.
 #[track_caller]
-fn says(output: &Output, is_success: bool, texts: &[&str]) {
+pub fn says(output: &Output, is_success: bool, texts: &[&str]) {
     let all = format!("{}{}", output.stderr, output.stdout);
     assert_eq!(output.is_success(), is_success, "{}\n{all}", output.line);
     let mut rest = all.as_str();
@@ -28,7 +28,7 @@ fn says(output: &Output, is_success: bool, texts: &[&str]) {
     }
 }
 
-fn installed(host: &Host) -> String {
+pub fn installed(host: &Host) -> String {
     sh(host, "cd /usr/local/bin; echo rswarm* /etc/systemd/system/rswarm*").stdout.trim().to_owned()
 }
 
@@ -124,7 +124,8 @@ fn upgrade(lab: &Lab) {
     std::fs::copy(lab::binary().unwrap(), &new).unwrap();
     std::fs::OpenOptions::new().append(true).open(&new).unwrap().write_all(b"another build").unwrap();
     let upgrade = format!(
-        "echo \"$PASSWORD\" | rswarm -H ssh://m1 node upgrade --sudo-password-stdin --program {}",
+        "echo \"$PASSWORD\" | {}/rswarm -H ssh://m1 node upgrade --sudo-password-stdin --program {}",
+        lab::client_folder().unwrap().display(),
         new.display()
     );
     must(m1, "swarm update --autolock");

@@ -19,13 +19,14 @@ const EXPECTED: &str = "#> ";
 const ALONE: &str = "\n# alone\n";
 
 /// Runs a script in its own folder. Returns the difference if its output is not as expected.
-fn run(host: &Host, path: &Path) -> Option<String> {
+/// The shell runs `setup` first.
+pub fn run(host: &Host, setup: &str, path: &Path) -> Option<String> {
     let text = std::fs::read_to_string(path).unwrap();
     let expected: String =
         text.lines().filter_map(|line| line.strip_prefix(EXPECTED)).map(|l| format!("{l}\n")).collect();
     let folder = tempfile::tempdir().unwrap();
     let shell = text.lines().next().unwrap().trim_start_matches("#!").to_owned();
-    let line = format!("cd {} && exec {shell} {}", folder.path().display(), path.display());
+    let line = format!("{setup}\ncd {} && exec {shell} {}", folder.path().display(), path.display());
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
     let output = match host.exec_within(&["sh", "-c", &line], DEADLINE) {
         Ok(output) => output,
@@ -56,7 +57,7 @@ fn scripts_written_for_docker_print_the_expected_output() {
             for _ in 0..at_once {
                 scope.spawn(|| {
                     while let Some(path) = { queue.lock().unwrap().pop_front() } {
-                        let found = run(host, &path);
+                        let found = run(host, "", &path);
                         wrong.lock().unwrap().extend(found);
                     }
                 });

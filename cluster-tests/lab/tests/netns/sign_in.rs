@@ -163,6 +163,9 @@ fn both_apis_answer_to_a_token(cluster: &Cluster, token: &str) {
     assert!(remote(m1, token, "service ls").unwrap().contains("web"));
     assert!(remote(m1, "rswarm_wrong", "service ls").is_err());
     assert_eq!(remote(m1, token, &format!("exec {container} echo stream")).unwrap().trim(), "stream");
+    let client =
+        format!("{}; SSL_CERT_FILE={} RSWARM_TOKEN={token} rswarm", crate::laptop::use_client(), file(m1, "root"));
+    assert_eq!(shell(m1, &format!("{client} -H {SITE} exec {container} echo client")).unwrap().trim(), "client");
 
     assert_eq!(Browser::new(m1, "ops").get("/v1.43/services").status, 401, "a cookie must not open Docker's API");
     let config = file(m1, "docker");
