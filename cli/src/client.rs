@@ -372,6 +372,13 @@ fn no_daemon(host: &Host, error: &std::io::Error) -> Error {
         };
         return Error::Denied(format!("cannot open the daemon's socket {host}: {error}\n       {help}"));
     }
+    if let Host::Socket(path) = host
+        && let Ok(status) = std::fs::read_to_string(path.with_file_name(rswarm_types::machine::WAITING_FILE))
+    {
+        return Error::NoManager(format!(
+            "cannot connect to the daemon at {host}: {error}\n       its last status: {status}"
+        ));
+    }
     if !local_daemon::IS_INCLUDED {
         return Error::NoManager(format!(
             "cannot connect to the daemon at {host}: {error}\n       \

@@ -11,10 +11,11 @@ if [ -z "${DPKG_ROOT:-}" ] && [ -d /run/systemd/system ] && ! systemd-detect-vir
     mkdir -p $drop_ins
     printf '[Service]\nKillSignal=SIGPWR\n' > $drop_ins/end.conf
     systemctl daemon-reload || true
-    systemctl stop rswarm.service rswarm-host.service || true
+    systemctl stop rswarm.service rswarm-ports.service rswarm-shutdown.service || true
     rm -f $drop_ins/end.conf
     rmdir --ignore-fail-on-non-empty $drop_ins
-    /usr/bin/rswarm host-step stop-containers || echo "rswarm: containers may still run on this host" >&2
+    RSWARM_BOOT_DIR=/var/lib/rswarm-boot /usr/bin/rswarm host-step stop-containers ||
+        echo "rswarm: containers may still run on this host" >&2
 fi
 if [ -f "${DPKG_ROOT:-}/var/lib/rswarm/node.json" ]; then
     echo "rswarm: this host was a node of a swarm, which lists it as down from now on; on a manager: rswarm node rm $(uname -n)" >&2

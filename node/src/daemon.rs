@@ -144,13 +144,13 @@ pub fn open_runtime(settings: &Settings, data: &DataDir, exe: &Path) -> Result<R
 }
 
 async fn run(settings: Settings) -> Result<(), AnyError> {
-    boot::disk::wait(&settings.data_dir).await?;
+    boot::disk::wait(&settings).await?;
     let data = DataDir::open(&settings.data_dir)?;
     data.check_formats()?;
     if settings.feature_level >= BOOT_LEVEL
-        && let Err(error) = boot::disk::remember(&data, environment().random())
+        && let Err(error) = boot::remember(&settings, &data, environment().random())
     {
-        tracing::warn!(error = chain(&*error), "cannot record which disk has the data folder");
+        tracing::warn!(error = chain(&*error), "cannot record the data folder for the next boot");
     }
     data.repair_node()?;
     if let Err(error) = data.remove_leftovers() {
@@ -160,7 +160,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     make_dir(&settings.run_dir, 0o755)?;
     let exe = std::env::current_exe()?;
     let runtime = open_runtime(&settings, &data, &exe)?;
-    let mut ports = boot::ports::Keeper::open(&settings, &data);
+    let mut ports = boot::ports::Keeper::open(&settings).await;
     let policy = RegistryPolicy {
         insecure: settings.insecure_registries.clone(),
         layer_max: settings.max_layer_size,
@@ -259,13 +259,13 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         _ = terminate.recv() => None,
         _ = interrupt.recv() => Some(false),
         _ = power.recv() => Some(true),
-        never = ports.keep(&daemon) => match never {},
+        never = ports.keep(&daemon.settings) => match never {},
     };
     let host_stops = match known {
         Some(host_stops) => host_stops,
         None => shutdown::is_host_stopping().await,
     };
-    ports.save_last(&daemon, host_stops).await;
+    ports.save_last(&daemon.settings, host_stops).await;
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     stop_builds.cancel();
     if host_stops {

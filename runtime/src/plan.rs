@@ -67,9 +67,6 @@ pub struct ContainerPlan {
     pub forward: Option<LogForward>,
     /// Signal that asks the container to stop.
     pub stop_signal: i32,
-    /// Time between that signal and SIGKILL; `None` = the default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stop_grace: Option<std::time::Duration>,
     /// Devices in addition to those that every container has.
     #[serde(default)]
     pub devices: Vec<PlannedDevice>,
@@ -469,7 +466,6 @@ pub(crate) mod tests {
             log_details: BTreeMap::new(),
             forward: None,
             stop_signal: 15,
-            stop_grace: None,
             devices: Vec::new(),
             hooks: Vec::new(),
             host: PlannedHost::default(),

@@ -230,6 +230,12 @@ impl Worker {
         let standalone = Some(config.data_dir.join(STANDALONE));
         let records = open_records(standalone.clone(), config.is_first).await?;
         let records = name_volumes(records, config.images.clone()).await?;
+        // An earlier daemon may not have recorded the grace periods of its containers.
+        let of_services =
+            remembered.orders.iter().flat_map(|orders| &orders.tasks).map(|task| (task.id, &task.spec.task));
+        for (id, spec) in of_services.chain(records.iter().map(|record| (record.id, &record.spec.task))) {
+            config.runtime.set_stop_grace(&id.to_string(), spec.container.stop_grace);
+        }
         let is_alone = config.place.is_none() && config.shut_out.is_none();
         let managed = Managed::open(&config.runtime, &config.volumes, is_alone).await.map_err(WorkerError::Marks)?;
         // Open the files above first. If they failed later, no worker would exist to remove the overlay's mount and netd.

@@ -130,7 +130,7 @@ impl Package {
         let version = version.split_whitespace().nth(1).ok_or("the program does not tell its version")?.to_owned();
 
         let root = sh::root();
-        for name in ["rswarm.service", "rswarm-host.service"] {
+        for name in ["rswarm.service", "rswarm-ports.service", "rswarm-shutdown.service"] {
             let text = std::fs::read_to_string(root.join("dist").join(name))?;
             // The first comment is for people who install the unit by hand.
             let unit = text[text.find("[Unit]").unwrap_or(0)..].replace("/usr/local/bin/rswarm", "/usr/bin/rswarm");

@@ -1,4 +1,4 @@
-# Installs $staged as $program and $unit and $host_unit as its systemd units, and starts the daemon again.
+# Installs $staged as $program, with its systemd units, and starts the daemon again.
 # After a power failure at any point, the machine has either the old or the new file.
 umask 022
 if [ "$staged" != "$program" ]; then
@@ -20,7 +20,8 @@ write_unit() {
 }
 if [ "$has_unit" = no ] || [ "$(head -n 1 $units/rswarm.service 2> /dev/null)" = "$heading" ]; then
     # A link means that the administrator has masked the unit.
-    [ -L $units/rswarm-host.service ] || write_unit $units/rswarm-host.service "$host_unit"
+    [ -L $units/rswarm-ports.service ] || write_unit $units/rswarm-ports.service "$ports_unit"
+    [ -L $units/rswarm-shutdown.service ] || write_unit $units/rswarm-shutdown.service "$shutdown_unit"
     write_unit $units/rswarm.service "$unit"
 fi
 # As with the packages, members of this group may use the daemon's sockets.

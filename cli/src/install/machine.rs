@@ -15,7 +15,6 @@ use crate::output::note;
 use crate::patience::waits_for;
 
 const UNIT: &str = include_str!("../../../dist/rswarm.service");
-const HOST_UNIT: &str = include_str!("../../../dist/rswarm-host.service");
 /// Path of the program in [`UNIT`].
 const PROGRAM: &str = "/usr/local/bin/rswarm";
 /// First line of the units that we may replace. It must stay the same in all releases.
@@ -129,7 +128,7 @@ impl Machine {
         let (program, staged) = (self.facts.program.clone(), self.staged.clone());
         if program == PACKAGED && staged != program {
             note(&format!(
-                "warning: {}: the package manager still lists the previous version of {program}\n",
+                "warning: {}: the package manager still lists the previous version of {program}; only the new package updates the systemd units\n",
                 self.name
             ));
         }
@@ -139,7 +138,8 @@ impl Machine {
             ("program", program.as_str()),
             ("staged", staged.as_str()),
             ("unit", unit),
-            ("host_unit", HOST_UNIT),
+            ("ports_unit", include_str!("../../../dist/rswarm-ports.service")),
+            ("shutdown_unit", include_str!("../../../dist/rswarm-shutdown.service")),
             ("heading", HEADING),
             ("has_unit", word(self.facts.has_unit())),
             ("keeps_previous", word(self.facts.runs_program && self.facts.answers)),

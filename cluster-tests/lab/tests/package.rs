@@ -108,7 +108,7 @@ fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
             "again:",
             "restart rswarm.service",
             "removed:",
-            "stop rswarm.service rswarm-host.service",
+            "stop rswarm.service rswarm-ports.service rswarm-shutdown.service",
             "log-level = \"debug\"",
         ]
     );
@@ -119,7 +119,7 @@ fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
             "/etc/rswarm/config.toml",
             "enable rswarm.service",
             "start rswarm.service",
-            "stop rswarm.service rswarm-host.service"
+            "stop rswarm.service rswarm-ports.service rswarm-shutdown.service"
         ]
     );
 }

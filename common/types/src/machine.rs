@@ -4,6 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Folder for persistent data.
 pub const DATA_DIR: &str = "/var/lib/rswarm";
+/// File beside the daemon's socket that says what the daemon waits for before it starts.
+pub const WAITING_FILE: &str = "waiting";
 /// Default configuration file, which is optional.
 pub const CONFIG_FILE: &str = "/etc/rswarm/config.toml";
 /// Oldest supported kernel. It has everything that containers and networks need: nftables maps over several fields,

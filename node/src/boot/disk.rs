@@ -10,16 +10,19 @@ use std::{fs, io};
 
 use rswarm_runtime::disks::{self, MissingDisk};
 use rswarm_types::id::to_base36;
+use rswarm_types::machine::WAITING_FILE;
 use sd_notify::NotifyState;
 use serde::{Deserialize, Serialize};
 
 use crate::daemon::AnyError;
 use crate::files::{DataDir, make_dir};
+use crate::options::Settings;
 
-/// File with the [`Disk`] of each data folder that is not on the root file system.
+/// File with the [`Disk`] of each data folder that is not entirely on the root file system.
 const RECORD: &str = "/etc/rswarm/data-disks.json";
 /// File in the data folder with [`Disk::id`].
 const ID_FILE: &str = "disk-id";
+const VOLUMES: &str = "volumes";
 const POLL: Duration = Duration::from_millis(500);
 
 /// The place where the daemon last found a data folder.
@@ -27,6 +30,8 @@ const POLL: Duration = Duration::from_millis(500);
 #[serde(rename_all = "kebab-case")]
 struct Disk {
     mount_point: PathBuf,
+    /// Mount point of the volumes, if they have a disk of their own.
+    volumes: Option<PathBuf>,
     /// Random text that the folder got on this disk. A folder that was moved away has it too, but an older copy beneath
     /// the mount point does not.
     id: String,
@@ -39,26 +44,28 @@ impl Disk {
 }
 
 /// Waits until the data folder's disks are mounted. The wait has no limit, because a disk may need a person's password.
-pub async fn wait(data_dir: &Path) -> Result<(), AnyError> {
+pub async fn wait(settings: &Settings) -> Result<(), AnyError> {
+    let note = settings.run_dir.join(WAITING_FILE);
+    // Ignore errors: the log has the same text, and systemd may not be the init system.
+    let set_status = |text: &str| drop(sd_notify::notify(&[NotifyState::Status(text)]));
     let mut reported = None;
-    loop {
-        let missing = missing(data_dir)?;
-        if missing != reported {
-            let status = missing.as_ref().map(|disk| format!("waiting for the data folder: {disk}"));
-            // Ignore errors: systemd may not be the init system.
-            let _ = sd_notify::notify(&[NotifyState::Status(&status.unwrap_or_default())]);
-        }
-        let Some(disk) = missing else { return Ok(()) };
+    while let Some(disk) = missing(&settings.data_dir)? {
         if reported.as_ref() != Some(&disk) {
-            tracing::warn!(path = %data_dir.display(), reason = %disk, "waiting for the data folder");
+            tracing::warn!(path = %settings.data_dir.display(), reason = %disk, "waiting for the data folder");
+            let text = format!("waiting for the data folder: {disk}");
+            set_status(&text);
+            let _ = make_dir(&settings.run_dir, 0o755).map(|()| fs::write(&note, text));
             reported = Some(disk);
         }
         tokio::time::sleep(POLL).await;
     }
+    set_status("");
+    let _ = fs::remove_file(note);
+    Ok(())
 }
 
 /// Returns a disk that has the data folder or a part of it, and is not mounted.
-pub fn missing(data_dir: &Path) -> Result<Option<MissingDisk>, AnyError> {
+fn missing(data_dir: &Path) -> Result<Option<MissingDisk>, AnyError> {
     // A part, such as `volumes`, may be a link to another disk.
     let parts = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let folders: Vec<PathBuf> = parts.chain([data_dir.to_owned()]).map(|path| disks::resolve(&path)).collect();
@@ -68,28 +75,33 @@ pub fn missing(data_dir: &Path) -> Result<Option<MissingDisk>, AnyError> {
         return Ok(Some(disk));
     }
     let Some(last) = read_record()?.remove(&std::path::absolute(data_dir)?) else { return Ok(None) };
-    let is_there = last.has_marked(data_dir) || disks::mount_point_of(&last.mount_point)? == last.mount_point;
-    Ok((!is_there).then(|| MissingDisk { point: last.mount_point, listed_in: RECORD.into() }))
+    let has_volumes = fs::read_dir(data_dir.join(VOLUMES)).is_ok_and(|mut entries| entries.next().is_some());
+    let unproved = [(!last.has_marked(data_dir)).then_some(last.mount_point), last.volumes.filter(|_| !has_volumes)];
+    for point in unproved.into_iter().flatten() {
+        if disks::mount_point_of(&point)? != point {
+            return Ok(Some(MissingDisk { point, listed_in: RECORD.into() }));
+        }
+    }
+    Ok(None)
 }
 
 /// Records the disk on which the data folder is now.
 pub fn remember(data: &DataDir, random: u128) -> Result<(), AnyError> {
     let (data_dir, mount_point) = (std::path::absolute(data.path())?, disks::mount_point_of(data.path())?);
-    let is_on_root = mount_point == Path::new("/");
+    let volumes = Some(disks::mount_point_of(&data.join(VOLUMES))?).filter(|point| *point != mount_point);
+    let is_on_root = mount_point == Path::new("/") && volumes.is_none();
     let mut record = read_record()?;
-    let is_current = |last: Disk| last.mount_point == mount_point && last.has_marked(&data_dir);
+    let is_current =
+        |last: Disk| last.mount_point == mount_point && last.volumes == volumes && last.has_marked(&data_dir);
     if record.remove(&data_dir).map_or(is_on_root, is_current) {
         return Ok(());
     }
     if !is_on_root {
         let id = to_base36(random);
         data.replace(ID_FILE, &id)?;
-        record.insert(data_dir, Disk { mount_point, id });
+        record.insert(data_dir, Disk { mount_point, volumes, id });
     }
-    let (path, text) = (Path::new(RECORD), serde_json::to_vec_pretty(&record)?);
-    path.parent().map_or(Ok(()), |folder| make_dir(folder, 0o755))?;
-    let written = rswarm_files::replace(path, &path.with_extension("tmp"), &text, 0o644);
-    Ok(written.map_err(|error| format!("cannot write {RECORD}: {error}"))?)
+    super::write_json(Path::new(RECORD), &record)
 }
 
 fn read_record() -> Result<BTreeMap<PathBuf, Disk>, AnyError> {

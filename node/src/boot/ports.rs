@@ -1,8 +1,7 @@
 //! Stores who has which port, and applies that record during the next boot; see [`rswarm_netd::owners`].
 
 use std::convert::Infallible;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -11,56 +10,41 @@ use rswarm_netd::owners::{PortOwners, PortRecord};
 use rswarm_runtime::{blocking, uptime};
 use rswarm_types::level::BOOT_LEVEL;
 use rswarm_types::limits::BOOT_WAIT_MS;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::disk;
-use crate::daemon::{AnyError, Daemon, SHIM_DIR};
+use super::{boot_dir, write_json};
+use crate::daemon::{AnyError, SHIM_DIR};
 use crate::errors::chain;
-use crate::files::{DataDir, make_dir};
+use crate::files::make_dir;
 use crate::options::Settings;
 use crate::shutdown::is_host_stopping;
 
-/// File in the data folder with the [`PortRecord`].
+/// File with the [`PortRecord`].
 const FILE: &str = "ports.json";
 /// File in the run folder with the host's uptime in seconds when the first daemon started.
 const FIRST_START: &str = "first-start";
 const BOOT_WAIT: Duration = Duration::from_millis(BOOT_WAIT_MS);
-/// Time for the daemon to claim its ports. A container that has not returned by then may never return.
-const CLAIM_WAIT: Duration = Duration::from_secs(60);
-/// Maximum time for which a late disk delays the other programs' start.
-const DISK_WAIT: Duration = Duration::from_secs(10);
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Holds the ports that rswarm had before the boot, until the daemon has claimed them. systemd starts other servers once
 /// the ports are bound.
 pub async fn hold(settings: &Settings) -> Result<(), AnyError> {
-    let bound = bind_own(settings).await;
-    // Ignore errors: systemd may not be the init system.
-    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-    let served = match bound {
-        Ok(Some(hold)) => timeout(BOOT_WAIT, hold.serve()).await.unwrap_or(Ok(())).map_err(AnyError::from),
-        other => other.map(drop),
-    };
-    // The step must succeed, because systemd runs no stop command for a unit that has failed.
-    if let Err(error) = served {
-        tracing::warn!(error = chain(&*error), "cannot hold the published ports for the daemon");
-    }
-    Ok(())
-}
-
-async fn bind_own(settings: &Settings) -> Result<Option<BootHold>, AnyError> {
-    if settings.run_dir.join(SHIM_DIR).exists() {
-        return Ok(None);
-    }
-    timeout(DISK_WAIT, disk::wait(&settings.data_dir)).await.map_err(|_| "the data folder's disk is not mounted")??;
+    let is_boot = !settings.run_dir.join(SHIM_DIR).exists();
     make_dir(&settings.run_dir, 0o755)?;
     crate::open_files::raise();
-    Ok(Some(BootHold::new(&settings.run_dir, &read(&settings.data_dir).own)?))
+    let hold = is_boot.then(|| BootHold::new(&settings.run_dir, &read(&path(settings)).own)).transpose()?;
+    // Ignore errors: systemd may not be the init system.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    let Some(hold) = hold else { return Ok(()) };
+    Ok(timeout(BOOT_WAIT, hold.serve()).await.unwrap_or(Ok(()))?)
 }
 
-fn read(data_dir: &Path) -> PortRecord {
-    let path = data_dir.join(FILE);
-    fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?)).unwrap_or_else(|error: io::Error| {
+fn path(settings: &Settings) -> PathBuf {
+    boot_dir().unwrap_or_else(|| settings.data_dir.clone()).join(FILE)
+}
+
+fn read(path: &Path) -> PortRecord {
+    fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?)).unwrap_or_else(|error: io::Error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(path = %path.display(), %error, "cannot read who had the ports before the boot");
         }
@@ -79,12 +63,12 @@ pub struct Keeper {
 
 impl Keeper {
     /// Reads the record of the previous daemon.
-    pub fn open(settings: &Settings, data: &DataDir) -> Self {
-        let saved = read(data.path());
+    pub async fn open(settings: &Settings) -> Self {
+        let saved = read(&path(settings));
         let owners = PortOwners::new(settings.run_dir.clone(), saved.clone());
         let boot_ends = first_start(&settings.run_dir).saturating_add(BOOT_WAIT);
         if uptime() >= boot_ends {
-            owners.end_boot();
+            owners.end_boot().await;
         }
         // netd may still share a port with a program that runs, and must not give it up.
         owners.look();
@@ -96,27 +80,23 @@ impl Keeper {
     }
 
     /// Ends the waits of the boot in time, and saves each change.
-    pub async fn keep(&mut self, daemon: &Arc<Daemon>) -> Infallible {
-        let began = Instant::now();
+    pub async fn keep(&mut self, settings: &Settings) -> Infallible {
         loop {
             sleep(LOOK_PERIOD).await;
-            if began.elapsed() >= CLAIM_WAIT {
-                self.owners.release_unclaimed().await;
-            }
             if uptime() >= self.boot_ends {
-                self.owners.end_boot();
+                self.owners.end_boot().await;
             }
             let record = self.look().await;
             // At a shutdown, other programs may stop before the daemon gets its signal.
             let host_stops = !self.saved.others.is_subset(&record.others) && is_host_stopping().await;
-            self.save(daemon, record, host_stops).await;
+            self.save(settings, record, host_stops).await;
         }
     }
 
     /// Saves the changes since the last look.
-    pub async fn save_last(&mut self, daemon: &Arc<Daemon>, host_stops: bool) {
+    pub async fn save_last(&mut self, settings: &Settings, host_stops: bool) {
         let record = self.look().await;
-        self.save(daemon, record, host_stops).await;
+        self.save(settings, record, host_stops).await;
     }
 
     async fn look(&self) -> PortRecord {
@@ -124,16 +104,19 @@ impl Keeper {
         blocking(move || owners.look()).await.unwrap_or_else(|_| self.saved.clone())
     }
 
-    async fn save(&mut self, daemon: &Arc<Daemon>, mut record: PortRecord, host_stops: bool) {
+    async fn save(&mut self, settings: &Settings, mut record: PortRecord, host_stops: bool) {
         if host_stops {
             record.others.extend(&self.saved.others);
             record.own.retain(|port| !record.others.contains(port));
         }
-        if record == self.saved || daemon.settings.feature_level < BOOT_LEVEL {
+        if settings.feature_level < BOOT_LEVEL {
+            record = PortRecord::default();
+        }
+        if record == self.saved {
             return;
         }
-        let (daemon, text) = (Arc::clone(daemon), serde_json::to_string(&record).unwrap_or_default());
-        let written = blocking(move || daemon.data.replace(FILE, &text).map_err(|error| chain(&error))).await;
+        let (path, copy) = (path(settings), record.clone());
+        let written = blocking(move || write_json(&path, &copy).map_err(|error| chain(&*error))).await;
         match written.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(()) => (self.saved, self.has_failed) = (record, false),
             Err(_) if self.has_failed => {}

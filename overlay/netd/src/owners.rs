@@ -11,14 +11,14 @@ use imbl::OrdSet;
 use rswarm_types::limits::BOOT_WAIT_MS;
 use serde::{Deserialize, Serialize};
 
-use crate::published::has_listener;
+use crate::published::part_in_use;
 use crate::{PublishedPort, RefusedPort, boot_hold};
 
 /// The owners of ports, as the daemon stores them for the next boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortRecord {
     pub own: BTreeSet<PublishedPort>,
-    /// Ports that rswarm wanted while another program had them, perhaps only on a loopback address.
+    /// Ports that rswarm wanted while another program had them. 127.0.0.1 stands for any loopback address.
     pub others: BTreeSet<PublishedPort>,
 }
 
@@ -78,21 +78,18 @@ impl PortOwners {
         for port in missed {
             wanted.remove(port);
         }
-        owners.others.retain(|port| !wanted.contains(port));
         owners.others.extend(missed);
         owners.bound[binder as usize] = wanted;
     }
 
-    /// Gives up the ports from before the boot that no service or container has claimed.
-    pub async fn release_unclaimed(&self) {
-        let unclaimed = self.lock().expected.own.iter().copied().collect();
+    /// Stops waiting for other programs, and gives up the ports that no service or container has claimed.
+    pub async fn end_boot(&self) {
+        let unclaimed = {
+            let Owners { others, expected, .. } = &mut *self.lock();
+            others.append(&mut expected.others);
+            expected.own.iter().copied().collect()
+        };
         self.claim(&unclaimed).await;
-    }
-
-    /// Stops waiting for other programs.
-    pub fn end_boot(&self) {
-        let Owners { others, expected, .. } = &mut *self.lock();
-        others.append(&mut expected.others);
     }
 
     /// Looks which ports other programs have now, and returns the record for the next boot. Blocks the thread.
@@ -101,10 +98,15 @@ impl PortOwners {
             let owners = self.lock();
             owners.others.union(&owners.expected.others).copied().collect()
         };
-        let (used, free): (Vec<_>, Vec<_>) = watched.into_iter().partition(|port| has_listener(*port));
+        let found: Vec<_> = watched.into_iter().map(|port| (port, part_in_use(port))).collect();
         let Owners { bound, others, expected, .. } = &mut *self.lock();
-        others.extend(used.iter().filter_map(|port| expected.others.take(port)));
-        others.retain(|port| free.binary_search(port).is_err() && !bound.iter().any(|own| own.contains(port)));
+        for (port, used) in found {
+            let has_returned = used == Some(port) && expected.others.remove(&port);
+            if others.remove(&port) || has_returned {
+                others.extend(used);
+            }
+        }
+        others.retain(|port| bound.iter().all(|own| conflicts(own, *port).next().is_none()));
         PortRecord {
             own: bound.iter().flatten().chain(&expected.own).copied().collect(),
             others: others.union(&expected.others).copied().collect(),
@@ -116,4 +118,36 @@ impl PortOwners {
 fn conflicts(ports: &OrdSet<PublishedPort>, port: PublishedPort) -> impl Iterator<Item = PublishedPort> {
     let from_number = ports.range(PublishedPort { address: None, ..port }..).copied();
     from_number.take_while(move |other| other.port == port.port).filter(move |other| other.meets(port))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use rswarm_types::spec::Protocol;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_udp_port_stays_free_until_its_owner_returns_or_the_boot_ends() {
+        let server = UdpSocket::bind("0.0.0.0:0").unwrap();
+        let number = server.local_addr().unwrap().port();
+        let port = PublishedPort { protocol: Protocol::Udp, port: number, address: None };
+        let (before, wanted) = (PortOwners::default(), OrdSet::unit(port));
+        before.note(Binder::Netd, wanted.clone(), &[port]);
+        let [returns, never] = [(); 2].map(|()| PortOwners::new(PathBuf::new(), before.look()));
+        drop(server);
+
+        let resolver = UdpSocket::bind(("127.0.0.53", number)).unwrap();
+        assert_eq!(returns.look().others, [port].into());
+        assert_eq!(returns.claim(&wanted).await.len(), 1, "a program on loopback is not the owner");
+        drop(resolver);
+        let server = UdpSocket::bind(("0.0.0.0", number)).unwrap();
+        assert_eq!(returns.look().others, [port].into());
+        assert_eq!(returns.claim(&wanted).await, []);
+
+        drop(server);
+        never.end_boot().await;
+        assert_eq!((never.claim(&wanted).await, never.look()), (Vec::new(), PortRecord::default()));
+    }
 }

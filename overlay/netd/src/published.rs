@@ -261,9 +261,21 @@ pub fn port_problem(port: PublishedPort) -> Option<String> {
     explain(&BTreeMap::from([(port, error)])).into_values().next()
 }
 
-/// Returns whether a process listens on the port, on any address. Blocks the thread.
-pub(crate) fn has_listener(port: PublishedPort) -> bool {
-    entries(port).iter().any(|entry| entry.is_listening)
+/// Returns the part of a port on which somebody listens: the port itself, or only its loopback address. Blocks the thread.
+pub(crate) fn part_in_use(port: PublishedPort) -> Option<PublishedPort> {
+    if port.protocol == Protocol::Sctp {
+        return Sockets::open(port).is_err_and(|error| is_in_use(&error)).then_some(port);
+    }
+    let addresses: Vec<IpAddr> = entries(port).iter().filter_map(|entry| entry.serves).collect();
+    let covers = |used: &IpAddr| match port.address {
+        None => !used.is_loopback(),
+        Some(own) => used.is_unspecified() || *used == own || used.is_loopback() && own.is_loopback(),
+    };
+    if addresses.iter().any(covers) {
+        return Some(port);
+    }
+    let loopback = PublishedPort { address: Some(Ipv4Addr::LOCALHOST.into()), ..port };
+    (port.address.is_none() && !addresses.is_empty()).then_some(loopback)
 }
 
 /// Returns whether all processes that use the port listen only on loopback addresses.
@@ -308,6 +320,8 @@ struct Entry {
     /// The socket accepts connections to an IPv6 address of this host that is not loopback.
     is_called_by_v6: bool,
     is_at_loopback: bool,
+    /// Local address of a socket that waits for clients.
+    serves: Option<IpAddr>,
     inode: u64,
 }
 
@@ -331,23 +345,27 @@ fn parse_entries(text: &str, port: u16) -> Vec<Entry> {
     const LISTEN: &str = "0A";
     /// State of an unconnected UDP socket.
     const OPEN: &str = "07";
-    const LOOPBACK_V6: &str = "00000000000000000000000001000000";
-    // The kernel prints an IPv4 address as a number in the machine's byte order.
-    let is_loopback_v4 = |address: &str| {
-        let word = u32::from_str_radix(address, 16).ok().filter(|_| address.len() == 8);
-        word.is_some_and(|word| word.to_ne_bytes()[0] == 127)
-    };
     let parse = |line: &str| {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let (address, local) = columns.get(1)?.rsplit_once(':')?;
         let inode = columns.get(9)?.parse().ok()?;
-        let is_v6 = address.len() == LOOPBACK_V6.len() && address != LOOPBACK_V6;
-        let is_called_by_v6 = is_v6 && [LISTEN, OPEN].contains(&columns[3]);
-        let is_at_loopback = address == LOOPBACK_V6 || is_loopback_v4(address);
-        let entry = Entry { is_listening: columns[3] == LISTEN, is_called_by_v6, is_at_loopback, inode };
+        let address = parse_address(address)?;
+        let (is_at_loopback, is_server) = (address.is_loopback(), [LISTEN, OPEN].contains(&columns[3]));
+        let is_called_by_v6 = address.is_ipv6() && !is_at_loopback && is_server;
+        let serves = is_server.then(|| address.to_canonical());
+        let entry = Entry { is_listening: columns[3] == LISTEN, is_called_by_v6, is_at_loopback, serves, inode };
         (u16::from_str_radix(local, 16).ok()? == port).then_some(entry)
     };
     text.lines().skip(1).filter_map(parse).collect()
+}
+
+/// Parses an address. The kernel prints each four of its bytes as a number in the machine's byte order.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let word = |at: usize| Some(u32::from_str_radix(text.get(8 * at..8 * (at + 1))?, 16).ok()?.to_ne_bytes());
+    if text.len() == 8 {
+        return word(0).map(IpAddr::from);
+    }
+    <[u8; 16]>::try_from([word(0)?, word(1)?, word(2)?, word(3)?].as_flattened()).ok().map(IpAddr::from)
 }
 
 struct Owner {
@@ -403,8 +421,14 @@ mod tests {
    2: 0100007F:1F90 0100007F:D431 06 00000000:00000000 03:00001768 00000000     0        0 0 3 0
    3: broken
 ";
-        let listening = Entry { is_listening: true, is_called_by_v6: false, is_at_loopback: false, inode: 4242 };
-        let closing = Entry { is_listening: false, is_at_loopback: true, inode: 0, ..listening };
+        let listening = Entry {
+            is_listening: true,
+            is_called_by_v6: false,
+            is_at_loopback: false,
+            serves: Some([0; 4].into()),
+            inode: 4242,
+        };
+        let closing = Entry { is_listening: false, is_at_loopback: true, serves: None, inode: 0, ..listening };
         assert_eq!(parse_entries(text, 8080), [listening, closing]);
         assert_eq!(parse_entries(text, 80), []);
     }

@@ -13,6 +13,8 @@ use crate::model::{ForeignChain, NamespaceKey, Version};
 use crate::netlink::Socket;
 use crate::nfnl::{NETLINK_NETFILTER, transaction};
 
+const DOCKER_SETTINGS: &str = "/etc/docker/daemon.json";
+
 impl Kernel {
     /// Sets the policy of those of Docker's `chains` that are new. Returns whether there were any.
     ///
@@ -29,7 +31,9 @@ impl Kernel {
                     Version::V6 => "docker-policy-v6",
                 });
                 match (chains.get(&version), done.exists()) {
-                    (Some(ForeignChain { table, chain, .. }), false) => {
+                    (Some(ForeignChain { table, chain, .. }), false)
+                        if docker_would_drop(&fs::read(DOCKER_SETTINGS).unwrap_or_default()) =>
+                    {
                         let mut socket = Socket::open(NETLINK_NETFILTER).map_err(io::Error::other)?;
                         transaction::drop_by_default(&mut socket, table, chain).map_err(io::Error::other)?;
                         tracing::info!(?version, chain, "set the policy to DROP, to protect Docker's containers");
@@ -43,5 +47,22 @@ impl Kernel {
             }
             Ok(is_changed)
         })
+    }
+}
+
+fn docker_would_drop(settings: &[u8]) -> bool {
+    let settings: serde_json::Value = serde_json::from_slice(settings).unwrap_or_default();
+    settings["ip-forward-no-drop"] != true && settings["ip-forward"] != false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dockers_own_settings_turn_the_policy_off() {
+        let settings =
+            ["", "[1", r#"{"ip-forward": true}"#, r#"{"ip-forward": false}"#, r#"{"ip-forward-no-drop": true}"#];
+        assert_eq!(settings.map(|text| docker_would_drop(text.as_bytes())), [true, true, true, false, false]);
     }
 }

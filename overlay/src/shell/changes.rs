@@ -74,7 +74,7 @@ impl Shell {
             round.failures = self.run(&desired, &mut round);
             let has_fast_path_failed = self.fast.apply(&desired.fast, &self.mirror, &mut self.kernel);
             round.failures.extend(desired.failures);
-            self.protect_docker()?;
+            self.protect_docker();
             if self.stale.is_empty() && !has_fast_path_failed {
                 break;
             }
@@ -84,15 +84,20 @@ impl Shell {
     }
 
     /// Checks the policy of Docker's chains after they have changed. Only a host with a gateway has enabled forwarding.
-    fn protect_docker(&mut self) -> Result<(), OverlayError> {
+    pub(super) fn protect_docker(&mut self) {
         let chains = &self.forwarded.docker;
         if self.docker_chains.as_ref() != Some(chains) && self.mirror.host().links.contains_key(names::GATEWAY) {
-            if self.kernel.set_docker_policy(chains)? {
-                self.stale.insert(NamespaceKey::Host);
+            match self.kernel.set_docker_policy(chains) {
+                Ok(is_changed) => {
+                    self.stale.extend(is_changed.then_some(NamespaceKey::Host));
+                    self.docker_chains = Some(chains.clone());
+                }
+                Err(error) => {
+                    let error = rswarm_types::errors::chain(&error);
+                    tracing::warn!(error, "cannot set the policy that protects Docker's containers; retrying");
+                }
             }
-            self.docker_chains = Some(chains.clone());
         }
-        Ok(())
     }
 
     /// Finds the interface pairs by their names, because the kernel does not report them.

@@ -154,6 +154,7 @@ impl Shell {
             }
         }
         self.stale.extend(next(&keys, &mut self.cursor, READ_PER_REPAIR));
+        self.protect_docker();
         let mut is_news = self.read_stale()?;
         is_news |= (is_host_due || self.fast.has_other_policies()) && self.has_other_hops();
         if let Some(facts) = &mut self.facts {

@@ -154,7 +154,6 @@ pub fn container_plan(
         log_details: BTreeMap::new(),
         forward: None,
         stop_signal: stop_signal(&spec.stop_signal, image),
-        stop_grace: spec.stop_grace,
         devices: Vec::new(),
         hooks: Vec::new(),
         host: planned_host(&sandbox.host),

@@ -16,9 +16,10 @@ impl RealHost {
     /// Checks that the disks with the task's host folders are mounted. During a boot, waits for them, so that a slow disk
     /// uses up none of the task's restarts.
     pub(super) async fn await_disks(&self, task: &AssignedTask) -> Result<(), String> {
-        for folder in task.spec.task.container.mounts.iter().filter_map(|mount| self.host_folder(mount)) {
+        for mount in &task.spec.task.container.mounts {
+            let Some(folder) = self.host_folder(mount) else { continue };
             let mut has_warned = false;
-            while let Some(disk) = missing_disk(folder.clone()).await? {
+            while let Some(disk) = missing_disk(folder.clone(), mount.read_only).await? {
                 if uptime() >= Duration::from_millis(BOOT_WAIT_MS) {
                     return Err(format!("cannot use {}: {disk}", folder.display()));
                 }
@@ -46,8 +47,13 @@ impl RealHost {
     }
 }
 
-async fn missing_disk(folder: PathBuf) -> Result<Option<disks::MissingDisk>, String> {
-    let missing = blocking(move || disks::missing(|point: &Path| disks::resolve(&folder).starts_with(point))).await;
+async fn missing_disk(folder: PathBuf, is_read_only: bool) -> Result<Option<disks::MissingDisk>, String> {
+    let matters = move |point: &Path| {
+        let folder = disks::resolve(&folder);
+        // A tool that watches the host must not depend on every disk in its folder.
+        folder.starts_with(point) || point.starts_with(&folder) && !is_read_only && folder != Path::new("/")
+    };
+    let missing = blocking(move || disks::missing(matters)).await;
     let missing = missing.map_err(|error| error.to_string())?;
     Ok(missing.map_err(|error| format!("cannot list the host's disks: {error}"))?.pop())
 }

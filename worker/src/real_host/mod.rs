@@ -324,6 +324,7 @@ impl Host for RealHost {
         let is_again = self.containers().contains_key(&task.id);
         self.payloads.write(&subject(task, &self.facts), assignments, plan.host.users.as_ref()).map_err(failed)?;
         let started = if is_again { self.runtime.start_again(plan).await } else { self.runtime.start(plan).await };
+        self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
         started.map(drop).map_err(|error| {
             self.payloads.remove(task.id);
             StartFailure { exit_code: error.exit_code(), text: chain(&error) }

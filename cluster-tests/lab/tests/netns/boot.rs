@@ -181,7 +181,7 @@ fn an_empty_mount_point_passes_neither_for_the_data_folder_nor_for_a_containers_
     {
         sh(m1, &format!("echo {fstab} > /etc/fstab"));
         start_daemon();
-        cluster.until("the daemon waits", || has_logged(list));
+        cluster.until("the daemon waits", || rswarm(m1, "init").stderr.contains(list));
         assert!(is_empty("data") && !m1.socket().exists());
         sh(m1, &format!("mount -n --bind /var/lib/rswarm {root}/data"));
         await_cluster();
