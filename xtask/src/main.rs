@@ -22,6 +22,7 @@ mod manifest;
 mod npm;
 mod package;
 mod prove;
+mod release_check;
 mod rights;
 mod sh;
 mod spdx;
@@ -94,6 +95,10 @@ cargo xtask COMMAND
                       processor [default: this machine's], and their checksums; --program
                       packages an existing binary [default folder: target/packages]
   vagrant             check the folder vagrant/ without starting a machine
+  release-check [install|upgrade|lab]…
+                      build the packages, install and upgrade the .deb in a Debian 13 machine
+                      with systemd and Docker, and run all tests of the lab with its program
+                      [default: all parts]; the same command continues an interrupted run
   vm [--kernel VERSION] [cluster|suite]
                       test a cluster of two virtual machines with Debian's kernel, also
                       after a power failure, then run the network tests in a third one;
@@ -156,6 +161,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["images"] => images::run(),
         ["vagrant"] => vagrant::run(),
         ["package", rest @ ..] => package::run(rest),
+        ["release-check", rest @ ..] => release_check::run(rest),
         ["vm", rest @ ..] => vm::run(rest),
         ["vm-agent", port] => vm::agent(port),
         ["vm-demo", port] => demo::in_machine(port),

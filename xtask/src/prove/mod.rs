@@ -1,7 +1,7 @@
 //! `cargo xtask prove`: builds what the chosen parts need, and passes the arguments to the program `prove`.
 
 mod bugs;
-mod release;
+pub mod release;
 
 use std::process::ExitCode;
 

@@ -1,6 +1,7 @@
 //! `cargo xtask test`: runs all tests that this process has the rights for, and counts the results.
 
 mod needs;
+pub mod shipped;
 mod times;
 pub mod tools;
 
@@ -42,7 +43,7 @@ pub enum Suite {
     /// No whole clusters.
     Quick,
     Usual,
-    /// The usual tests and [`HEAVY`].
+    /// The usual tests, [`HEAVY`], and a few with a static program.
     Ci,
     /// [`LONG`] and [`HEAVY`].
     Long,
@@ -77,6 +78,9 @@ pub fn run(suite: Suite) -> Result<ExitCode> {
     if !is_quick && rights == Rights::Hosts {
         times.phase("compiling the client", crate::client::build)?;
     }
+    if suite == Suite::Ci && rights == Rights::Hosts {
+        times.phase("linking statically", shipped::link_static)?;
+    }
     let skipped = Skipped::new(rights, reason, is_quick)?;
     skipped.show();
     let mut total = Counts::default();
@@ -85,7 +89,7 @@ pub fn run(suite: Suite) -> Result<ExitCode> {
         if let Some(node) = &node {
             node.add_to(&mut command);
         }
-        let (counts, succeeded) = times.phase(phase, || counted(&mut command))?;
+        let (counts, succeeded) = times.phase(phase, || counted(&mut command, &mut |_| Ok(())))?;
         if let Err(error) = times.keep_report(phase) {
             eprintln!("warning: {error}");
         }
@@ -210,6 +214,11 @@ fn phases(rights: Rights, suite: Suite) -> Result<Vec<(&'static str, Command)>> 
         let filter = format!("binary({LABS}) & not ({HEAVY})");
         runs.push(("tests with clusters", run(&[], &filter, &["--test-threads", LABS_AT_ONCE])));
     }
+    if suite == Suite::Ci && rights == Rights::Hosts {
+        let mut command = run(&[], shipped::OF_STATIC_LINKING, &["--test-threads", LABS_AT_ONCE]);
+        command.env("RSWARM_BIN", shipped::static_program());
+        runs.push(("tests of static linking", command));
+    }
     if suite == Suite::Ci {
         let simulations = || (heavy.0, run(&[], &format!("({HEAVY}) & not binary({LABS})"), &["--test-threads=1"]));
         runs.push(if rights == Rights::Hosts { heavy } else { simulations() });
@@ -224,7 +233,7 @@ fn cargo(program: &str, args: &[&str]) -> Command {
 }
 
 /// Runs a test command, shows its output and adds up the results in it.
-fn counted(command: &mut Command) -> Result<(Counts, bool)> {
+fn counted(command: &mut Command, on_line: &mut dyn FnMut(&str) -> Result<()>) -> Result<(Counts, bool)> {
     // Use one pipe for both streams to keep their order.
     let (reader, writer) = std::io::pipe()?;
     let mut child = command
@@ -242,6 +251,7 @@ fn counted(command: &mut Command) -> Result<(Counts, bool)> {
     while reader.read_until(b'\n', &mut line)? > 0 {
         let text = String::from_utf8_lossy(&line);
         eprint!("{text}");
+        on_line(&text)?;
         if let Some(more) = result_line(&text) {
             counts.passed += more.passed;
             counts.failed += more.failed;

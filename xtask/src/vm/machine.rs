@@ -158,6 +158,16 @@ impl Machine {
         Ok(())
     }
 
+    /// Lets systemd shut the machine down, and waits until it is off.
+    pub fn shut_down(&mut self) -> Result<()> {
+        self.start(&["systemctl", "reboot"])?;
+        // The emulator ends instead of rebooting.
+        let power = self.power.as_mut().ok_or("the machine is off")?;
+        super::steps::until(|| Ok(power.process.try_wait()?.is_some()))?;
+        self.power = None;
+        Ok(())
+    }
+
     /// Starts a command. The returned channel provides its messages and ends with its exit code. It also ends when the
     /// machine is turned off.
     pub fn start(&self, words: &[&str]) -> Result<Receiver<Message>> {

@@ -21,11 +21,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use lan::Lan;
-
 pub use agent::serve as agent;
 pub use emulator::Emulator;
+pub use lan::Lan;
 pub use machine::{Machine, Size};
+pub use steps::step;
+pub use systemd::system;
 
 use crate::arch::Arch;
 use crate::cross::Compiler;

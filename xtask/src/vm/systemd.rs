@@ -48,7 +48,7 @@ pub fn run(kernel: Option<&str>) -> Result<ExitCode> {
     install::ensure(&[install::DEMO, install::MACHINE, install::SYSTEMD_VM])?;
     images::build()?;
     lab::build()?;
-    let (emulator, system, mut lan) = (Emulator::prepare(kernel)?, system()?, Lan::new()?);
+    let (emulator, system, mut lan) = (Emulator::prepare(kernel)?, system(RELEASE, PACKAGES)?, Lan::new()?);
     let result = steps(&mut lan, &emulator, &system);
     if result.is_err() {
         lan.show_logs();
@@ -56,18 +56,18 @@ pub fn run(kernel: Option<&str>) -> Result<ExitCode> {
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Returns the folder with a Debian system, and installs it there if it is missing.
-fn system() -> Result<PathBuf> {
-    let root = sh::target_dir().join("unpacked").join(format!("system-{RELEASE}"));
+/// Returns the folder with a Debian system, and installs it there if it is missing. `packages` has commas between its names.
+pub fn system(release: &str, packages: &str) -> Result<PathBuf> {
+    let root = sh::target_dir().join("unpacked").join(format!("system-{release}"));
     // This file is written last, so that an incomplete system is not used.
     let list = root.with_extension("list");
-    if !std::fs::read_to_string(&list).is_ok_and(|packages| packages == PACKAGES) {
+    if !std::fs::read_to_string(&list).is_ok_and(|installed| installed == packages) {
         sh::output(sh::command("rm", &["-rf", "--one-file-system"]).arg(&list).arg(&root))?;
         std::fs::create_dir_all(&root)?;
         let mut command =
-            sh::command("mmdebstrap", &["--quiet", "--mode=unshare", "--variant=essential", "--include", PACKAGES]);
-        sh::run(command.arg(RELEASE).arg(&root).args(unpacked::sources(RELEASE)?.lines()))?;
-        std::fs::write(list, PACKAGES)?;
+            sh::command("mmdebstrap", &["--quiet", "--mode=unshare", "--variant=essential", "--include", packages]);
+        sh::run(command.arg(release).arg(&root).args(unpacked::sources(release)?.lines()))?;
+        std::fs::write(list, packages)?;
     }
     Ok(root)
 }

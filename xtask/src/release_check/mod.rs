@@ -1,0 +1,85 @@
+//! `cargo xtask release-check`: tests the packages as users get them.
+
+mod machine;
+mod progress;
+mod readme;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use machine::Story;
+use progress::Progress;
+
+use crate::arch::Arch;
+use crate::prove::release;
+use crate::rights::Rights;
+use crate::{Result, package, sh, test};
+
+const PARTS: [&str; 3] = ["install", "upgrade", "lab"];
+
+/// The files of one version for this machine's processor.
+struct Packages {
+    program: PathBuf,
+    deb: PathBuf,
+}
+
+impl Packages {
+    fn new(folder: &Path, version: &str) -> Result<Packages> {
+        let arch = Arch::own()?.name();
+        Ok(Packages {
+            program: folder.join(format!("rswarm-{version}-linux-{arch}")),
+            deb: folder.join(format!("rswarm_{version}_{arch}.deb")),
+        })
+    }
+}
+
+/// Runs the named parts, or all. Skips whatever has already passed with the same program.
+pub fn run(args: &[&str]) -> Result<ExitCode> {
+    if let Some(other) = args.iter().find(|part| !PARTS.contains(part)) {
+        return Err(format!("unknown part {other:?}: the parts are {}", PARTS.join(", ")).into());
+    }
+    Rights::Hosts.require("the release check")?;
+    println!(
+        "On two cores, all parts take about an hour, after an hour to compile. You can interrupt and continue them."
+    );
+    let old = Packages::new(&release::packages()?, release::VERSION)?;
+    package::run(&[])?;
+    let new = Packages::new(&sh::target_dir().join("packages"), env!("CARGO_PKG_VERSION"))?;
+    let parts = if args.is_empty() { &PARTS } else { args };
+    for part in parts {
+        println!("\n== {part}");
+        match *part {
+            "install" => in_machine(part, machine::INSTALL, &new, &old)?,
+            "upgrade" => in_machine(part, machine::UPGRADE, &new, &old)?,
+            _ => in_lab(&new, &old)?,
+        }
+    }
+    println!("{} has passed: {}", new.deb.display(), parts.join(", "));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a story from its start, because each step builds on the earlier ones.
+fn in_machine(name: &str, story: Story, new: &Packages, old: &Packages) -> Result<()> {
+    // The .deb contains the time of its build, so compare its sources.
+    let mut inputs = sh::files(&sh::root().join("dist"), &[""])?;
+    inputs.extend([machine::SCRIPT, "README.md", "xtask/src/package.rs"].map(|file| sh::root().join(file)));
+    inputs.push(new.program.clone());
+    let mut progress = Progress::open(name, &inputs)?;
+    let steps = story.join(" ");
+    if progress.passed().contains(&steps) {
+        println!("this package has already passed");
+        return Ok(());
+    }
+    machine::run(story, &new.deb, &old.deb)?;
+    progress.add(&steps)
+}
+
+fn in_lab(new: &Packages, old: &Packages) -> Result<()> {
+    let mut progress = Progress::open("lab", std::slice::from_ref(&new.program))?;
+    let passed = progress.passed().to_vec();
+    println!("{} tests have already passed with this program", passed.len());
+    // Tests find rswarm's processes by their name.
+    let program = progress::folder().join("rswarm");
+    sh::output(sh::command("cp", &["--remove-destination"]).arg(&new.program).arg(&program))?;
+    test::shipped::run(&program, &old.program, &passed, &mut |test| progress.add(test))
+}
