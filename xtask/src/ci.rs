@@ -31,6 +31,7 @@ pub fn run() -> Result<ExitCode> {
     check("tidy", &mut tidy::run);
     check("deps", &mut deps::run);
     check("docs", &mut docs::build);
+    check("bytecode", &mut crate::bytecode::run);
     check("web", &mut npm::check);
     check("clippy", &mut || cargo(&clippy));
     check("doc", &mut document);

@@ -63,7 +63,8 @@ impl Compiler {
             // has more. GNU's linker mixes the entries, while lld keeps the order of the libraries.
             install::ensure(&[install::LLD])?;
             let specs = format!("-specs={}", sh::root().join("xtask/assets/libc-first.specs").display());
-            for option in ["-fuse-ld=lld", "-B/usr/lib/llvm-14/bin", &specs] {
+            let lld = sh::find("ld.lld").ok_or("ld.lld is not in PATH")?.canonicalize()?;
+            for option in ["-fuse-ld=lld", &format!("-B{}", lld.with_file_name("").display()), &specs] {
                 command.args(["-C", &format!("link-arg={option}")]);
             }
         }

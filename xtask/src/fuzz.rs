@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::{Result, install, lab, sh};
+use crate::{Result, install, lab, sh, unpacked};
 
 /// Cargo's option that adds the fuzzer's program. Only [`build`] can link it.
 pub const FEATURE: &str = "--features=rswarm-fuzz/engine";
@@ -45,7 +45,8 @@ pub fn build() -> Result<()> {
 
 fn compile() -> Result<()> {
     install::ensure(&[install::FUZZ])?;
-    let (script, mut hasher) = (wrapper(), DefaultHasher::new());
+    let libraries = unpacked::folder("libfuzzer", &["libfuzzer-14-dev"])?.join("usr/lib/llvm-14/lib");
+    let (script, mut hasher) = (wrapper(&libraries), DefaultHasher::new());
     // Cargo compiles again if the wrapper's name changes, but not if only its content does.
     script.hash(&mut hasher);
     let wrapper = folder().join(format!("rustc-{:x}", hasher.finish()));
@@ -58,8 +59,7 @@ fn compile() -> Result<()> {
 
 /// Returns the script that Cargo runs instead of the compiler for the crates of the workspace. It optimises only the
 /// crates that consist mostly of parsers, because the others take long to compile.
-fn wrapper() -> String {
-    let libraries = Path::new(install::LIBFUZZER).with_file_name("");
+fn wrapper(libraries: &Path) -> String {
     format!(
         r#"#!/bin/sh
 case "$CARGO_CRATE_NAME" in
@@ -68,7 +68,7 @@ rswarm_dockerfile | rswarm_fuzz | rswarm_gossip | rswarm_stack)
 rswarm_domains | rswarm_edge | rswarm_image | rswarm_netd | rswarm_raft | rswarm_runtime | rswarm_types)
     exec "$@" {COVERAGE} ;;
 fuzzer)
-    exec "$@" -Clink-arg=-L{} ;;
+    exec "$@" -Clink-arg=-L'{}' ;;
 esac
 exec "$@"
 "#,

@@ -1,4 +1,5 @@
-//! Debian packages that the tests and the demo need.
+//! Packages that the tests and the demo need. Each name must exist in Debian 12, Debian 13 and Ubuntu 24.04; a program of
+//! a certain version comes from [`crate::unpacked`] instead.
 
 use std::path::Path;
 
@@ -22,6 +23,10 @@ const BUSYBOX: Package = package("busybox-static", "/var/lib/dpkg/info/busybox-s
 /// Installs the programs that Debian 12 lacks from the Python Package Index.
 pub const PIP: Package = package("python3-pip", "pip3");
 
+/// Keys that sign Debian's package lists. Ubuntu's package may lack those of Debian 13, but Debian 12's sign its lists too.
+pub const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+pub const KEYRING: Package = package("debian-archive-keyring", KEYS);
+
 /// Packages for the demo and the lab.
 pub const DEMO: &[Package] = &[
     package("curl", "curl"),
@@ -37,7 +42,6 @@ pub const DEMO: &[Package] = &[
 /// Packages for the tests that any user can run.
 pub const TESTS: &[Package] = &[
     package("apache2-utils", "htpasswd"),
-    package("clang-14", "clang-14"),
     package("curl", "curl"),
     package("docker-registry", "docker-registry"),
     package("procps", "ps"),
@@ -47,11 +51,11 @@ pub const TESTS: &[Package] = &[
 /// Additional packages for the tests that need the rights for namespaces.
 pub const HOST_TESTS: &[Package] = &[
     package("apparmor", "apparmor_parser"),
+    package("bind9-dnsutils", "dig"),
     package("btrfs-progs", "mkfs.btrfs"),
     BUSYBOX,
     package("conntrack", "conntrack"),
     package("dbus-daemon", "dbus-daemon"),
-    package("dnsutils", "dig"),
     package("e2fsprogs", "mkfs.ext4"),
     package("ethtool", "ethtool"),
     package("git", "git"),
@@ -78,9 +82,14 @@ pub const HOST_TESTS: &[Package] = &[
 pub const FOR_DOCKER: &[Package] =
     &[package("dmsetup", "dmsetup"), package("iptables", "iptables"), package("runc", "runc")];
 
-/// Packages for the tests of the dashboard.
-pub const BROWSER: &[Package] =
-    &[package("chromium", "chromium"), package("fonts-dejavu-core", "/var/lib/dpkg/info/fonts-dejavu-core.list")];
+/// Browser for the tests of the dashboard. Only Debian has this package.
+pub const BROWSER: &[Package] = &[package("chromium", "chromium")];
+
+/// Fonts for the browser.
+pub const FONTS: &[Package] = &[
+    package("fontconfig-config", "/etc/fonts/fonts.conf"),
+    package("fonts-dejavu-core", "/var/lib/dpkg/info/fonts-dejavu-core.list"),
+];
 
 /// Packages for any virtual machine. The emulator and the kernel are only unpacked, not installed.
 pub const MACHINE: &[Package] = &[
@@ -105,8 +114,8 @@ pub const BENCH: &[Package] = &[BUSYBOX, package("nghttp2-client", "h2load"), pa
 pub const PROVE: &[Package] =
     &[BUSYBOX, package("e2fsprogs", "mkfs.ext4"), package("strace", "strace"), package("xfsprogs", "xfs_io")];
 
-/// Packages for the long tests and the benchmark of volumes. Debian has pgbench only in the server's package.
-pub const DATABASE: &[Package] = &[package("postgresql-15", "/usr/lib/postgresql/15/bin/pgbench")];
+/// Package that brings the libraries for the unpacked clients of PostgreSQL.
+pub const DATABASE: &[Package] = &[package("postgresql-client", "/usr/bin/psql")];
 
 /// Additional packages for the benchmark of volumes.
 pub const VOLUME_BENCH: &[Package] = &[package("btrfs-progs", "mkfs.btrfs"), package("time", "/usr/bin/time")];
@@ -135,22 +144,19 @@ pub fn cross_compiler(arch: Arch) -> &'static [Package] {
     }
 }
 
-/// libFuzzer as a static library.
-pub const LIBFUZZER: &str = "/usr/lib/llvm-14/lib/libFuzzer.a";
-
 /// Packages for the manual's site.
 pub const DOCS: &[Package] = &[package("mkdocs", "mkdocs")];
 
 /// Packages for the fuzzer.
-pub const FUZZ: &[Package] = &[package("g++", "g++"), package("libfuzzer-14-dev", LIBFUZZER)];
+pub const FUZZ: &[Package] = &[package("g++", "g++")];
 
 /// Linker for static arm64 programs.
-pub const LLD: &[Package] = &[package("lld-14", "/usr/lib/llvm-14/bin/ld.lld")];
+pub const LLD: &[Package] = &[package("lld", "ld.lld")];
 
 /// Emulator for single programs of another processor.
 pub const EMULATOR: &[Package] = &[package("qemu-user", "qemu-aarch64")];
 
-/// Packages for the checks of `vagrant/`.
+/// Packages for the checks of `vagrant/`, which need Debian 12.
 pub const VAGRANT: &[Package] = &[
     package("python3", "python3"),
     package("rubocop", "rubocop"),
@@ -160,12 +166,8 @@ pub const VAGRANT: &[Package] = &[
 ];
 
 /// Services in these packages. They must not start automatically at the next boot.
-const SERVICES: &[(&str, &[&str])] = &[
-    ("docker-registry", &["docker-registry"]),
-    ("knot", &["knot"]),
-    ("postgresql-15", &["postgresql"]),
-    ("prometheus", &["prometheus"]),
-];
+const SERVICES: &[(&str, &[&str])] =
+    &[("docker-registry", &["docker-registry"]), ("knot", &["knot"]), ("prometheus", &["prometheus"])];
 
 /// Installs missing packages without starting their services.
 ///
@@ -210,6 +212,8 @@ const LOCK: &str = "DPkg::Lock::Timeout=300";
 fn apt(names: &[&str]) -> std::process::Command {
     let mut command = sh::command("apt-get", &["-o", LOCK, "install", "-y", "-qq", "--no-install-recommends"]);
     command.args(names).env("DEBIAN_FRONTEND", "noninteractive");
+    // Ubuntu would restart the machine's services after the installation.
+    command.env("NEEDRESTART_SUSPEND", "1");
     command
 }
 

@@ -2,10 +2,17 @@
 //! anything.
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
+#[cfg(windows)]
+compile_error!(
+    "on Windows, run this command in WSL with Debian or Ubuntu 24.04, or in the container of .devcontainer/"
+);
+
 mod advisories;
 mod arch;
 mod backup;
 mod bench;
+mod browser;
+mod bytecode;
 mod ci;
 mod client;
 mod cross;
@@ -14,6 +21,7 @@ mod deps;
 mod docker;
 mod docs;
 mod fuzz;
+mod host;
 mod images;
 mod install;
 mod json;
@@ -81,6 +89,7 @@ cargo xtask COMMAND
   docs [--serve]      build the manual in target/site with MkDocs, and check its links;
                       --serve shows it at http://127.0.0.1:8000, where search works
   tidy                check the project's rules that no compiler checks
+  bytecode            compile the eBPF programs, and fail if they were outdated; part of ci
   deps                check licences, sources and duplicates of all dependencies
   advisories          look for security advisories about the dependencies; needs the
                       internet, and compiles cargo-deny if it is not installed
@@ -103,7 +112,7 @@ cargo xtask COMMAND
                       test a cluster of two virtual machines with Debian's kernel, also
                       after a power failure, then run the network tests in a third one;
                       VERSION is 5.10 (Debian 11), 6.1 (12) or 6.12 (13)
-                      [default: the kernel of this machine's release]
+                      [default: 6.1]
   vm --arch arm64 [--kernel VERSION] [cluster|mixed]
                       test a cluster of two emulated arm64 machines, then one of an arm64
                       and an x86-64 machine
@@ -131,6 +140,9 @@ fn main() -> ExitCode {
 
 fn run(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    if matches!(args[..], ["demo" | "test" | "tools" | "ci"] | ["demo", "--keep"] | ["test", "--quick" | "--long"]) {
+        host::require_supported()?;
+    }
     match args.as_slice() {
         ["demo"] => demo::up(false),
         ["demo", "--keep"] => demo::up(true),
@@ -150,6 +162,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["check-web"] => npm::check(),
         ["docs"] => docs::build(),
         ["docs", "--serve"] => docs::serve(),
+        ["bytecode"] => bytecode::run(),
         ["tidy"] => tidy::run(),
         ["deps"] => deps::run(),
         ["advisories"] => advisories::run(),
@@ -182,6 +195,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "client",
                 "check-web",
                 "docs",
+                "bytecode",
                 "tidy",
                 "deps",
                 "advisories",

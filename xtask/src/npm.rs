@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use crate::{Result, install, sh, unpacked};
+use crate::{Result, browser, install, sh, unpacked};
 
 /// Oldest major version of Node.js that Playwright supports. Debian 12 has 18.
 const VERSION_MIN: u32 = 20;
@@ -31,11 +31,10 @@ impl Node {
         Ok(node)
     }
 
-    /// Lets a command find `node` and `npm` in `PATH`.
+    /// Lets a command find `node`, `npm` and the browser in `PATH`.
     pub fn add_to(&self, command: &mut Command) {
-        if let Some(folder) = &self.programs {
-            command.env("PATH", format!("{}:{}", folder.display(), sh::path()));
-        }
+        let folders = self.programs.iter().cloned().chain(browser::programs());
+        command.env("PATH", folders.fold(sh::path(), |path, folder| format!("{}:{path}", folder.display())));
     }
 
     fn npm(&self, args: &[&str]) -> Command {

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::cluster::{Cluster, load};
 
 /// Debian's pgbench, which runs on the lab's hosts.
-const PGBENCH: &str = "/usr/lib/postgresql/15/bin/pgbench";
-const PSQL: &str = "/usr/lib/postgresql/15/bin/psql";
+const PGBENCH: &str = "pgbench";
+const PSQL: &str = "psql";
 /// Maximum time to fill the database.
 const FILLED_WITHIN: Duration = Duration::from_secs(1_800);
 

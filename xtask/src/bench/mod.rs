@@ -15,7 +15,7 @@ use turns::Player;
 
 use crate::npm::Node;
 use crate::rights::Rights;
-use crate::{Result, docker, images, install, sh};
+use crate::{Result, browser, docker, images, install, sh};
 
 /// Groups of rows, with the other systems that can be measured in each.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -129,7 +129,7 @@ fn measured(report: &mut Report, group: &str, who: &str) -> Result<()> {
 }
 
 fn dashboard(report: &mut Report) -> Result<()> {
-    install::ensure(&[install::BROWSER])?;
+    browser::prepare()?;
     let mut command = bench(&["dashboard", "rswarm"]);
     Node::prepare()?.add_to(&mut command);
     measured_with(report, command)

@@ -1,10 +1,11 @@
-//! Debian packages with all their dependencies. apt resolves and downloads them as if no package was installed.
+//! Packages of [`RELEASE`] with all their dependencies. apt resolves and downloads them as if no package was installed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use super::recipes::Layer;
+use crate::unpacked::{Lists, RELEASE};
 use crate::{Result, sh};
 
 /// Packages that are not needed in a container, or only for maintainer scripts, which xtask does not run. A layer
@@ -72,10 +73,8 @@ pub fn fetch(work: &Path, layer: &Layer) -> Result<Vec<PathBuf>> {
     }
     let folder = work.join("debs");
     std::fs::create_dir_all(folder.join("partial"))?;
-    let mut command = apt(layer.packages);
+    let mut command = apt(layer.packages)?;
     command.arg("--download-only").args(["-o", &format!("Dir::Cache::archives={}", folder.display())]);
-    // Make apt download as root, because its own user cannot write to root's folders.
-    command.args(["-o", "APT::Sandbox::User=root"]);
     sh::output(&mut command)?;
     let paths: Vec<PathBuf> = wanted.iter().map(|name| folder.join(name)).collect();
     match paths.iter().find(|path| !path.exists()) {
@@ -95,37 +94,23 @@ fn resolve(packages: &[&'static str]) -> Result<Vec<String>> {
     if let Some((_, names)) = resolved.iter().find(|(asked, _)| asked == packages) {
         return Ok(names.clone());
     }
-    let list = match uris(packages) {
-        Ok(list) => list,
-        Err(_) => {
-            // A new machine may not have any package lists yet.
-            sh::run(&mut sh::command("apt-get", &["update", "-qq"]))?;
-            uris(packages)?
-        }
-    };
+    let list = sh::output(apt(packages)?.args(["--print-uris", "-qq"]))?;
     let mut names: Vec<String> = list.lines().filter_map(file_name).filter(|name| is_used(name, packages)).collect();
     names.sort();
     resolved.push((packages.to_vec(), names.clone()));
     Ok(names)
 }
 
-/// Returns a text that changes after each `apt-get update` with new data: the time of the newest package list.
-pub fn lists_stamp() -> String {
-    let entries = std::fs::read_dir("/var/lib/apt/lists").into_iter().flatten().flatten();
-    let newest = entries.filter_map(|entry| entry.metadata().ok()?.modified().ok()).max();
-    format!("{newest:?}")
-}
-
-fn uris(packages: &[&str]) -> Result<String> {
-    sh::output(apt(packages).args(["--print-uris", "-qq"]))
-}
-
-/// Returns an `apt-get install` command that ignores all installed packages.
-fn apt(packages: &[&str]) -> Command {
-    let nothing_installed = ["-o", "Dir::State::status=/dev/null", "-o", "Dir::State::extended_states=/dev/null"];
+/// Returns an `apt-get install` command. The first call updates the package lists.
+fn apt(packages: &[&str]) -> Result<Command> {
+    static LISTS: OnceLock<Lists> = OnceLock::new();
+    let lists = match LISTS.get() {
+        Some(lists) => lists,
+        None => Lists::of(RELEASE).map(|lists| LISTS.get_or_init(|| lists))?,
+    };
     let mut command = sh::command("apt-get", &["-y", "--no-install-recommends", "-o", "Debug::NoLocking=1"]);
-    command.args(nothing_installed).arg("install").args(packages);
-    command
+    lists.add_to(&mut command).arg("install").args(packages);
+    Ok(command)
 }
 
 /// Returns the second word of a line of `--print-uris`: `'http://…' name_version_arch.deb size hash`.

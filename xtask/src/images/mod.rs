@@ -11,6 +11,7 @@ use std::process::ExitCode;
 pub use recipes::{BUSYBOX_FILES, REGISTRY};
 use recipes::{Image, Layer};
 
+use crate::unpacked::{self, Lists};
 use crate::{Result, sh};
 
 /// Returns the folder with the archives.
@@ -57,8 +58,10 @@ pub fn build_for_demo() -> Result<()> {
     build_if_stale(recipes::all().into_iter().filter(|image| image.name != "restic").collect())
 }
 
-/// Builds the image of PostgreSQL. It is large, and only the long tests and the benchmark need it.
+/// Builds the image of PostgreSQL, and unpacks its clients for the lab. Only the long tests and the benchmark need them.
 pub fn build_postgres() -> Result<()> {
+    // Debian has pgbench only in the server's package.
+    unpacked::folder("postgres", &["postgresql-15", "postgresql-client-15"])?;
     build_if_stale(vec![recipes::postgres()])
 }
 
@@ -95,15 +98,15 @@ fn build_if_stale(images: Vec<Image>) -> Result<()> {
 /// image is up to date, and apt need not resolve the packages again.
 fn stale(images: Vec<Image>) -> Result<Vec<(Image, String)>> {
     std::fs::create_dir_all(dir())?;
-    let lists = debs::lists_stamp();
+    let lists = || Lists::stamp(unpacked::RELEASE);
     let mut found = Vec::new();
     for image in images {
         let is_there = archive(image.name).exists();
         let old = std::fs::read_to_string(key_file(image.name)).unwrap_or_default();
-        if is_there && old.starts_with(&format!("{lists}\n{image:?}\n")) {
+        if is_there && old.starts_with(&format!("{}\n{image:?}\n", lists())) {
             continue;
         }
-        match key(&image).map(|key| format!("{lists}\n{key}")) {
+        match key(&image).map(|key| format!("{}\n{key}", lists())) {
             Ok(key) if is_there && old.split_once('\n').is_some_and(|(_, old)| key.ends_with(&format!("\n{old}"))) => {
                 std::fs::write(key_file(image.name), key)?;
             }

@@ -13,7 +13,7 @@ use needs::{LABS, Selection};
 use times::Times;
 
 use crate::rights::{self, Rights};
-use crate::{Result, images, install, sh};
+use crate::{Result, host, images, install, sh};
 
 #[derive(Debug, Default, PartialEq, Clone, Copy)]
 struct Counts {
@@ -229,6 +229,7 @@ fn phases(rights: Rights, suite: Suite) -> Result<Vec<(&'static str, Command)>> 
 fn cargo(program: &str, args: &[&str]) -> Command {
     let mut command = sh::command(program, args);
     command.env("RSWARM_IMAGES", images::dir());
+    host::keep_temporary_files_on_disk(&mut command);
     command
 }
 

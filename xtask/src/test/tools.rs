@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::npm::Node;
 use crate::rights::Rights;
-use crate::{Result, backup, docker, images, install, sh, unpacked};
+use crate::{Result, backup, browser, docker, images, install, sh, unpacked};
 
 const NEXTEST: &str = "cargo-nextest@0.9.143";
 /// The firewalls, and the essential packages that they use without naming them.
@@ -20,7 +20,7 @@ pub fn prepare(rights: Rights, is_quick: bool) -> Result<Option<Node>> {
     if is_quick || rights < Rights::Hosts {
         return Ok(None);
     }
-    install::ensure(&[install::BROWSER])?;
+    browser::prepare()?;
     images::build()?;
     docker::unpack_clients()?;
     backup::unpack_s3()?;

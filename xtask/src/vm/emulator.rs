@@ -54,7 +54,10 @@ impl Emulator {
         let packages = if sh::has(&program) { Vec::new() } else { missing()? };
         let root = match packages.as_slice() {
             [] => PathBuf::from("/"),
-            names => unpacked::folder(folder, &names.iter().map(String::as_str).collect::<Vec<_>>())?,
+            names => {
+                let names: Vec<&str> = names.iter().map(String::as_str).collect();
+                unpacked::folder_by(folder, &names, &unpacked::Lists::default())?
+            }
         };
         let kernel = kernel::folder(arch, version)?;
         // Debian 13 has its modules in /usr/lib, where the `depmod` of Debian 12 does not look.

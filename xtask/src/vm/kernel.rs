@@ -1,4 +1,4 @@
-//! Selects a Debian kernel: the one of this machine's release, or of another release from the same mirror.
+//! Selects a Debian kernel, whatever system this machine runs.
 
 use std::path::PathBuf;
 
@@ -9,18 +9,17 @@ use crate::{Result, sh, unpacked};
 /// Kernel versions with their Debian releases.
 const RELEASES: &[(&str, &str)] = &[("5.10", "bullseye"), ("6.1", "bookworm"), ("6.12", "trixie")];
 
-/// Returns the folder with a kernel. Without a version, uses the kernel of the release that this machine's apt is
-/// configured for.
+/// Returns the folder with a kernel. Without a version, uses the kernel of [`unpacked::RELEASE`].
 ///
 /// The folder for another processor also contains busybox, because such a machine cannot run the host's programs.
 pub fn folder(arch: Arch, version: Option<&str>) -> Result<PathBuf> {
-    let release = version.map(release_of).transpose()?;
-    let name = release.map_or_else(|| "linux".to_owned(), |release| format!("linux-{release}"));
+    let release = version.map_or(Ok(unpacked::RELEASE), release_of)?;
+    let name = format!("linux-{release}");
     if arch.is_own() {
-        let lists = release.map_or_else(|| Ok(Lists::default()), Lists::of)?;
+        let lists = Lists::of(release)?;
         return unpacked::folder_by(&name, &[&package(arch, &lists)?], &lists);
     }
-    let lists = Lists::with(arch, release)?;
+    let lists = Lists::with(arch, Some(release))?;
     let busybox = format!("busybox-static:{}", arch.name());
     unpacked::folder_by(&format!("{name}-{}", arch.name()), &[&package(arch, &lists)?, &busybox], &lists)
 }
@@ -37,5 +36,5 @@ fn package(arch: Arch, lists: &Lists) -> Result<String> {
     let depends = sh::output(lists.add_to(&mut sh::command("apt-cache", &["depends", &newest])))?;
     let mut packages = depends.lines().filter_map(|line| line.trim().strip_prefix("Depends: "));
     let found = packages.find(|name| name.starts_with("linux-image-"));
-    Ok(found.ok_or_else(|| format!("apt does not know {newest}; update its lists: apt-get update"))?.to_owned())
+    Ok(found.ok_or_else(|| format!("apt does not know {newest}"))?.to_owned())
 }

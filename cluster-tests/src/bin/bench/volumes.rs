@@ -250,7 +250,7 @@ fn failover(cluster: &Cluster) -> Result<()> {
     cluster.host("w1").power_off()?;
     cluster.until("the task runs on w2", || !w2.container_processes("postgres").is_empty());
     times("volume-failover", OURS, &[began.elapsed()]);
-    let is_ready = ["/usr/lib/postgresql/15/bin/pg_isready", "--host", "127.0.0.1", "--username", "nobody"];
+    let is_ready = ["pg_isready", "--host", "127.0.0.1", "--username", "nobody"];
     cluster.until("the database has recovered", || w2.exec(&is_ready).is_ok_and(|output| output.is_success()));
     times("volume-recovered", OURS, &[began.elapsed()]);
     cluster.run("service rm db");
