@@ -1,12 +1,19 @@
 //! `cargo xtask docs`: builds the manual as a site with search.
 
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use crate::{Result, install, sh};
 
-/// Builds the site. Fails on a broken link, and on a page that the navigation lacks.
+/// Returns the folder of the built site.
+pub fn site() -> PathBuf {
+    sh::target_dir().join("site")
+}
+
+/// Builds the site. Fails on a broken link, on a page that the navigation lacks, and on a list, table or block of code that
+/// looks different than in the repository.
 pub fn build() -> Result<ExitCode> {
-    let site = sh::target_dir().join("site");
+    let site = site();
     sh::run(mkdocs("build")?.arg("--strict").arg("--site-dir").arg(&site))?;
     println!("the manual is in {}; its search needs a web server: cargo xtask docs --serve", site.display());
     Ok(ExitCode::SUCCESS)
@@ -20,7 +27,7 @@ pub fn serve() -> Result<ExitCode> {
 
 fn mkdocs(action: &str) -> Result<Command> {
     install::ensure(&[install::DOCS])?;
-    let mut command = sh::command("mkdocs", &[action, "--config-file", "xtask/site/mkdocs.yml"]);
+    let mut command = sh::command(install::MKDOCS, &[action, "--config-file", "xtask/site/mkdocs.yml"]);
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     Ok(command)
 }

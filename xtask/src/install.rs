@@ -44,6 +44,7 @@ pub const TESTS: &[Package] = &[
     package("apache2-utils", "htpasswd"),
     package("curl", "curl"),
     package("docker-registry", "docker-registry"),
+    package("git", "git"),
     package("procps", "ps"),
     package("xz-utils", "xz"),
 ];
@@ -144,8 +145,12 @@ pub fn cross_compiler(arch: Arch) -> &'static [Package] {
     }
 }
 
+/// The distribution's MkDocs. Another one in `PATH` would not find the distribution's Python modules.
+pub const MKDOCS: &str = "/usr/bin/mkdocs";
+
 /// Packages for the manual's site.
-pub const DOCS: &[Package] = &[package("mkdocs", "mkdocs")];
+pub const DOCS: &[Package] =
+    &[package("mkdocs", MKDOCS), package("python3-markdown-it", "/var/lib/dpkg/info/python3-markdown-it.list")];
 
 /// Packages for the fuzzer.
 pub const FUZZ: &[Package] = &[package("g++", "g++")];
