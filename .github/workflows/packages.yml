@@ -4,7 +4,6 @@ on:
   push:
     # The runs for main report the size of the release build.
     branches: [main]
-    tags: ["v*"]
   workflow_dispatch:
 
 permissions:

@@ -13,7 +13,7 @@ pub enum Arch {
 }
 
 impl Arch {
-    const ALL: [Arch; 2] = [Arch::Amd64, Arch::Arm64];
+    pub const ALL: [Arch; 2] = [Arch::Amd64, Arch::Arm64];
 
     /// Accepts the names of Debian and of the kernel.
     pub fn parse(text: &str) -> Result<Arch> {

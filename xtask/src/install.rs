@@ -152,6 +152,9 @@ pub const MKDOCS: &str = "/usr/bin/mkdocs";
 pub const DOCS: &[Package] =
     &[package("mkdocs", MKDOCS), package("python3-markdown-it", "/var/lib/dpkg/info/python3-markdown-it.list")];
 
+/// Packages for publishing a release.
+pub const PUBLISHING: &[Package] = &[package("curl", "curl")];
+
 /// Packages for the fuzzer.
 pub const FUZZ: &[Package] = &[package("g++", "g++")];
 

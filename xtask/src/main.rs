@@ -30,6 +30,7 @@ mod manifest;
 mod npm;
 mod package;
 mod prove;
+mod release;
 mod release_check;
 mod rights;
 mod sh;
@@ -98,6 +99,11 @@ cargo xtask COMMAND
                       ones in DIR [default: $RSWARM_STACKS], and compare the stored objects
                       with those of Docker; --docker deploys with Docker's own client
   record-builds       build the Dockerfiles of the tests with Docker, and store the results
+  release verify TAG  check a tag against the version, the changelog and this checkout
+  release assemble TAG [FOLDER…]
+                      collect the packages from the folders [default: target/packages], the
+                      manual, the notes and their checksums in target/publish
+  release publish TAG publish target/publish on GitHub; continues an interrupted run
   images              build the images for the demo and the tests from Debian packages
   package [--arch amd64,arm64] [--program FILE] [--out FOLDER] [--level 1-9]
                       build a static program, a .deb, an .rpm and a .tar.gz for each
@@ -171,6 +177,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["accept-stacks"] => stacks::run(None, stacks::Client::Rswarm),
         ["accept-stacks", folder] => stacks::run(Some(folder), stacks::Client::Rswarm),
         ["record-builds"] => docker::record_builds(),
+        ["release", rest @ ..] => release::run(rest),
         ["images"] => images::run(),
         ["vagrant"] => vagrant::run(),
         ["package", rest @ ..] => package::run(rest),
