@@ -1,4 +1,4 @@
-# The tests need Debian 12. The version of Rust is fixed, because a new clippy can reject code that passes today.
+# The version of Rust is fixed, because a new clippy can reject code that passes today.
 FROM rust:1.94-bookworm
 
 RUN rustup component add clippy rustfmt rust-src
