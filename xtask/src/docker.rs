@@ -8,10 +8,10 @@ use crate::{Result, images, install, sh, unpacked};
 /// Debian 13 has buildx and compose.
 const RELEASE: &str = "trixie";
 
-/// Unpacks Debian 12's client and daemon where the lab looks for them.
+/// Unpacks Debian 12's client, daemon and runc where the tests look for them.
 pub fn unpack() -> Result<()> {
     install::ensure(&[install::FOR_DOCKER])?;
-    unpacked::folder("docker", &["containerd", "docker.io", "tini"]).map(drop)
+    unpacked::folder("docker", &["containerd", "docker.io", "runc", "tini"]).map(drop)
 }
 
 /// Unpacks Debian 13's command line and its plugins where the lab looks for them.

@@ -71,6 +71,7 @@ pub const HOST_TESTS: &[Package] = &[
     package("prometheus", "prometheus"),
     package("python3-docker", "/var/lib/dpkg/info/python3-docker.list"),
     PIP,
+    package("python3-websocket", "/var/lib/dpkg/info/python3-websocket.list"),
     package("rpm", "rpmbuild"),
     package("runc", "runc"),
     package("strace", "strace"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use super::{Host, files, until};
+use super::{Host, command, files, until};
 
 /// Name of the process for [`Host::spawn`] and [`Host::kill`].
 pub const PROCESS: &str = "dockerd";
@@ -58,7 +58,9 @@ impl Host {
     /// # Errors
     /// Returns an error if dockerd does not start.
     pub fn start_docker(&self) -> Result<PathBuf> {
-        self.start_dockerd(&dockerd()?)
+        // Docker's exit codes depend on runc's messages, so it must not find the machine's own version first.
+        let usr = files::unpacked("docker/usr")?;
+        self.start_dockerd(&["env", &format!("PATH={usr}/bin:{usr}/sbin:{}", command::path()), &dockerd()?])
     }
 
     /// Like [`Host::start_docker`], with Debian 13's dockerd, which has a recent BuildKit.
@@ -68,14 +70,15 @@ impl Host {
     pub fn start_newer_docker(&self) -> Result<PathBuf> {
         let daemon = files::built("unpacked/docker-daemon/usr/sbin/dockerd")?;
         let daemon = daemon.context("Docker's daemon is not unpacked: cargo xtask record-builds")?;
-        self.start_dockerd(&daemon.display().to_string())
+        self.start_dockerd(&[&daemon.display().to_string()])
     }
 
-    fn start_dockerd(&self, program: &str) -> Result<PathBuf> {
+    fn start_dockerd(&self, program: &[&str]) -> Result<PathBuf> {
         // Files in the run folder are reachable from outside of the host.
         let socket = self.socket().with_file_name("docker.sock");
         let parent = self.cgroup_parent();
-        let mut words = vec![program, "--data-root", "/var/lib/rswarm/docker", "--exec-root", "/run/docker"];
+        let mut words = program.to_vec();
+        words.extend(["--data-root", "/var/lib/rswarm/docker", "--exec-root", "/run/docker"]);
         words.extend(["--pidfile", "/run/docker.pid", "--storage-driver", "overlay2", "--cgroup-parent", &parent]);
         words.extend(["--host", "unix:///run/docker.sock", "--host", "unix:///run/rswarm/docker.sock"]);
         self.spawn(PROCESS, &words)?;

@@ -1,20 +1,11 @@
 //! Basic properties of containers. The embedded runtime and runc must pass the same tests.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::support::{Lab, status_fields};
 use rswarm_runtime::{Backend, ContainerState, ExecError, NetNs, Outcome, StartErrorKind};
 use rswarm_types::units::Bytes;
-
-fn runc() -> Backend {
-    assert!(
-        std::process::Command::new("runc").arg("--version").output().is_ok(),
-        "runc is missing: apt-get install -y runc"
-    );
-    Backend::Oci(PathBuf::from("runc"))
-}
 
 /// Creates a test for each case and backend.
 macro_rules! on_both {
@@ -23,7 +14,7 @@ macro_rules! on_both {
             $(#[tokio::test(flavor = "multi_thread")] async fn $name() { super::$name(super::Lab::embedded()).await; })*
         }
         mod runc {
-            $(#[tokio::test(flavor = "multi_thread")] async fn $name() { super::$name(super::Lab::new(super::runc())).await; })*
+            $(#[tokio::test(flavor = "multi_thread")] async fn $name() { super::$name(super::Lab::runc()).await; })*
         }
     };
 }

@@ -4,10 +4,8 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 
 use crate::support::Lab;
-use rswarm_runtime::Backend;
 
 /// Address of programs in memory, and offset of their data.
 const BASE: u32 = 0x40_0000;
@@ -111,7 +109,7 @@ macro_rules! on_both {
         }
         mod runc {
             $(#[tokio::test(flavor = "multi_thread")] async fn $name() {
-                super::$name(super::Lab::new(super::Backend::Oci(super::PathBuf::from("runc")))).await;
+                super::$name(super::Lab::runc()).await;
             })*
         }
     };

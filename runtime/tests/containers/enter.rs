@@ -1,13 +1,12 @@
 //! Tests operations in running and stopped containers: additional processes, standard streams, files and ports.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::support::{Lab, PATIENCE};
 use rswarm_runtime::volume::{VolumeStore, VolumeWish, anonymous_name};
 use rswarm_runtime::{
-    AttachOrder, Backend, ContainerState, EnterOrder, Entered, ExecError, ExecOrder, Inward, NetNs, Outcome, Outward,
+    AttachOrder, ContainerState, EnterOrder, Entered, ExecError, ExecOrder, Inward, NetNs, Outcome, Outward,
     WindowSize, WriteOrder,
 };
 use rswarm_types::host_access::ProcessorChange;
@@ -16,7 +15,7 @@ use rswarm_types::units::Bytes;
 use tokio::time::timeout;
 
 fn both() -> [Lab; 2] {
-    [Lab::embedded(), Lab::new(Backend::Oci(PathBuf::from("runc")))]
+    [Lab::embedded(), Lab::runc()]
 }
 
 fn words(argv: &[&str]) -> Vec<String> {

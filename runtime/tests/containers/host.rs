@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::Lab;
-use rswarm_runtime::{Backend, PlannedDevice, PlannedHook};
+use rswarm_runtime::{PlannedDevice, PlannedHook};
 use rswarm_types::spec::{Mount, MountKind};
 use rswarm_types::units::Bytes;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
@@ -20,7 +20,7 @@ macro_rules! on_both {
         }
         mod runc {
             $(#[tokio::test(flavor = "multi_thread")] async fn $name() {
-                super::$name(super::Lab::new(super::Backend::Oci(super::PathBuf::from("runc")))).await;
+                super::$name(super::Lab::runc()).await;
             })*
         }
     };

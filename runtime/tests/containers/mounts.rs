@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::support::Lab;
+use rswarm_runtime::NetNs;
 use rswarm_runtime::volume::{VolumeStore, VolumeWish};
-use rswarm_runtime::{Backend, NetNs};
 use rswarm_types::spec::{Mount, MountKind};
 use rswarm_types::units::{Bytes, NanoCpus};
 
@@ -131,7 +131,7 @@ macro_rules! on_both {
         }
         mod runc {
             $(#[tokio::test(flavor = "multi_thread")] async fn $name() {
-                super::$name(super::Lab::new(super::Backend::Oci(super::PathBuf::from("runc")))).await;
+                super::$name(super::Lab::runc()).await;
             })*
         }
     };

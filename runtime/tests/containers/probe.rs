@@ -4,7 +4,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use rswarm_runtime::{Backend, ContainerPlan, NetNs, PlannedUlimit};
+use rswarm_runtime::{ContainerPlan, NetNs, PlannedUlimit};
 use rswarm_types::parse::parse_mount;
 
 use crate::support::Lab;
@@ -92,7 +92,7 @@ async fn seen(lab: &Lab, seed: u64) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_container_looks_the_same_as_under_runc() {
-    let (ours, runc) = (Lab::embedded(), Lab::new(Backend::Oci("runc".into())));
+    let (ours, runc) = (Lab::embedded(), Lab::runc());
     let mut differences = std::collections::BTreeMap::new();
     for seed in 0..SEEDS {
         let (ours, runc) = (seen(&ours, seed).await, seen(&runc, seed).await);

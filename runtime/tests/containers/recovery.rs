@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::Lab;
 use futures::StreamExt;
-use rswarm_runtime::{Backend, ContainerState, LogPlan, LogQuery, Outcome, Runtime};
+use rswarm_runtime::{ContainerState, LogPlan, LogQuery, Outcome, Runtime};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn kill(pid: i32) {
@@ -120,7 +120,7 @@ macro_rules! on_both {
         }
         mod runc {
             $(#[tokio::test(flavor = "multi_thread")] async fn $name() {
-                super::$name(super::Lab::new(super::Backend::Oci(super::PathBuf::from("runc")))).await;
+                super::$name(super::Lab::runc()).await;
             })*
         }
     };

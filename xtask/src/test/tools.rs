@@ -31,6 +31,7 @@ pub fn prepare(rights: Rights, is_quick: bool) -> Result<Option<Node>> {
 pub fn for_hosts() -> Result<()> {
     install::ensure(&[install::DEMO, install::HOST_TESTS])?;
     docker::unpack()?;
+    unpacked::folder("busybox", &["busybox-static"])?;
     unpacked::folder("sshd", &["openssh-server"])?;
     for release in ["bookworm", "trixie"] {
         unpacked::system_of(release, &format!("firewalls-{release}"), FIREWALLS)?;

@@ -55,6 +55,10 @@ impl Lab {
         Self { runtime, config, dir }
     }
 
+    pub fn runc() -> Self {
+        Self::new(Backend::Oci(unpacked("docker/usr/sbin/runc")))
+    }
+
     pub fn embedded() -> Self {
         Self::new(Backend::Embedded)
     }
@@ -227,9 +231,15 @@ fn cgroups(parent: &str) -> Vec<PathBuf> {
     all.map(|p| p.join(parent.trim_start_matches('/'))).filter(|p| p.is_dir()).collect()
 }
 
+/// Returns a program of Debian 12. Other systems have versions that behave differently.
+fn unpacked(file: &str) -> PathBuf {
+    let path = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("unpacked").join(file);
+    assert!(path.exists(), "{file} is not unpacked: cargo xtask tools");
+    path
+}
+
 fn make_busybox(root: &Path) {
-    let busybox = Path::new("/bin/busybox");
-    assert!(busybox.exists(), "busybox is missing: apt-get install -y busybox-static");
+    let busybox = unpacked("busybox/bin/busybox");
     for folder in ["bin", "etc", "tmp", "data/sub", "root", "home/web"] {
         fs::create_dir_all(root.join(folder)).unwrap();
     }
