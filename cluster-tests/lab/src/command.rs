@@ -119,10 +119,11 @@ const TOOL_DEADLINE: Duration = Duration::from_secs(60);
 /// Returns `PATH` with the folders of a root shell.
 pub fn path() -> String {
     let docker = super::files::unpacked("docker/usr").map(|usr| format!(":{usr}/bin:{usr}/sbin")).unwrap_or_default();
-    // These come first, because the machine may have a `pgbench` that only asks for the server's package.
-    let postgres =
-        super::files::unpacked("postgres/usr/lib/postgresql/15/bin").map(|bin| bin + ":").unwrap_or_default();
-    format!("{postgres}{}:/usr/local/sbin:/usr/sbin:/sbin{docker}", std::env::var("PATH").unwrap_or_default())
+    // These come first, so that no test depends on the machine's own versions.
+    let first = ["docker-clients/usr/bin", "postgres/usr/lib/postgresql/15/bin"]
+        .map(|folder| super::files::unpacked(folder).map(|path| path + ":").unwrap_or_default())
+        .concat();
+    format!("{first}{}:/usr/local/sbin:/usr/sbin:/sbin{docker}", std::env::var("PATH").unwrap_or_default())
 }
 
 fn read(file: &mut File) -> Result<String> {

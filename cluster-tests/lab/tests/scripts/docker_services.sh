@@ -26,7 +26,7 @@ docker service update --detach --network-add bridge dk-web >/dev/null
 docker service inspect --format '{{json .Spec.TaskTemplate.Networks}}' dk-web | grep -o '"bridge"'
 docker service update --detach --network-rm bridge dk-web >/dev/null
 docker service inspect --format '{{len .Spec.TaskTemplate.Networks}}' dk-web
-docker service inspect dk-none 2>&1 | tail -1 || true
+docker service inspect dk-none 2>&1 | grep -o 'no such service: dk-none' || true
 docker service rm dk-web
 docker secret rm dk-pw >/dev/null
 docker network rm dk-net
@@ -43,6 +43,6 @@ docker network rm dk-net
 #> 2
 #> "bridge"
 #> 1
-#> Error: no such service: dk-none
+#> no such service: dk-none
 #> dk-web
 #> dk-net
