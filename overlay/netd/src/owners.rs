@@ -72,11 +72,11 @@ impl PortOwners {
         foreign.into_iter().map(|port| RefusedPort { port, problem: why(port) }).collect()
     }
 
-    /// Records the `wanted` ports of a binder, and those among them that it has not got for itself.
+    /// Records the `wanted` ports of a binder, and the parts of them that it has not got.
     pub fn note(&self, binder: Binder, mut wanted: OrdSet<PublishedPort>, missed: &[PublishedPort]) {
         let mut owners = self.lock();
-        for port in missed {
-            wanted.remove(port);
+        for port in missed.iter().flat_map(|port| conflicts(&wanted, *port)).collect::<Vec<_>>() {
+            wanted.remove(&port);
         }
         owners.others.extend(missed);
         owners.bound[binder as usize] = wanted;

@@ -274,8 +274,7 @@ pub(crate) fn part_in_use(port: PublishedPort) -> Option<PublishedPort> {
     if addresses.iter().any(covers) {
         return Some(port);
     }
-    let loopback = PublishedPort { address: Some(Ipv4Addr::LOCALHOST.into()), ..port };
-    (port.address.is_none() && !addresses.is_empty()).then_some(loopback)
+    (port.address.is_none() && !addresses.is_empty()).then_some(port.on_loopback())
 }
 
 /// Returns whether all processes that use the port listen only on loopback addresses.

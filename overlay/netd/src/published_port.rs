@@ -32,6 +32,12 @@ impl PublishedPort {
         Self { protocol: port.protocol, port: port.published, address: port.address }
     }
 
+    /// Returns the same port on 127.0.0.1.
+    #[must_use]
+    pub fn on_loopback(self) -> Self {
+        Self { address: Some(Ipv4Addr::LOCALHOST.into()), ..self }
+    }
+
     /// Returns whether netd accepts connections to this port on `[::1]`.
     pub fn is_at_loopback_v6(self) -> bool {
         self.address.is_none_or(|address| address == Ipv6Addr::LOCALHOST)

@@ -125,7 +125,8 @@ impl Overlay {
             published.remove(&refused.port);
         }
         let mut reply = self.load(state, published.clone()).await?;
-        let missed: Vec<_> = reply.refused.iter().map(|refused| refused.port).chain(reply.shared.clone()).collect();
+        let shared = reply.shared.iter().map(|port| port.on_loopback());
+        let missed: Vec<_> = reply.refused.iter().map(|refused| refused.port).chain(shared).collect();
         owners.note(Binder::Netd, published, &missed);
         reply.refused.extend(left);
         Ok(reply)

@@ -139,7 +139,8 @@ fn a_docker_that_starts_later_keeps_its_containers_closed() {
     sh(m1, "sysctl -w net.ipv4.ip_forward=0");
     start(m1).unwrap();
     cluster.create(&format!("--name web --publish 9000:80 {BUSYBOX} {HTTPD}"));
-    m1.start_docker().unwrap();
+    // The lab gives Docker a second socket, in the place of rswarm's own.
+    std::fs::remove_file(m1.start_docker().unwrap()).unwrap();
     let docker = |line: &str| sh(m1, &format!("{} {line}", docker::cli().unwrap()));
     docker(&format!("load --input {}", image("busybox").unwrap().display()));
     docker(&format!("run --detach --pull never --name private {BUSYBOX} {HTTPD}"));
