@@ -178,13 +178,23 @@ fn bearer(token: &str) -> MetadataMap {
     Behalf { token: Some(token.to_owned()), ..Behalf::default() }.metadata()
 }
 
+/// Script that runs a command with the token in Docker's configuration. Clients before 27.1 have no variable for it.
+const WITH_HEADER: &str = r#"
+export DOCKER_CONFIG="$(mktemp -d -p /run)"
+printf '{"HttpHeaders": {"Authorization": "Bearer %s"}}' "$RSWARM_TOKEN" > "$DOCKER_CONFIG/config.json"
+exec "$@"
+"#;
+
 /// Returns the environment in which `rswarm` and `docker` use a token.
 fn variables(token: &str) -> Vec<String> {
     vec![
         "env".to_owned(),
         format!("RSWARM_TOKEN={token}"),
-        format!("DOCKER_CUSTOM_HEADERS=Authorization=Bearer {token}"),
         "DOCKER_HOST=unix:///run/rswarm/docker.sock".to_owned(),
+        "sh".to_owned(),
+        "-ec".to_owned(),
+        WITH_HEADER.to_owned(),
+        "sh".to_owned(),
     ]
 }
 
