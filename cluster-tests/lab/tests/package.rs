@@ -60,12 +60,12 @@ ls /etc/rswarm 2> /dev/null || true
 "#;
 
 const RPM: &str = r#"
-rpm -i --force-debian --nodeps /packages/*.rpm
+rpm -i --nodeps /packages/*.rpm
 rswarm --version | cut -d' ' -f1
 rpm -q --configfiles rswarm
 grep -o 'enable rswarm.*\|start rswarm.*' /asked
 : > /asked
-rpm -e --force-debian rswarm
+rpm -e rswarm
 grep 'stop rswarm' /asked
 ls /usr/bin/rswarm 2> /dev/null || true
 "#;
