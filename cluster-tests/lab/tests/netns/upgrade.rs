@@ -99,6 +99,25 @@ fn a_cluster_of_0_4_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 4, newer: None };
     let cluster = open(&release);
     opens_locked_and_upgrades(&cluster, &release, " site 1/1, till 1/1, twin2 1/1, twin3 1/1,");
+    finds_volumes_and_teams(&cluster);
+}
+
+#[test]
+fn a_cluster_of_0_5_0_opens_completely_and_is_upgraded_host_by_host() {
+    let release = Release { level: 5, newer: None };
+    let cluster = open(&release);
+    let more = " site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1,";
+    opens_locked_and_upgrades(&cluster, &release, more);
+    finds_volumes_and_teams(&cluster);
+    for (path, text) in [("/pages/page", "first page"), ("/cache/page", "first page"), ("/settings", "theme: dark")] {
+        assert!(cluster.run(&format!("cp todo_app.1:{path} -")).contains(text), "{path}");
+    }
+    assert!(cluster.run("stack source todo").contains("service:app"));
+    assert!(cluster.run("user ls").contains("guest"));
+}
+
+/// Checks the objects that `cluster-tests/fixtures/make` creates from 0.4.0 on.
+fn finds_volumes_and_teams(cluster: &Cluster) {
     cluster.await_owner("receipts", "m2");
     assert!(cluster.run("cp till.1:/data/note -").contains("paid"));
     assert!(cluster.run("token ls").contains("deployer:shop"));
@@ -179,7 +198,8 @@ fn finds_everything(cluster: &Cluster, release: &Release, services: &str) {
     assert!(cluster.tasks("broken").iter().any(|task| task.state == "Failed"));
     let spec = must(m1, "service inspect --format '{{json .Spec}}' web");
     assert!(spec.contains("\"round\":\"3\"") && spec.contains("GREETING=a b"), "{spec}");
-    assert_eq!(must(m1, "stack ls --format '{{.Name}} {{.Services}}'"), "shop 2\n");
+    let stacks = if release.level < 5 { "shop 2\n" } else { "shop 2\ntodo 2\n" };
+    assert_eq!(must(m1, "stack ls --format '{{.Name}} {{.Services}}'"), stacks);
     let networks = must(m1, "network ls --format '{{.Name}}/{{.Driver}}/{{.Scope}}'");
     for network in ["back/overlay/swarm", "shop_inner/overlay/swarm", "ingress/overlay/swarm", "lan/bridge/local"] {
         assert!(networks.contains(network), "{network}: {networks}");
