@@ -19,7 +19,7 @@ mkdir -p "$disk/bin" /run/sshd /run/systemd/system /run/lab/home
 cp -a /etc "$disk/own-etc"
 mount -n --bind "$disk/own-etc" /etc
 mount -n --bind "$disk/bin" /usr/local/bin
-rm -rf /etc/systemd/system/rswarm.service*
+rm -rf /etc/systemd/system/rswarm*
 printf '%s' "$systemctl" > /usr/local/bin/systemctl
 ln -s "$disk/daemon.log" /run/lab/daemon.log
 printf '#!/bin/sh\necho "Welcome; you have no mail"\nexec /bin/sh "$@"\n' > /usr/local/bin/noisy

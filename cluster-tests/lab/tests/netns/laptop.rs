@@ -45,7 +45,7 @@ fn a_client_installs_a_node_from_a_file_and_deploys_to_it() {
     ] {
         says(&client(line), false, &texts);
     }
-    assert_eq!(installed(m1), "rswarm* /etc/systemd/system/rswarm*");
+    assert_eq!(installed(m1), "rswarm* /etc/systemd/system/rswarm.*");
 
     says(&client(&format!("node add --init {program} m1")), true, &["Node m1 is ready as a manager"]);
     says(&client("-H ssh://m1 node upgrade"), false, &["--program is missing"]);

@@ -29,7 +29,7 @@ pub fn says(output: &Output, is_success: bool, texts: &[&str]) {
 }
 
 pub fn installed(host: &Host) -> String {
-    sh(host, "cd /usr/local/bin; echo rswarm* /etc/systemd/system/rswarm*").stdout.trim().to_owned()
+    sh(host, "cd /usr/local/bin; echo rswarm* /etc/systemd/system/rswarm.*").stdout.trim().to_owned()
 }
 
 fn daemon(host: &Host) -> String {
@@ -72,6 +72,8 @@ fn hosts_are_checked_added_and_upgraded_over_ssh() {
     assert!(seen.contains("system dial-stdio") && !seen.contains(token.trim()) && !seen.contains(PASSWORD), "{seen}");
     assert_eq!(must(m1, "node inspect --format {{.Spec.Labels.zone}} w1"), "a\n");
     assert_eq!(installed(w1), "rswarm /etc/systemd/system/rswarm.service");
+    let units = sh(w1, "cd /etc/systemd/system; echo rswarm-*").stdout;
+    assert_eq!(units, "rswarm-ports.service rswarm-shutdown.service\n");
 
     // A second run restarts nothing.
     let before = [m1, w1].map(daemon);
@@ -115,7 +117,7 @@ fn problems_change_no_host(lab: &Lab) {
     says(&sh(m1, moved), true, &[]);
     says(&sh(laptop, "rswarm node add --init m1"), false, &["m1: it was in a cluster"]);
     says(&sh(m1, "sed -i 1d /etc/rswarm/config.toml"), true, &[]);
-    assert_eq!(installed(m1), "rswarm* /etc/systemd/system/rswarm*");
+    assert_eq!(installed(m1), "rswarm* /etc/systemd/system/rswarm.*");
 }
 
 fn upgrade(lab: &Lab) {
