@@ -146,7 +146,10 @@ fn main() -> ExitCode {
 
 fn run(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    if matches!(args[..], ["demo" | "test" | "tools" | "ci"] | ["demo", "--keep"] | ["test", "--quick" | "--long"]) {
+    if matches!(
+        args[..],
+        ["demo" | "test" | "tools" | "ci" | "release-check"] | ["demo", "--keep"] | ["test", "--quick" | "--long"]
+    ) {
         host::require_supported()?;
     }
     match args.as_slice() {

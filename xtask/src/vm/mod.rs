@@ -71,7 +71,8 @@ enum Part {
 fn tests(kernel: Option<&str>, parts: &[Part]) -> Result<ExitCode> {
     let began = Instant::now();
     Rights::Namespaces.require("a network of virtual machines")?;
-    install::ensure(&[install::DEMO, install::TESTS, install::HOST_TESTS, install::MACHINE, install::VM])?;
+    install::ensure(&[install::TESTS, install::MACHINE, install::VM])?;
+    crate::test::tools::for_hosts()?;
     images::build()?;
     lab::build()?;
     let programs = if parts.contains(&Part::Suite) { suite::build()? } else { Vec::new() };
