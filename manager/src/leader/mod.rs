@@ -67,9 +67,11 @@ pub async fn lead(core: Core, rest: Duration, stop: CancellationToken) {
         }
         let term = consensus.engine().status().term;
         tracing::info!(term, "became leader");
+        // Look now, because each manager's next session ends its shutdown.
+        let follows_shutdown = crate::liveness::majority_has_shut_down(&consensus.watch().borrow().state);
         let reign = async {
             tokio::time::sleep_until(rested).await;
-            liveness.elected();
+            liveness.elected(follows_shutdown);
             reign(&core, term).await;
         };
         tokio::select! {

@@ -89,6 +89,8 @@ struct LastHeard {
     /// When silence started to count: at the election, when this manager regained contact, or when the heartbeat period
     /// changed.
     elected: Instant,
+    /// Set if the cluster had no leader before the election, because its managers were shut down.
+    follows_shutdown: bool,
     heartbeat: Duration,
     size_factor: u32,
     /// Until when nodes may still follow a larger size factor, whose pauses are longer than the new timeouts.
@@ -104,6 +106,7 @@ impl LastHeard {
             opened: BTreeMap::new(),
             waited: BTreeMap::new(),
             elected: Instant::now(),
+            follows_shutdown: false,
             heartbeat: Duration::ZERO,
             size_factor: 1,
             shrinks_until: Instant::now(),
@@ -182,8 +185,8 @@ impl Liveness {
     }
 
     /// Starts a new term of leadership. Every node gets the full timeout again.
-    pub fn elected(&self) {
-        *self.lock() = LastHeard::new();
+    pub fn elected(&self, follows_shutdown: bool) {
+        *self.lock() = LastHeard { follows_shutdown, ..LastHeard::new() };
     }
 
     /// Restarts the timeouts of all nodes, because this leader could not hear them.
@@ -308,9 +311,23 @@ impl Liveness {
             last_heard.nodes.retain(|id, _| state.node(*id).is_some());
         }
         overdue.truncate(last_heard.mass.allow(moment, silent, overdue.len(), state.heartbeat_period()));
-        verdicts.extend(overdue.into_iter().map(|(node, silence, by_gossip)| after_silence(node, silence, by_gossip)));
+        verdicts.extend(overdue.into_iter().map(|(node, silence, by_gossip)| {
+            if last_heard.follows_shutdown && !last_heard.nodes.contains_key(&node.id) {
+                // Nobody could hear the node's goodbye. Count it as said, so that no task starts without its data.
+                set_state(node, NodeState::Down, "it has not returned since the managers shut down".into(), now)
+            } else {
+                after_silence(node, silence, by_gossip)
+            }
+        }));
         verdicts
     }
+}
+
+/// Returns whether so many managers have shut their hosts down that the others are no majority.
+pub fn majority_has_shut_down(state: &State) -> bool {
+    let voters = || state.manager_nodes().filter(|node| node.membership.is_voter);
+    let gone = voters().filter(|node| node.description.is_leaving).count();
+    gone > 0 && 2 * gone >= voters().count()
 }
 
 fn set_state(node: &Node, state: NodeState, message: String, grace_until: TimestampMs) -> Body {
@@ -467,7 +484,7 @@ mod tests {
         }
         wait(HEARTBEAT_TIMEOUT_MS).await;
         assert_eq!(verdicts(&liveness, &snapshot, now).len(), 1);
-        liveness.elected();
+        liveness.elected(false);
         assert_eq!(verdicts(&liveness, &snapshot, now), [], "a new leader counts from its election");
     }
 
