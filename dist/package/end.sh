@@ -17,6 +17,7 @@ if [ -z "${DPKG_ROOT:-}" ] && [ -d /run/systemd/system ] && ! systemd-detect-vir
     RSWARM_BOOT_DIR=/var/lib/rswarm-boot /usr/bin/rswarm host-step stop-containers ||
         echo "rswarm: containers may still run on this host" >&2
 fi
-if [ -f "${DPKG_ROOT:-}/var/lib/rswarm/node.json" ]; then
+data_dir=$(sed -n 's/.*"data-dir": "\(.*\)".*/\1/p' "${DPKG_ROOT:-}/var/lib/rswarm-boot/folders.json" 2> /dev/null) || data_dir=/var/lib/rswarm
+if [ -f "${DPKG_ROOT:-}$data_dir/node.json" ]; then
     echo "rswarm: this host was a node of a swarm, which lists it as down from now on; on a manager: rswarm node rm $(uname -n)" >&2
 fi

@@ -11,8 +11,9 @@ use crate::daemon::Daemon;
 
 /// Folder that exists if systemd is the init system (`sd_booted(3)`).
 const SYSTEMD: &str = "/run/systemd/system";
-/// Timeout for the question to systemd, which normally answers within milliseconds.
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the question to systemd. It normally answers within milliseconds, but is busy during a shutdown.
+const ASK_TIMEOUT: Duration = Duration::from_secs(120);
+const ASK_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time to move the node's tasks to other nodes.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(70);
 /// Interval at which the daemon asks systemd for more time while containers stop, and the time that it asks for.
@@ -25,15 +26,28 @@ pub async fn is_host_stopping() -> bool {
     if !Path::new(SYSTEMD).is_dir() {
         return false;
     }
-    let asked = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
-    match timeout(ASK_TIMEOUT, asked).await {
-        // Use the output, because the exit code is 0 only for a running system without failed units.
-        Ok(Ok(answer)) => answer.stdout.trim_ascii() == b"stopping",
+    match with_more_time(timeout(ASK_TIMEOUT, system_state())).await {
+        Ok(Ok(state)) => state == b"stopping",
         Ok(Err(error)) => {
             tracing::warn!(%error, "cannot ask systemd whether the host shuts down; treating this as a restart of the daemon");
             false
         }
-        Err(_) => false,
+        // A needless stop does less harm than a database that is killed.
+        Err(_) => {
+            tracing::warn!("systemd does not say whether the host shuts down; treating this as a shutdown");
+            true
+        }
+    }
+}
+
+/// Asks until systemd answers. The exit code does not help: it is 0 only for a running system without failed units.
+async fn system_state() -> std::io::Result<Vec<u8>> {
+    loop {
+        let answer = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output().await?;
+        match answer.stdout.trim_ascii() {
+            b"unknown" => tokio::time::sleep(ASK_PAUSE).await,
+            state => return Ok(state.to_vec()),
+        }
     }
 }
 

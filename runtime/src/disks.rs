@@ -1,4 +1,4 @@
-//! Finds the disks that this host mounts at boot, but that have not arrived. Their empty mount points must not pass for
+//! Finds the disks that this host knows, but that have not arrived. Their empty mount points must not pass for
 //! their data.
 
 use std::path::{Component, Path, PathBuf};
@@ -19,19 +19,46 @@ pub struct MissingDisk {
     /// Mount point, without links.
     pub point: PathBuf,
     pub listed_in: PathBuf,
+    /// Unset for `noauto`: a person mounts such a disk, or it is a drive that is usually empty.
+    pub is_automatic: bool,
 }
 
-/// Returns the file systems in /etc/fstab and in enabled mount units that are not mounted, and whose mount point
-/// `matters`. Blocks the thread.
+impl MissingDisk {
+    /// Returns whether a folder lies on this disk. The folder's path must have no links.
+    pub fn holds(&self, folder: &Path) -> bool {
+        folder.starts_with(&self.point)
+    }
+
+    /// Returns whether the boot mounts this disk inside a folder.
+    pub fn is_part_of(&self, folder: &Path) -> bool {
+        self.is_automatic && self.point.starts_with(folder) && folder != Path::new("/")
+    }
+}
+
+/// Returns a missing disk that a container's mount of `source` needs. Blocks the thread.
+///
+/// # Errors
+/// Like [`missing`].
+pub fn missing_for(source: &Path, is_read_only: bool) -> io::Result<Option<MissingDisk>> {
+    let mut disks = missing()?;
+    if !disks.is_empty() {
+        let source = resolve(source);
+        // A tool that watches the host must not depend on every disk in its folder.
+        disks.retain(|disk| disk.holds(&source) || disk.is_part_of(&source) && !is_read_only);
+    }
+    Ok(disks.pop())
+}
+
+/// Returns the file systems in /etc/fstab and in enabled mount units that are not mounted. Blocks the thread.
 ///
 /// # Errors
 /// If /etc/fstab or the kernel's list of mounts cannot be read.
-pub fn missing(matters: impl Fn(&Path) -> bool) -> io::Result<Vec<MissingDisk>> {
+pub fn missing() -> io::Result<Vec<MissingDisk>> {
     let fstab = match proc::text(FSTAB) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read?,
     };
-    let mut listed: Vec<_> = in_fstab(&fstab).map(|point| MissingDisk { point, listed_in: FSTAB.into() }).collect();
+    let mut listed: Vec<_> = in_fstab(&fstab).collect();
     listed.extend(in_units(Path::new(UNITS)));
     listed.retain(|disk| disk.point != Path::new("/"));
     if !listed.is_empty() {
@@ -39,7 +66,7 @@ pub fn missing(matters: impl Fn(&Path) -> bool) -> io::Result<Vec<MissingDisk>> 
         // Do not look at mounted paths, because a silent file server would block the thread.
         listed.retain(|disk| !mounted.contains(&disk.point));
         listed.iter_mut().for_each(|disk| disk.point = resolve(&disk.point));
-        listed.retain(|disk| !mounted.contains(&disk.point) && matters(&disk.point));
+        listed.retain(|disk| !mounted.contains(&disk.point));
     }
     Ok(listed)
 }
@@ -74,14 +101,16 @@ pub fn resolve(path: &Path) -> PathBuf {
     resolved
 }
 
-/// Returns the mount points that fstab(5) lists for the boot.
-fn in_fstab(text: &str) -> impl Iterator<Item = PathBuf> {
+/// Returns the file systems that fstab(5) lists.
+fn in_fstab(text: &str) -> impl Iterator<Item = MissingDisk> {
     text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
         let (point, kind, options) = (fields.next()?, fields.next(), fields.next().unwrap_or_default());
-        let is_for_boot =
-            point.starts_with('/') && kind != Some("swap") && options.split(',').all(|one| one != "noauto");
-        is_for_boot.then(|| proc::unescape(point.as_bytes()))
+        (point.starts_with('/') && kind != Some("swap")).then(|| MissingDisk {
+            point: proc::unescape(point.as_bytes()),
+            listed_in: FSTAB.into(),
+            is_automatic: options.split(',').all(|option| option != "noauto"),
+        })
     })
 }
 
@@ -94,7 +123,7 @@ fn in_units(units: &Path) -> Vec<MissingDisk> {
     let disk = |unit: PathBuf| {
         let text = proc::text(&unit).ok()?;
         let (_, point) = text.lines().filter_map(|line| line.split_once('=')).find(|(key, _)| key.trim() == "Where")?;
-        Some(MissingDisk { point: point.trim().into(), listed_in: unit.parent()?.to_owned() })
+        Some(MissingDisk { point: point.trim().into(), listed_in: unit.parent()?.to_owned(), is_automatic: true })
     };
     entries(units, &["wants", "requires"]).flat_map(|folder| entries(&folder, &["mount"])).filter_map(disk).collect()
 }
@@ -106,10 +135,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fstab_lists_the_disks_that_the_boot_mounts() {
+    fn a_disk_that_is_mounted_by_hand_matters_only_for_the_folders_on_it() {
         let text = " # /dev/a /old ext4\r\n\nUUID=1\t/my\\040disk/ ext4 nofail 0 2\r\n/dev/b none swap sw\n\
-                    /dev/c /usb vfat user,noauto\nserver:/x /nfs\n";
-        assert_eq!(in_fstab(text).collect::<Vec<_>>(), ["/my disk", "/nfs"].map(PathBuf::from));
+                    /dev/c /media/usb vfat user,noauto\nserver:/x /srv/nfs\n";
+        let [first, usb, nfs] = &in_fstab(text).collect::<Vec<_>>()[..] else { panic!("three disks") };
+        assert_eq!(first.point, Path::new("/my disk"));
+        assert!(usb.holds("/media/usb/db".as_ref()) && !usb.is_part_of("/media".as_ref()));
+        assert!(nfs.is_part_of("/srv".as_ref()) && !nfs.is_part_of("/".as_ref()) && !nfs.holds("/srv/nfs2".as_ref()));
     }
 
     #[test]
@@ -121,7 +153,7 @@ mod tests {
             fs::write(units.path().join(format!("{name}.mount")), format!("[Mount]\nWhere = /{name}\n")).unwrap();
         }
         symlink("../on.mount", wants.join("on.mount")).unwrap();
-        assert_eq!(in_units(units.path()), [MissingDisk { point: "/on".into(), listed_in: wants }]);
+        assert_eq!(in_units(units.path()), [MissingDisk { point: "/on".into(), listed_in: wants, is_automatic: true }]);
     }
 
     #[test]

@@ -4,8 +4,9 @@
 //! the data folder.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use rswarm_runtime::disks::{self, MissingDisk};
@@ -23,6 +24,8 @@ const RECORD: &str = "/etc/rswarm/data-disks.json";
 /// File in the data folder with [`Disk::id`].
 const ID_FILE: &str = "disk-id";
 const VOLUMES: &str = "volumes";
+/// Time after which the boot goes on without the daemon. After 90 s, systemd would count the wait as a failure.
+const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(500);
 
 /// The place where the daemon last found a data folder.
@@ -30,6 +33,8 @@ const POLL: Duration = Duration::from_millis(500);
 #[serde(rename_all = "kebab-case")]
 struct Disk {
     mount_point: PathBuf,
+    /// Whether that mount point only shows a folder of the root file system.
+    is_on_root_disk: bool,
     /// Mount point of the volumes, if they have a disk of their own.
     volumes: Option<PathBuf>,
     /// Random text that the folder got on this disk. A folder that was moved away has it too, but an older copy beneath
@@ -48,7 +53,7 @@ pub async fn wait(settings: &Settings) -> Result<(), AnyError> {
     let note = settings.run_dir.join(WAITING_FILE);
     // Ignore errors: the log has the same text, and systemd may not be the init system.
     let set_status = |text: &str| drop(sd_notify::notify(&[NotifyState::Status(text)]));
-    let mut reported = None;
+    let (mut reported, mut delays_since) = (None, Some(Instant::now()));
     while let Some(disk) = missing(&settings.data_dir)? {
         if reported.as_ref() != Some(&disk) {
             tracing::warn!(path = %settings.data_dir.display(), reason = %disk, "waiting for the data folder");
@@ -56,6 +61,9 @@ pub async fn wait(settings: &Settings) -> Result<(), AnyError> {
             set_status(&text);
             let _ = make_dir(&settings.run_dir, 0o755).map(|()| fs::write(&note, text));
             reported = Some(disk);
+        }
+        if delays_since.take_if(|since| since.elapsed() >= BOOT_DELAY_MAX).is_some() {
+            let _ = sd_notify::notify(&[NotifyState::Ready]);
         }
         tokio::time::sleep(POLL).await;
     }
@@ -69,17 +77,18 @@ fn missing(data_dir: &Path) -> Result<Option<MissingDisk>, AnyError> {
     // A part, such as `volumes`, may be a link to another disk.
     let parts = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let folders: Vec<PathBuf> = parts.chain([data_dir.to_owned()]).map(|path| disks::resolve(&path)).collect();
-    let matters = |point: &Path| folders.iter().any(|folder| folder.starts_with(point) || point.starts_with(folder));
-    if let Some(disk) = disks::missing(matters).map_err(|error| format!("cannot list the host's disks: {error}"))?.pop()
-    {
+    let matters = |disk: &MissingDisk| folders.iter().any(|folder| disk.holds(folder) || disk.is_part_of(folder));
+    let listed = disks::missing().map_err(|error| format!("cannot list the host's disks: {error}"))?;
+    if let Some(disk) = listed.into_iter().find(matters) {
         return Ok(Some(disk));
     }
     let Some(last) = read_record()?.remove(&std::path::absolute(data_dir)?) else { return Ok(None) };
     let has_volumes = fs::read_dir(data_dir.join(VOLUMES)).is_ok_and(|mut entries| entries.next().is_some());
     let unproved = [(!last.has_marked(data_dir)).then_some(last.mount_point), last.volumes.filter(|_| !has_volumes)];
     for point in unproved.into_iter().flatten() {
-        if disks::mount_point_of(&point)? != point {
-            return Ok(Some(MissingDisk { point, listed_in: RECORD.into() }));
+        // A script may have bound the empty mount point of the disk to this place.
+        if disks::mount_point_of(&point)? != point || !last.is_on_root_disk && is_on_root_disk(&point) {
+            return Ok(Some(MissingDisk { point, listed_in: RECORD.into(), is_automatic: true }));
         }
     }
     Ok(None)
@@ -91,17 +100,26 @@ pub fn remember(data: &DataDir, random: u128) -> Result<(), AnyError> {
     let volumes = Some(disks::mount_point_of(&data.join(VOLUMES))?).filter(|point| *point != mount_point);
     let is_on_root = mount_point == Path::new("/") && volumes.is_none();
     let mut record = read_record()?;
-    let is_current =
-        |last: Disk| last.mount_point == mount_point && last.volumes == volumes && last.has_marked(&data_dir);
+    let is_current = |last: Disk| {
+        last.mount_point == mount_point
+            && last.volumes == volumes
+            && last.is_on_root_disk == is_on_root_disk(&mount_point)
+            && last.has_marked(&data_dir)
+    };
     if record.remove(&data_dir).map_or(is_on_root, is_current) {
         return Ok(());
     }
     if !is_on_root {
         let id = to_base36(random);
         data.replace(ID_FILE, &id)?;
-        record.insert(data_dir, Disk { mount_point, volumes, id });
+        record.insert(data_dir, Disk { is_on_root_disk: is_on_root_disk(&mount_point), mount_point, volumes, id });
     }
     super::write_json(Path::new(RECORD), &record)
+}
+
+fn is_on_root_disk(path: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    device(path) == device(Path::new("/"))
 }
 
 fn read_record() -> Result<BTreeMap<PathBuf, Disk>, AnyError> {

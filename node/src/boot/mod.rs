@@ -56,7 +56,12 @@ pub fn remember(settings: &Settings, data: &DataDir, random: u128) -> Result<(),
 
 fn write_json(path: &Path, value: &impl Serialize) -> Result<(), AnyError> {
     path.parent().map_or(Ok(()), |folder| make_dir(folder, 0o755))?;
-    let written = rswarm_files::replace(path, &path.with_extension("tmp"), &serde_json::to_vec_pretty(value)?, 0o644);
+    let written = rswarm_files::replace(
+        path,
+        &path.with_extension("tmp"),
+        &serde_json::to_vec_pretty(value)?,
+        rswarm_files::PRIVATE,
+    );
     Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
 }
 

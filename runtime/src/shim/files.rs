@@ -126,8 +126,8 @@ fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Fail
         .map(|name| (format!("/etc/{name}"), Ok(dir.join("files").join(name)), false));
     let of_user = order.plan.mounts.iter().enumerate().filter_map(|(number, mount)| {
         let source = match &mount.source {
-            MountSource::Bind { path, .. } => dir
-                .pin(path, false)
+            MountSource::Bind { path, .. } => crate::disks::missing_for(path, mount.read_only)
+                .and_then(|missing| missing.map_or_else(|| dir.pin(path, false), |disk| Err(io::Error::other(disk))))
                 .and_then(|found| found.map_or(Ok(path.clone()), |found| put_pinned(dir, &found, number))),
             MountSource::Volume { path, subpath, .. } if subpath.is_empty() => Ok(path.clone()),
             MountSource::Volume { path, subpath, .. } => pinned(dir, path, subpath, number),

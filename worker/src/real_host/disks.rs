@@ -1,6 +1,6 @@
 //! Keeps a container from starting on the empty mount point of a disk.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use rswarm_runtime::{blocking, disks, uptime};
@@ -48,12 +48,7 @@ impl RealHost {
 }
 
 async fn missing_disk(folder: PathBuf, is_read_only: bool) -> Result<Option<disks::MissingDisk>, String> {
-    let matters = move |point: &Path| {
-        let folder = disks::resolve(&folder);
-        // A tool that watches the host must not depend on every disk in its folder.
-        folder.starts_with(point) || point.starts_with(&folder) && !is_read_only && folder != Path::new("/")
-    };
-    let missing = blocking(move || disks::missing(matters)).await;
+    let missing = blocking(move || disks::missing_for(&folder, is_read_only)).await;
     let missing = missing.map_err(|error| error.to_string())?;
-    Ok(missing.map_err(|error| format!("cannot list the host's disks: {error}"))?.pop())
+    missing.map_err(|error| format!("cannot list the host's disks: {error}"))
 }

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, rswarm, start};
+use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, refused, rswarm, start};
 use rswarm_lab::{Host, docker, image};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -68,7 +68,13 @@ fn a_shutdown_stops_every_container_cleanly_without_managers_and_without_a_daemo
     assert!(!w1.exec(&["rswarm", "host-step", "stop-containers"]).unwrap().is_success(), "the daemon still runs");
     m1.stop_daemon(DEADLINE).unwrap();
     w1.sigkill_daemon().unwrap();
-    sh(w1, "rswarm host-step stop-containers");
+    // A busy systemd leaves the first question unanswered.
+    let systemctl = "#!/bin/sh\nif mkdir /run/asked; then echo unknown; else echo stopping; fi";
+    sh(
+        w1,
+        &format!("mkdir -p /run/systemd/system; cd /run/lab/bin; echo '{systemctl}' > systemctl; chmod +x systemctl"),
+    );
+    sh(w1, "rswarm host-step shutdown");
     assert_eq!(returning.map(notes), ["start clean start clean "; 5]);
     w1.power_off().unwrap();
     boot(w1);
@@ -79,6 +85,24 @@ fn a_shutdown_stops_every_container_cleanly_without_managers_and_without_a_daemo
     must(w1, "exec failing kill -INT 1");
     cluster.until("it stays stopped", || must(w1, "inspect --format {{.State.Status}} failing") == "exited\n");
     assert_eq!(must(w1, "inspect --format {{.State.ExitCode}} failing"), "0\n");
+}
+
+#[test]
+fn a_database_waits_for_its_node_if_the_manager_shuts_down_and_boots_first() {
+    let cluster = Cluster::new(1, 1);
+    let (m1, w1) = (cluster.host("m1"), cluster.host("w1"));
+    cluster.run("node update --availability pause m1");
+    cluster.create(&format!("--name db --stop-grace-period 1s --mount src=rows,dst=/d {BUSYBOX} sleep 999"));
+    cluster.run("node update --availability active m1");
+    cluster.run("exec db.1 touch /d/row");
+    m1.shut_down().unwrap();
+    w1.shut_down().unwrap();
+    boot(m1);
+    cluster.until("the worker is down", || cluster.is_down("w1"));
+    // A task waits 15 s for a node that has crashed.
+    cluster.throughout("the database stays", Duration::from_secs(20), || cluster.container("m1", "db").is_none());
+    boot(w1);
+    cluster.until("it has its data", || rswarm(m1, "exec db.1 ls /d").stdout == "row\n");
 }
 
 #[test]
@@ -190,7 +214,7 @@ fn an_empty_mount_point_passes_neither_for_the_data_folder_nor_for_a_containers_
         sh(m1, &format!("umount -n --lazy {root}/data"));
     }
     // A folder that has moved needs its old disk no more.
-    sh(m1, &format!("ln -sfn /var/lib/rswarm {root}/link; echo /dev/late {root}/photos ext4 nofail > /etc/fstab"));
+    sh(m1, &format!("ln -sfn /var/lib/rswarm {root}/link; echo /dev/late {root}/photos ext4 noauto > /etc/fstab"));
     start_daemon();
     await_cluster();
 
@@ -201,5 +225,19 @@ fn an_empty_mount_point_passes_neither_for_the_data_folder_nor_for_a_containers_
     cluster.until("the task does not start", || has_logged("photos is not mounted"));
     sh(m1, &format!("mount -n --bind {root}/disk {root}/photos"));
     cluster.until("the task finds its data", || text(folder.path().join("disk/copy")) == "wedding\n");
+
+    cluster.run(&format!("run --name done --volume {root}/photos:/p {BUSYBOX} true"));
+    sh(m1, &format!("umount -n --lazy {root}/photos"));
+    refused(m1, "cp /etc/fstab done:/p/").says(1, &["photos is not mounted"]);
     assert!(is_empty("photos"));
+
+    // A folder of the root file system, bound to the place of the disk, is not that disk.
+    m1.stop_daemon(DEADLINE).unwrap();
+    sh(m1, &format!("cd {root}; ln -sfn data link; mount -n -t tmpfs disk data"));
+    start_daemon();
+    m1.await_socket(DEADLINE).unwrap();
+    m1.stop_daemon(DEADLINE).unwrap();
+    sh(m1, &format!("cd {root}; umount -n --lazy data; mount -n --bind --read-only /usr/share data"));
+    start_daemon();
+    cluster.until("the daemon waits", || rswarm(m1, "init").stderr.contains("data-disks.json"));
 }

@@ -141,7 +141,8 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
         "agent 3/3, broken 0/1, db 1/1, idle 0/0, queue 2/2, shop_back 1/1, shop_front 2/2,{more} vault 1/1, web 3/3"
     );
     finds_everything(cluster, release, &services);
-    assert_eq!(must(m1, "secret ls --format '{{.Name}}'"), "key\n");
+    let secrets = if release.level < 5 { "key\n" } else { "key\ntodo_path.settings\n" };
+    assert_eq!(must(m1, "secret ls --format '{{.Name}}'"), secrets);
     assert!(must(m1, "config inspect --pretty hello").contains("hello"));
     // Until the nodes report, `service ls` still counts the tasks from before the power failure.
     cluster.until("vault runs again", || cluster.container("m1", "vault").is_some());
