@@ -194,6 +194,10 @@ fn upgrades(cluster: &Cluster, release: &Release) {
 /// Checks the objects that `cluster-tests/fixtures/make` creates for every release.
 fn finds_everything(cluster: &Cluster, release: &Release, services: &str) {
     let m1 = cluster.host("m1");
+    // Until a node reports, `service ls` still counts its tasks from before the power failure.
+    cluster.until("each node runs a task", || {
+        ["m1", "m2", "m3"].iter().all(|name| cluster.container(name, "agent").is_some())
+    });
     cluster.until("all services run again", || replicas(m1) == services);
     assert!(cluster.tasks("web").len() > 9, "its history: {}", cluster.state());
     assert!(cluster.tasks("broken").iter().any(|task| task.state == "Failed"));
