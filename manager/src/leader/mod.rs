@@ -21,7 +21,7 @@ use crate::consensus::{Consensus, ProposeError};
 use crate::core::Core;
 use crate::edge::keep_certificates;
 use crate::jobs::schedule;
-use crate::liveness::Liveness;
+use crate::liveness::{Liveness, missed_goodbyes};
 use crate::orchestrate::rebalance;
 use crate::roles;
 use crate::trust::gossip_keys;
@@ -67,11 +67,11 @@ pub async fn lead(core: Core, rest: Duration, stop: CancellationToken) {
         }
         let term = consensus.engine().status().term;
         tracing::info!(term, "became leader");
-        // Look now, because each manager's next session ends its shutdown.
-        let follows_shutdown = crate::liveness::majority_has_shut_down(&consensus.watch().borrow().state);
         let reign = async {
+            // This comes first, because each manager's next session ends its shutdown.
+            set_node_states(&consensus, consensus.peek(|at| missed_goodbyes(&at.state))).await;
             tokio::time::sleep_until(rested).await;
-            liveness.elected(follows_shutdown);
+            liveness.elected();
             reign(&core, term).await;
         };
         tokio::select! {
@@ -188,19 +188,23 @@ async fn judge(consensus: &Consensus, liveness: &Liveness, term: u64) {
             liveness.was_late(late);
         }
         let verdicts = liveness.verdicts(&consensus.local(), consensus.member(), consensus.now());
-        let commits = verdicts.into_iter().map(|body| {
-            if let Body::SetNodeState { node, state, message, .. } = &body {
-                tracing::info!(node.id = %node, %state, message, "changing node state");
-            }
-            consensus.propose_collected(body)
-        });
-        if let Some(error) = futures::future::join_all(commits).await.into_iter().find_map(Result::err) {
-            tracing::warn!(%error, "cannot commit node state");
-        }
+        set_node_states(consensus, verdicts).await;
         let period = HEALTH_PERIOD * consensus.peek(|snapshot| snapshot.state.size_factor());
         let (asleep, pause) = (Instant::now(), in_step(period));
         tokio::time::sleep(pause).await;
         late = asleep.elapsed().saturating_sub(pause);
+    }
+}
+
+async fn set_node_states(consensus: &Consensus, verdicts: Vec<Body>) {
+    let commits = verdicts.into_iter().map(|body| {
+        if let Body::SetNodeState { node, state, message, .. } = &body {
+            tracing::info!(node.id = %node, %state, message, "changing node state");
+        }
+        consensus.propose_collected(body)
+    });
+    if let Some(error) = futures::future::join_all(commits).await.into_iter().find_map(Result::err) {
+        tracing::warn!(%error, "cannot commit node state");
     }
 }
 

@@ -89,8 +89,6 @@ struct LastHeard {
     /// When silence started to count: at the election, when this manager regained contact, or when the heartbeat period
     /// changed.
     elected: Instant,
-    /// Set if the cluster had no leader before the election, because its managers were shut down.
-    follows_shutdown: bool,
     heartbeat: Duration,
     size_factor: u32,
     /// Until when nodes may still follow a larger size factor, whose pauses are longer than the new timeouts.
@@ -106,7 +104,6 @@ impl LastHeard {
             opened: BTreeMap::new(),
             waited: BTreeMap::new(),
             elected: Instant::now(),
-            follows_shutdown: false,
             heartbeat: Duration::ZERO,
             size_factor: 1,
             shrinks_until: Instant::now(),
@@ -185,8 +182,8 @@ impl Liveness {
     }
 
     /// Starts a new term of leadership. Every node gets the full timeout again.
-    pub fn elected(&self, follows_shutdown: bool) {
-        *self.lock() = LastHeard { follows_shutdown, ..LastHeard::new() };
+    pub fn elected(&self) {
+        *self.lock() = LastHeard::new();
     }
 
     /// Restarts the timeouts of all nodes, because this leader could not hear them.
@@ -311,23 +308,22 @@ impl Liveness {
             last_heard.nodes.retain(|id, _| state.node(*id).is_some());
         }
         overdue.truncate(last_heard.mass.allow(moment, silent, overdue.len(), state.heartbeat_period()));
-        verdicts.extend(overdue.into_iter().map(|(node, silence, by_gossip)| {
-            if last_heard.follows_shutdown && !last_heard.nodes.contains_key(&node.id) {
-                // Nobody could hear the node's goodbye. Count it as said, so that no task starts without its data.
-                set_state(node, NodeState::Down, "it has not returned since the managers shut down".into(), now)
-            } else {
-                after_silence(node, silence, by_gossip)
-            }
-        }));
+        verdicts.extend(overdue.into_iter().map(|(node, silence, by_gossip)| after_silence(node, silence, by_gossip)));
         verdicts
     }
 }
 
-/// Returns whether so many managers have shut their hosts down that the others are no majority.
-pub fn majority_has_shut_down(state: &State) -> bool {
+/// Returns the changes that a new leader makes if a shutdown of managers had left the cluster without a majority.
+///
+/// Nobody could hear the goodbye of a node that shut down after them. Every node therefore counts as having announced its
+/// stop until its next session, so that no task starts without its data.
+pub fn missed_goodbyes(state: &State) -> Vec<Body> {
+    let was_up = |node: &&Arc<Node>| node.status.state == NodeState::Ready && !node.has_announced_stop();
     let voters = || state.manager_nodes().filter(|node| node.membership.is_voter);
-    let gone = voters().filter(|node| node.description.is_leaving).count();
-    gone > 0 && 2 * gone >= voters().count()
+    if !voters().any(|node| node.description.is_leaving) || 2 * voters().filter(was_up).count() > voters().count() {
+        return Vec::new();
+    }
+    state.nodes().filter(was_up).map(|node| set_state(node, NodeState::Ready, String::new(), state.now())).collect()
 }
 
 fn set_state(node: &Node, state: NodeState, message: String, grace_until: TimestampMs) -> Body {
@@ -410,6 +406,18 @@ mod tests {
         snapshot
     }
 
+    #[test]
+    fn nodes_count_as_shut_down_after_their_manager_has_shut_down() {
+        let mut lab = Lab::new(2);
+        assert_eq!(missed_goodbyes(&lab.state), []);
+        let description = Box::new(NodeDescription { is_leaving: true, ..lab.node(MANAGER).description.clone() });
+        lab.run(Body::DescribeNode { node: MANAGER, description }).unwrap();
+        for body in missed_goodbyes(&lab.state) {
+            lab.run(body).unwrap();
+        }
+        assert!(lab.state.nodes().all(|node| node.has_announced_stop() && !node.is_lost()));
+    }
+
     fn fact(epoch: u64) -> SessionFact {
         SessionFact { node: MANAGER, epoch, applied: 0, silent_ms: 0, leaving: None, is_open: true, is_waiting: false }
     }
@@ -484,7 +492,7 @@ mod tests {
         }
         wait(HEARTBEAT_TIMEOUT_MS).await;
         assert_eq!(verdicts(&liveness, &snapshot, now).len(), 1);
-        liveness.elected(false);
+        liveness.elected();
         assert_eq!(verdicts(&liveness, &snapshot, now), [], "a new leader counts from its election");
     }
 
