@@ -20,10 +20,14 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(70);
 const EXTEND_PERIOD: Duration = Duration::from_secs(5);
 const EXTENSION_US: u32 = 90_000_000;
 
+pub fn has_systemd() -> bool {
+    Path::new(SYSTEMD).is_dir()
+}
+
 /// Returns whether the host is shutting down. Init systems other than systemd send SIGPWR instead of SIGTERM in this
 /// case.
 pub async fn is_host_stopping() -> bool {
-    if !Path::new(SYSTEMD).is_dir() {
+    if !has_systemd() {
         return false;
     }
     match with_more_time(timeout(ASK_TIMEOUT, system_state())).await {

@@ -1,10 +1,12 @@
 //! Stores who has which port, and applies that record during the next boot; see [`rswarm_netd::owners`].
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use rswarm_netd::PublishedPort;
 use rswarm_netd::boot_hold::BootHold;
 use rswarm_netd::owners::{PortOwners, PortRecord};
 use rswarm_runtime::{blocking, uptime};
@@ -17,13 +19,15 @@ use crate::daemon::{AnyError, SHIM_DIR};
 use crate::errors::chain;
 use crate::files::make_dir;
 use crate::options::Settings;
-use crate::shutdown::is_host_stopping;
+use crate::shutdown::{has_systemd, is_host_stopping};
 
 /// File with the [`PortRecord`].
 const FILE: &str = "ports.json";
 /// File in the run folder with the host's uptime in seconds when the first daemon started.
 const FIRST_START: &str = "first-start";
 const BOOT_WAIT: Duration = Duration::from_millis(BOOT_WAIT_MS);
+/// Without systemd, a port that became free within this time before a shutdown counts as freed by the shutdown.
+const SHUTDOWN_LEAD: Duration = Duration::from_secs(60);
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Holds the ports that rswarm had before the boot, until the daemon has claimed them. systemd starts other servers once
@@ -58,6 +62,8 @@ pub struct Keeper {
     saved: PortRecord,
     /// Uptime at which other programs have had their time to start.
     boot_ends: Duration,
+    /// Uptime at which other programs last had each port, within [`SHUTDOWN_LEAD`].
+    seen: BTreeMap<PublishedPort, Duration>,
     has_failed: bool,
 }
 
@@ -72,7 +78,7 @@ impl Keeper {
         }
         // netd may still share a port with a program that runs, and must not give it up.
         owners.look();
-        Self { owners, saved, boot_ends, has_failed: false }
+        Self { owners, saved, boot_ends, seen: BTreeMap::new(), has_failed: false }
     }
 
     pub fn owners(&self) -> PortOwners {
@@ -105,9 +111,15 @@ impl Keeper {
     }
 
     async fn save(&mut self, settings: &Settings, mut record: PortRecord, host_stops: bool) {
+        let now = uptime();
+        self.seen.extend(record.others.iter().map(|port| (*port, now)));
+        self.seen.retain(|_, at| now.saturating_sub(*at) < SHUTDOWN_LEAD);
         if host_stops {
+            if !has_systemd() {
+                record.others.extend(self.seen.keys());
+            }
             record.others.extend(&self.saved.others);
-            record.own.retain(|port| !record.others.contains(port));
+            record.own.retain(|port| !record.others.iter().any(|other| other.meets(*port)));
         }
         if settings.feature_level < BOOT_LEVEL {
             record = PortRecord::default();

@@ -88,20 +88,27 @@ fn a_shutdown_stops_every_container_cleanly_without_managers_and_without_a_daemo
 }
 
 #[test]
-fn a_database_waits_for_its_node_if_the_manager_shuts_down_and_boots_first() {
-    let cluster = Cluster::new(1, 1);
-    let (m1, w1) = (cluster.host("m1"), cluster.host("w1"));
-    cluster.run("node update --availability pause m1");
-    cluster.create(&format!("--name db --stop-grace-period 1s --mount src=rows,dst=/d {BUSYBOX} sleep 999"));
-    cluster.run("node update --availability active m1");
+fn a_database_waits_for_its_node_if_the_managers_shut_down_and_boot_first() {
+    let cluster = Cluster::new(3, 0);
+    let [m1, m2, m3] = ["m1", "m2", "m3"].map(|name| cluster.host(name));
+    cluster.create(&format!(
+        "--name db --constraint node.hostname==m3 --stop-grace-period 1s --mount src=rows,dst=/d {BUSYBOX} sleep 999"
+    ));
+    cluster.run("service update --constraint-rm node.hostname==m3 db");
     cluster.run("exec db.1 touch /d/row");
+    m2.power_off().unwrap();
+    cluster.until("one manager is already missing", || cluster.is_down("m2"));
+    // A new task proves that m1 has a session, in which it can say goodbye.
+    cluster.create(&format!("--name web --stop-grace-period 1s --constraint node.hostname==m1 {BUSYBOX} sleep 999"));
     m1.shut_down().unwrap();
-    w1.shut_down().unwrap();
+    m3.shut_down().unwrap();
     boot(m1);
-    cluster.until("the worker is down", || cluster.is_down("w1"));
+    boot(m2);
+    cluster.until("the database's node is down", || cluster.is_down("m3"));
     // A task waits 15 s for a node that has crashed.
-    cluster.throughout("the database stays", Duration::from_secs(20), || cluster.container("m1", "db").is_none());
-    boot(w1);
+    let stays = || ["m1", "m2"].iter().all(|name| cluster.container(name, "db").is_none());
+    cluster.throughout("the database stays", Duration::from_secs(20), stays);
+    boot(m3);
     cluster.until("it has its data", || rswarm(m1, "exec db.1 ls /d").stdout == "row\n");
 }
 
@@ -152,6 +159,12 @@ fn a_boot_gives_each_port_to_its_last_owner() {
 
     m1.kill("9100").unwrap();
     cluster.until("a port that becomes free changes its owner", || page("9100").contains("it works"));
+
+    // An init system may stop the other program before it tells the daemon of the shutdown.
+    m1.shut_down().unwrap();
+    boot(m1);
+    cluster.until("rswarm is back", has_own_ports);
+    start_others();
 }
 
 #[test]
