@@ -1,6 +1,7 @@
 //! Starts and restarts standalone containers, and records how they end.
 
 use rswarm_types::TaskId;
+use rswarm_types::message::HOST_RESTARTED;
 use rswarm_types::standalone::{RunEnd, Standalone, WantedState};
 use rswarm_types::task::{Attachment, TaskStatus};
 use rswarm_types::task_state::TaskState;
@@ -124,7 +125,12 @@ impl Agent {
         let runs = self.standalones.runs.entry(id).or_default();
         let ran_ms = if runs.started_at_ms == 0 { 0 } else { end.at.0.saturating_sub(runs.started_at_ms) };
         let (ended_ms, ran_ms) = *runs.ended.get_or_insert((now, ran_ms));
-        let record = Standalone { last: Some(end.clone()), ..record.clone() };
+        let mut record = Standalone { last: Some(end.clone()), ..record.clone() };
+        let has_run = record.wanted_state == WantedState::Running && !end.is_failed_start;
+        if has_run && (end.error == HOST_RESTARTED || self.host.was_shut_down(id)) {
+            // As in Docker, a boot resets the count. Otherwise, boots would use up the retries and double the pause.
+            (record.restarts, record.streak) = (0, 0);
+        }
         match next(&record, &end) {
             Next::Again { after_ms } if now < ended_ms.saturating_add(after_ms) => {
                 self.standalones.keep(record);
