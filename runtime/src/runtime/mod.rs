@@ -569,7 +569,16 @@ impl Runtime {
         if !former.exists() {
             return Ok(Vec::new());
         }
-        let order = match dir.order() {
+        let volumes = self.volumes_of(id)?.into_iter();
+        Ok(volumes.filter(|(_, path)| path.starts_with(&former) && !path.is_symlink()).collect())
+    }
+
+    /// Returns the names and paths of the volumes in a container's plan.
+    ///
+    /// # Errors
+    /// Returns an error if the plan cannot be read.
+    pub fn volumes_of(&self, id: &str) -> io::Result<Vec<(String, PathBuf)>> {
+        let order = match self.inner.dir(id).order() {
             // The container was being removed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             order => order?,
@@ -578,7 +587,7 @@ impl Runtime {
             MountSource::Volume { name, path, .. } => Some((name, path)),
             _ => None,
         });
-        Ok(volumes.filter(|(_, path)| path.starts_with(&former) && !path.is_symlink()).collect())
+        Ok(volumes.collect())
     }
 
     /// Stops watching the containers, and waits for operations in progress. The containers keep running.

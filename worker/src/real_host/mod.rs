@@ -561,7 +561,13 @@ impl Host for RealHost {
     }
 
     async fn enter(&self, id: TaskId, order: pb::EnterOrder, caller: Caller) -> Ending {
-        enter::serve(&self.runtime, id, order, caller).await
+        match self.mount_for_copy(id, &order).await {
+            Ok(_mounted) => enter::serve(&self.runtime, id, order, caller).await,
+            Err(why) => {
+                caller.refuse(pb::EnterFailure::Other, why).await;
+                enter::no_ending()
+            }
+        }
     }
 
     async fn sandbox(&self, task: &AssignedTask, assignments: &Assignments) -> Result<Sandbox, String> {

@@ -42,7 +42,7 @@ fn a_shutdown_stops_every_container_cleanly_without_managers_and_without_a_daemo
     cluster.run(&format!("service create --name job --mode replicated-job {service} {database} job 1"));
     for (name, flags, seconds) in [
         ("slow", "--restart unless-stopped --stop-timeout 60", 12),
-        ("failing", "--restart on-failure", 1),
+        ("failing", "--restart on-failure:1", 1),
         ("paused", "--restart always", 1),
         ("once", "", 1),
         ("deaf", "--stop-timeout 1", 999),
@@ -240,7 +240,14 @@ fn an_empty_mount_point_passes_neither_for_the_data_folder_nor_for_a_containers_
     cluster.until("the task finds its data", || text(folder.path().join("disk/copy")) == "wedding\n");
 
     cluster.run(&format!("run --name done --volume {root}/photos:/p {BUSYBOX} true"));
+    cluster.run(&format!("volume create --opt type=none --opt o=bind --opt device={root}/photos album"));
+    cluster.run(&format!("create --name new --volume album:/p {BUSYBOX} true"));
+    assert!(cluster.run("cp new:/p/photo -").contains("wedding"));
+    cluster.run("start --attach new");
+    cluster.run("cp /etc/fstab new:/p/");
+    assert!(folder.path().join("disk/fstab").exists());
     sh(m1, &format!("umount -n --lazy {root}/photos"));
+    refused(m1, "cp /etc/fstab new:/p/").says(1, &["photos is not mounted"]);
     refused(m1, "cp /etc/fstab done:/p/").says(1, &["photos is not mounted"]);
     assert!(is_empty("photos"));
 
