@@ -132,7 +132,7 @@ impl Package {
         let root = sh::root();
         for name in ["rswarm.service", "rswarm-ports.service", "rswarm-shutdown.service"] {
             let text = std::fs::read_to_string(root.join("dist").join(name))?;
-            // The first comment is for people who install the unit by hand.
+            // Leave out the opening comment, which is for people who install the unit by hand.
             let unit = text[text.find("[Unit]").unwrap_or(0)..].replace("/usr/local/bin/rswarm", "/usr/bin/rswarm");
             write(&stage.join("lib/systemd/system").join(name), &unit)?;
         }

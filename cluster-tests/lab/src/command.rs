@@ -119,7 +119,7 @@ const TOOL_DEADLINE: Duration = Duration::from_secs(60);
 /// Returns `PATH` with the folders of a root shell.
 pub fn path() -> String {
     let docker = super::files::unpacked("docker/usr").map(|usr| format!(":{usr}/bin:{usr}/sbin")).unwrap_or_default();
-    // These come first, so that no test depends on the machine's own versions.
+    // Unpacked programs come first, so that no test depends on the machine's own versions.
     let first = ["docker-clients/usr/bin", "postgres/usr/lib/postgresql/15/bin"]
         .map(|folder| super::files::unpacked(folder).map(|path| path + ":").unwrap_or_default())
         .concat();

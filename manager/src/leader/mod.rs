@@ -68,7 +68,7 @@ pub async fn lead(core: Core, rest: Duration, stop: CancellationToken) {
         let term = consensus.engine().status().term;
         tracing::info!(term, "became leader");
         let reign = async {
-            // This comes first, because each manager's next session ends its shutdown.
+            // Read the state at once, because a manager's next session erases the record of its shutdown.
             set_node_states(&consensus, consensus.peek(|at| missed_goodbyes(&at.state))).await;
             tokio::time::sleep_until(rested).await;
             liveness.elected();

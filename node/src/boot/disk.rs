@@ -33,7 +33,7 @@ const POLL: Duration = Duration::from_millis(500);
 #[serde(rename_all = "kebab-case")]
 struct Disk {
     mount_point: PathBuf,
-    /// Whether that mount point only shows a folder of the root file system.
+    /// Set if `mount_point` belongs to the root file system.
     is_on_root_disk: bool,
     /// Mount point of the volumes, if they have a disk of their own.
     volumes: Option<PathBuf>,

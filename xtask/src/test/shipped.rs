@@ -7,7 +7,7 @@ use super::{HEAVY, LABS_AT_ONCE, LONG, cargo, counted, tools, without_colours};
 use crate::rights::Rights;
 use crate::{Result, images, install, sh};
 
-/// These tests compare counts of the debug build, and load a library into it.
+/// Tests that need the debug build, because they load a library into it and compare its counts.
 const DEBUG_ONLY: &str = "test(/^speed::/)";
 
 /// Tests that CI repeats with a static debug build. They use the processes with an empty root folder (the dashboard, the
