@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rswarm_api::pb;
-use rswarm_types::follow::{Follow, FollowVerb, GitSpec, short_commit};
+use rswarm_types::follow::{Follow, FollowVerb, GitOption, GitSpec, short_commit};
 use rswarm_types::level::SOURCES_LEVEL;
 use rswarm_types::parse::format_duration;
 use tokio::time::Instant;
@@ -24,12 +24,19 @@ const LOOK_PERIOD: Duration = Duration::from_millis(250);
 
 pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
     let Wanted { files, no_build, prune, resolve_image, project, stack, .. } = &args.wanted;
-    let switches =
-        [(files.compose, "--compose"), (*no_build, "--no-build"), (*prune, "--prune"), (files.strict, "--strict")];
-    let mut flags: Vec<String> =
-        switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()).collect();
-    flags.extend(resolve_image.iter().map(|when| format!("--resolve-image={when}")));
-    flags.extend(project.pull.iter().filter(|when| *when != "missing").map(|when| format!("--pull={when}")));
+    let (resolve, pull) = (resolve_image.as_deref(), project.pull.as_deref());
+    let options = [
+        (files.compose, GitOption::Compose),
+        (*no_build, GitOption::NoBuild),
+        (*prune, GitOption::Prune),
+        (files.strict, GitOption::Strict),
+        (resolve == Some("always"), GitOption::ResolveAlways),
+        (resolve == Some("changed"), GitOption::ResolveChanged),
+        (resolve == Some("never"), GitOption::ResolveNever),
+        (pull == Some("always"), GitOption::PullAlways),
+        (pull == Some("never"), GitOption::PullNever),
+    ];
+    let flags = options.into_iter().filter(|(is_set, _)| *is_set).map(|(_, option)| option).collect();
     let texts = |paths: &[PathBuf]| paths.iter().map(|path| path.display().to_string()).collect();
     let spec = GitSpec {
         url: url.to_owned(),

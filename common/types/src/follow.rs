@@ -31,22 +31,61 @@ pub struct GitSpec {
     pub files: Vec<String>,
     pub env_files: Vec<String>,
     pub profiles: Vec<String>,
-    /// Flags of each deploy, from [`GitSpec::FLAGS`].
-    pub flags: Vec<String>,
+    pub flags: Vec<GitOption>,
 }
 
-impl GitSpec {
-    pub const FLAGS: [&str; 9] = [
-        "--compose",
-        "--no-build",
-        "--prune",
-        "--pull=always",
-        "--pull=never",
-        "--resolve-image=always",
-        "--resolve-image=changed",
-        "--resolve-image=never",
-        "--strict",
-    ];
+/// An option of each deploy from a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GitOption {
+    Compose,
+    NoBuild,
+    Prune,
+    PullAlways,
+    PullNever,
+    ResolveAlways,
+    ResolveChanged,
+    ResolveNever,
+    Strict,
+    /// A Compose project without named files has those that `up` finds, including its override file. Records without
+    /// this option read one file, so that an upgrade does not deploy a file that was meant for developers.
+    FilesOfUp,
+}
+
+impl GitOption {
+    /// Returns the flag of `stack deploy`, which is also the stored form.
+    #[must_use]
+    pub fn flag(self) -> &'static str {
+        match self {
+            Self::Compose => "--compose",
+            Self::NoBuild => "--no-build",
+            Self::Prune => "--prune",
+            Self::PullAlways => "--pull=always",
+            Self::PullNever => "--pull=never",
+            Self::ResolveAlways => "--resolve-image=always",
+            Self::ResolveChanged => "--resolve-image=changed",
+            Self::ResolveNever => "--resolve-image=never",
+            Self::Strict => "--strict",
+            Self::FilesOfUp => "--files-of-up",
+        }
+    }
+
+    /// Reads the stored form.
+    #[must_use]
+    pub fn of_flag(flag: &str) -> Option<Self> {
+        let all = [
+            Self::Compose,
+            Self::NoBuild,
+            Self::Prune,
+            Self::PullAlways,
+            Self::PullNever,
+            Self::ResolveAlways,
+            Self::ResolveChanged,
+            Self::ResolveNever,
+            Self::Strict,
+            Self::FilesOfUp,
+        ];
+        all.into_iter().find(|option| option.flag() == flag)
+    }
 }
 
 /// A stack that follows a repository.

@@ -148,10 +148,6 @@ fn check(spec: &GitSpec) -> Result<(), &'static str> {
             spec.files.iter().chain(&spec.env_files).any(|path| path == "-" || path.starts_with('/')),
             "with --git, the paths of files start at the repository's folder",
         ),
-        (
-            spec.flags.iter().any(|flag| !GitSpec::FLAGS.contains(&flag.as_str())),
-            "this manager does not know a flag of the deploy",
-        ),
         (spec.to_pb().encoded_len() > SPEC_BYTES_MAX, "the flags of this deploy have more than 8 KiB"),
     ];
     rules.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(why))

@@ -74,7 +74,8 @@ async fn deploy(
     for (flag, values) in [("compose-file", &spec.files), ("env-file", &spec.env_files), ("profile", &spec.profiles)] {
         arguments.extend(values.iter().map(|value| format!("--{flag}={value}")));
     }
-    arguments.extend(spec.flags.iter().cloned().chain(["--".into(), follow.stack.clone()]));
+    arguments.extend(spec.flags.iter().map(|option| option.flag().to_owned()));
+    arguments.extend(["--".into(), follow.stack.clone()]);
     let (code, said) = super::command_line(daemon, &arguments, Some(&secret)).await?;
     match said.replace(&format!("{FOLDER}/"), "") {
         said if code == 0 => report.notes = said,

@@ -2,11 +2,13 @@
 
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
 
-use rswarm_types::follow::{Attempt, Follow, FollowChange, FollowReport, FollowVerb, GitSpec, ImageReport, ImageWatch};
+use rswarm_types::follow::{
+    Attempt, Follow, FollowChange, FollowReport, FollowVerb, GitOption, GitSpec, ImageReport, ImageWatch,
+};
 use rswarm_types::source::StackSource;
 
 use crate::pb;
-use crate::wire::{wire_enum, wire_struct};
+use crate::wire::{Wire, WireError, wire_enum, wire_struct};
 
 wire_enum!(Origin { Deploy = 0, Rollback = 1, Other = 2 });
 wire_enum!(DeployState { Unwatched = 0, Watched = 1, Succeeded = 2, RolledBack = 3, Failed = 4, Replaced = 5 });
@@ -32,3 +34,13 @@ wire_struct!(FollowReport => pb::FollowReport {
 });
 wire_struct!(ImageWatch => pb::ImageWatch { rejected, spec_version, checked, available, error });
 wire_struct!(ImageReport => pb::ImageReport { service, version, available, platforms, updates, error });
+
+impl Wire for GitOption {
+    type Pb = String;
+    fn to_pb(&self) -> String {
+        self.flag().to_owned()
+    }
+    fn from_pb(pb: String) -> Result<Self, WireError> {
+        Self::of_flag(&pb).ok_or(WireError::Unknown { what: "flag of a deploy", value: pb })
+    }
+}

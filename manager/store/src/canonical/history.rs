@@ -1,7 +1,7 @@
 //! The bytes of the history of stacks.
 
 use rswarm_types::command::NetworkSpecWithId;
-use rswarm_types::follow::{Attempt, Follow, GitSpec, ImageWatch};
+use rswarm_types::follow::{Attempt, Follow, GitOption, GitSpec, ImageWatch};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin};
 use rswarm_types::source::StackSource;
 
@@ -27,4 +27,10 @@ records! {
         answered, spec, replaced, rejection
     }
     ImageWatch { rejected, spec_version, checked, available, error }
+}
+
+impl Canonical for GitOption {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.flag().write(out);
+    }
 }
