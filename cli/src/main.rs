@@ -32,7 +32,6 @@ mod output;
 mod patience;
 mod platform;
 mod progress;
-mod project_files;
 mod render;
 mod sealed;
 mod secret;

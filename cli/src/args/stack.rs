@@ -79,7 +79,7 @@ pub struct Deploy {
 #[derive(Args, Debug, Default)]
 pub struct GitFlags {
     /// Deploy each new commit of URL#BRANCH:FOLDER; paths of files then start at that folder
-    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume", "accept_data"])]
     pub git: Option<String>,
     /// Time between polls of the repository; 0s = only after a webhook [default: 1m]
     #[arg(long, value_name = "DURATION", requires = "git", value_parser = seconds_or_duration)]
@@ -93,6 +93,23 @@ pub struct GitFlags {
     /// For the leader: the root of a checkout, and then the project's folder in it
     #[arg(long, hide = true, value_name = "FOLDER", conflicts_with = "git")]
     pub checkout: Vec<PathBuf>,
+}
+
+/// The consent to start on other data.
+#[derive(Args, Debug, Default, PartialEq)]
+pub struct DataConsent {
+    /// Start although this path in the container gets empty or other data; can be repeated
+    #[arg(long, value_name = "[SERVICE:]PATH", value_parser = container_path)]
+    pub accept_data: Vec<String>,
+}
+
+fn container_path(text: &str) -> Result<String, &'static str> {
+    let has_service = text.split_once(':').is_some_and(|(service, path)| !service.is_empty() && path.starts_with('/'));
+    if text.starts_with('/') || has_service {
+        Ok(text.to_owned())
+    } else {
+        Err("expected an absolute path in the container, e.g. /data or db:/data")
+    }
 }
 
 /// Flags that choose a part of a stack's source.
@@ -151,6 +168,8 @@ pub struct Edit {
     /// Roll the whole stack back if a service or job of this deploy fails
     #[arg(long)]
     pub rollback_on_failure: bool,
+    #[command(flatten)]
+    pub consent: DataConsent,
     /// Deploy without asking at a terminal
     #[arg(long, short)]
     pub yes: bool,
@@ -250,6 +269,8 @@ pub struct Wanted {
     pub resolve_image: Option<String>,
     #[command(flatten)]
     pub project: super::up::ProjectFlags,
+    #[command(flatten)]
+    pub consent: DataConsent,
     /// Send registry authentication details to the nodes
     #[arg(long)]
     pub with_registry_auth: bool,

@@ -62,6 +62,8 @@ pub struct Up {
     pub project: Project,
     #[command(flatten)]
     pub flags: ProjectFlags,
+    #[command(flatten)]
+    pub consent: super::stack::DataConsent,
     /// Build images; this is the default
     #[arg(long, conflicts_with = "no_build")]
     pub build: bool,

@@ -3,39 +3,39 @@
 use std::io::IsTerminal as _;
 
 use rswarm_api::pb;
-use rswarm_types::ServiceId;
+use rswarm_client::deploy::Question;
+use rswarm_client::human::capital;
 use rswarm_types::message::service_of_problem;
 use rswarm_types::spec::ServiceSpec;
 
-use super::service_named;
-use crate::client::{Client, reference};
+use crate::client::Client;
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::output::note;
 
 /// At a terminal, asks before a volume gets a second writing replica. Elsewhere, the managers warn afterwards.
-/// `settings` are those that arrive together with the specs.
-pub async fn confirm_writers(client: &Client, specs: &[ServiceSpec], settings: &[pb::VolumePolicy]) -> Result<()> {
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+pub async fn confirm_writers(client: &Client, specs: &[ServiceSpec]) -> Result<()> {
+    if !can_ask() {
         return Ok(());
     }
-    let is_decided = |settings: &Option<pb::VolumeSettings>| settings.as_ref().is_some_and(|own| own.writers.is_some());
-    let written = |spec: &ServiceSpec| spec.written_by_replicas(ServiceId::default());
-    for (spec, volume) in specs.iter().flat_map(|spec| written(spec).into_iter().map(move |volume| (spec, volume))) {
-        let is_old = match service_named(client, &spec.name).await {
-            Err(Error::NotFound(_)) => false,
-            found => written(&found?.service.spec).contains(&volume),
+    ask(&client.daemon().writer_questions(specs, &[]).await.map_err(|status| client.explain(status))?)
+}
+
+/// Returns whether the user is at a terminal.
+pub fn can_ask() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Fails unless the user agrees to all questions.
+pub fn ask(questions: &[Question]) -> Result<()> {
+    for question in questions {
+        let (object, way_around) = match question {
+            Question::SecondWriter { service, .. } => (format!("service {service}"), "writers: many"),
+            Question::UndoesEdit { stack, .. } => (format!("stack {stack}"), "copy the changes into your files"),
         };
-        if is_old || settings.iter().any(|policy| policy.name == volume && is_decided(&policy.settings)) {
-            continue;
-        }
-        let view = client.read(reference(&volume), async |mut c, r| c.get_cluster_volume(r).await).await;
-        let question = format!(
-            "WARNING! Several replicas of {} will write volume {volume}. This destroys most databases.\nAre you sure you want to continue?",
-            spec.name
-        );
-        if !view.is_ok_and(|view| is_decided(&view.own_settings)) && !is_confirmed(&question, "writers: many")? {
-            return Err(Error::Failed(format!("service {} was not changed", spec.name)));
+        let text = format!("WARNING! {}\nAre you sure you want to continue?", capital(&question.to_string()));
+        if !is_confirmed(&text, way_around)? {
+            return Err(Error::Failed(format!("{object} was not changed")));
         }
     }
     Ok(())

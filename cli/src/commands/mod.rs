@@ -70,6 +70,7 @@ mod stack_diff;
 mod stack_git;
 mod stack_history;
 mod stack_home;
+mod stack_prepare;
 mod stack_source;
 mod status;
 mod swarm_import;

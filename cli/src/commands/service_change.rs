@@ -56,7 +56,7 @@ pub async fn create(client: &Client, mut args: Create) -> Result<()> {
         Err(error) => return Err(with_unknown_networks(client, error, &args.network).await),
     };
     check_level(client, std::iter::once(&spec)).await?;
-    confirm_writers(client, std::slice::from_ref(&spec), &[]).await?;
+    confirm_writers(client, std::slice::from_ref(&spec)).await?;
     let image = spec.task.container.image.clone();
     if !args.flags.no_resolve_image {
         resolve::pin(client, &mut spec).await?;
@@ -148,7 +148,7 @@ async fn with_unknown_networks(client: &Client, error: Error, networks: &[String
 /// Sends a spec that replaces the version in `view`. Returns the new version of the service.
 pub(super) async fn send(client: &Client, view: &ServiceView, spec: &ServiceSpec, auth: Option<String>) -> Result<u64> {
     check_level(client, std::iter::once(spec)).await?;
-    confirm_writers(client, std::slice::from_ref(spec), &[]).await?;
+    confirm_writers(client, std::slice::from_ref(spec)).await?;
     let request = pb::UpdateServiceRequest {
         name: view.service.id.to_string(),
         version: view.service.meta.version,
@@ -216,7 +216,7 @@ async fn act(client: &Client, service: &str, action: Action) -> Result<(ServiceI
     retry_stale(async || {
         let view = service_named(client, service).await?;
         let request = action.request(&view.service).map_err(Error::Usage)?;
-        confirm_writers(client, Option::<ServiceSpec>::from_pb(request.spec.clone())?.as_slice(), &[]).await?;
+        confirm_writers(client, Option::<ServiceSpec>::from_pb(request.spec.clone())?.as_slice()).await?;
         let answer = client.change(request, async |mut c, r| c.update_service(r).await).await?;
         warn(&answer.warnings);
         Ok((view.service.id, answer.version))

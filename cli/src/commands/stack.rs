@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::{Wire, pb};
-use rswarm_client::deploy::{Lookup, Options};
+use rswarm_client::deploy::{Folder, Options, Prepared};
 use rswarm_client::lists::nodes_of;
-use rswarm_stack::{Compose, ComposeFile, Home, Input, Pull, StackError};
+use rswarm_client::project_files;
+use rswarm_stack::{Compose, ComposeFile, Home, Input, StackError};
 use rswarm_types::ServiceId;
 use rswarm_types::command::Fate;
 use rswarm_types::node::Node;
@@ -19,26 +20,25 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 use tonic::Status;
 
-use super::data_checks::{confirm_writers, warn_of_covered};
+use super::data_checks::{ask, can_ask, warn_of_covered};
 use super::image::credentials;
-use super::stack_build::{self, Building};
+use super::stack_build::Building;
 use super::stack_history::{self, Watch};
 use super::stack_home::{self, ToVolume};
 use super::{
     access, edge, list_tasks, names_for, names_of, placement, services, services_of_stack, some_nodes, stack_diff,
-    stack_git, stack_source,
+    stack_git, stack_prepare, stack_source,
 };
 use crate::args::service_flags::WaitFlags;
-use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack, Wanted};
+use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack};
 use crate::builder::Style;
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result, shortened, with_list_of};
 use crate::filter::Filters;
 use crate::output::{line, note, out};
 use crate::patience::waits_for;
-use crate::project_files;
 use crate::render;
-use crate::view::{NodeView, Progress, ServiceView};
+use crate::view::{NodeView, Progress};
 use crate::wait::Awaited;
 
 /// Keys of `stack services --filter`.
@@ -70,7 +70,9 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         Stack::Diff(args) => {
             let building = Building { style: Style::of(&args.wanted.progress, false)?, is_trial: true };
             let files = compose_files(&args.wanted.files.compose_file)?;
-            match stack_diff::show(client, change_of(client, &args.wanted, &files, building).await?.0).await? {
+            let options = stack_prepare::options(&args.wanted);
+            let (prepared, _) = stack_prepare::folder(client, &args.wanted, &files, &options, building).await?;
+            match stack_diff::show(client, prepared.change, &prepared.hidden).await? {
                 true => Err(Error::Differs),
                 false => Ok(()),
             }
@@ -130,22 +132,26 @@ pub fn with_files<T>(
     load: impl FnOnce(&Input<'_>) -> std::result::Result<T, Vec<StackError>>,
 ) -> Result<T> {
     let compose = home.map(|home| Compose { home, look: &project_files::look, pack: &project_files::pack });
-    // Skip variables that are not valid UTF-8, because `${…}` can only insert text.
-    let env: BTreeMap<String, String> = std::env::vars_os()
-        .filter(|_| !args.is_checkout)
-        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
-        .collect_tree();
-    let input = Input {
-        name,
-        files,
-        compose: compose.as_ref(),
-        env_files: &args.env_file,
-        profiles: &args.profile,
+    load(&folder(args, files).input(name, compose.as_ref(), &read)).map_err(file_errors)
+}
+
+/// Returns a project with the variables of this process. A repository gets none of them.
+pub fn folder(args: &Files, files: &[ComposeFile]) -> Folder {
+    let mut env = BTreeMap::new();
+    if !args.is_checkout {
+        // Skip variables that are not valid UTF-8, because `${…}` can only insert text.
+        env = std::env::vars_os()
+            .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
+            .collect_tree();
+    }
+    Folder {
+        files: files.to_vec(),
+        env_files: args.env_file.clone(),
+        profiles: args.profile.clone(),
         is_strict: args.strict,
-        env: &env,
-        read: &read,
-    };
-    load(&input).map_err(file_errors)
+        env,
+        is_checkout: args.is_checkout,
+    }
 }
 
 pub fn file_errors(errors: Vec<StackError>) -> Error {
@@ -171,76 +177,30 @@ pub fn config(args: &Config) -> Result<()> {
     out(&config.text)
 }
 
-/// Returns the change to the cluster that the compose files describe, and the folders to copy before it. Builds their
-/// images first.
-async fn change_of(
-    client: &Client,
-    args: &Wanted,
-    files: &[ComposeFile],
-    building: Building,
-) -> Result<(pb::StackChange, Vec<ToVolume>)> {
-    let present = services(client).await;
-    // Without an answer, errors in the files come first.
-    let (home, moves) = stack_home::find(client, args, files, present.as_deref().unwrap_or_default()).await?;
-    let is_compose = home.is_some();
-    let (mut loaded, source) = with_files(&args.stack, &args.files, files, home, rswarm_stack::source::record)?;
-    if args.files.is_checkout && loaded.services.is_empty() {
-        return Err(Error::Usage("the files have no service".into()));
-    }
-    loaded.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
-    let present: Vec<ServiceView> = present?;
-    if is_compose || args.files.is_checkout {
-        stack_home::check_others(&loaded, &present, args.prune)?;
-    }
-    if let Some(word) = args.project.pull.as_deref().filter(|word| *word != "missing") {
-        let pull = if word == "always" { Pull::Always } else { Pull::Never };
-        loaded.pulls = loaded.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
-    }
-    let problems = client.daemon().check_stack(&loaded).await;
-    Error::gather(problems.into_iter().map(|status| client.explain(status)).collect())?;
-    let built = match args.no_build {
-        true => None,
-        false => Some(stack_build::images(client, &mut loaded, &present, building).await?),
-    };
-    let lookup = match args.resolve_image.as_deref() {
-        None if is_compose => Lookup::Policy,
-        None => Lookup::Unfollowed,
-        Some("always") => Lookup::Always,
-        Some("changed") => Lookup::Changed,
-        _ => Lookup::Never,
-    };
-    let options =
-        Options { prune: args.prune, lookup, built, login: &login, sends_logins: args.with_registry_auth, source };
-    let before = waits_for("the registries of the images have not answered yet");
-    let answer = client.daemon().stack_change(loaded, &present, options).await;
-    let (mut change, notes) = answer.map_err(|status| client.explain(status))?;
-    waits_for(before);
-    notes.iter().for_each(|text| note(&format!("{text}\n")));
-    for task in change.services.iter_mut().filter_map(|service| service.spec.as_mut()?.task.as_mut()) {
-        task.force_update += u64::from(args.project.force_recreate);
-    }
-    Ok((change, moves))
-}
-
 pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Result<()> {
     let building = Building { style: Style::of(&args.wanted.progress, args.wait.quiet)?, is_trial: args.dry_run };
-    let (change, moves) = change_of(client, &args.wanted, files, building).await?;
-    let change = pb::StackChange { rolls_back_on_failure: args.rollback_on_failure, ..change };
+    let options = Options {
+        rolls_back_on_failure: args.rollback_on_failure,
+        can_ask: !args.dry_run && can_ask(),
+        ..stack_prepare::options(&args.wanted)
+    };
+    let (prepared, moves) = stack_prepare::folder(client, &args.wanted, files, &options, building).await?;
     if args.dry_run {
-        return stack_diff::show(client, change).await.map(drop);
+        return stack_diff::show(client, prepared.change, &prepared.hidden).await.map(drop);
     }
-    send(client, change, &moves, &args.wait).await
+    send(client, prepared, &moves, &args.wait).await
 }
 
-/// Deploys a change, and waits for its services.
-pub async fn send(client: &Client, change: pb::StackChange, moves: &[ToVolume], wait: &WaitFlags) -> Result<()> {
+/// Asks the questions of a deploy, sends it, and waits for its services.
+pub async fn send(client: &Client, prepared: Prepared, moves: &[ToVolume], wait: &WaitFlags) -> Result<()> {
+    ask(&prepared.questions)?;
+    let change = prepared.change;
     let watch = match change.rolls_back_on_failure {
         true => Some(Watch::prepare(client, &change.name).await?),
         false => None,
     };
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
     let specs: Vec<ServiceSpec> = Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?;
-    confirm_writers(client, &specs, &change.volumes).await?;
     stack_home::move_folders(client, moves, &change, &specs).await?;
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));

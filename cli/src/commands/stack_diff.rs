@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rswarm_api::pb::stack_outcome::Outcome;
 use rswarm_api::{Wire, pb};
+use rswarm_client::deploy::Hidden;
 use rswarm_client::diff::NetworkNames;
 use rswarm_client::plan;
 use rswarm_types::payload::PayloadKind;
@@ -25,9 +26,10 @@ use crate::visible::visible;
 ///
 /// # Errors
 /// Returns the same errors as a deployment.
-pub async fn show(client: &Client, change: pb::StackChange) -> Result<bool> {
+pub async fn show(client: &Client, change: pb::StackChange, hidden: &Hidden) -> Result<bool> {
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
-    let plan = client.read(change, async |mut c, r| c.plan_stack(r).await).await?;
+    let mut plan = client.read(change, async |mut c, r| c.plan_stack(r).await).await?;
+    hidden.mask(&mut plan)?;
     print(client, plan).await
 }
 

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use rswarm_api::{Wire, pb};
-use rswarm_stack::{ComposeFile, Home, Stack};
-use rswarm_types::level::COMPOSE_LEVEL;
-use rswarm_types::spec::{Mount, STACK_LABEL, ServiceMode, ServiceSpec, folder_volume};
+use rswarm_client::deploy::{MOVED, members};
+use rswarm_stack::Home;
+use rswarm_types::spec::{STACK_LABEL, ServiceMode, ServiceSpec, folder_volume};
 use rswarm_types::task::Task;
 
-use super::{check_nodes, cluster_volume, services_of_stack, stack};
+use super::{cluster_volume, services_of_stack, stack};
 use crate::args::cluster_volume::{SettingFlags, Update};
 use crate::args::stack::Wanted;
 use crate::client::{Client, reference};
@@ -24,9 +24,6 @@ const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Label of a volume that is a copy of this folder.
 const COPY_LABEL: &str = "rswarm.stack.copy-of";
 
-/// File in a folder whose data has moved to a volume.
-const MOVED: &str = ".rswarm-moved";
-
 const LOOK_PERIOD: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// One `--to-volume`.
@@ -36,45 +33,52 @@ pub struct ToVolume {
     folder: Option<String>,
 }
 
-/// Returns the stack's home if its files have Compose's meaning, as it will be after `--to-volume`.
-pub async fn find(
+/// Returns the node whose folders this process sees, if the user is an admin there.
+pub async fn local_node(client: &Client) -> Result<Option<pb::NodeInfo>> {
+    let Host::Socket(socket) = client.host() else { return Ok(None) };
+    if client.daemon().is_limited() || !local_daemon::IS_INCLUDED {
+        return Ok(None);
+    }
+    let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    // A client in a container, or behind a forwarded socket, does not see the node's folders.
+    let is_same = info.hostname == rustix::system::uname().nodename().to_string_lossy()
+        || is_served_by_rswarm(socket).await && Path::new(&info.data_dir).exists();
+    Ok(is_same.then_some(info))
+}
+
+/// Refuses a project that `docker compose` runs through rswarm's own socket.
+async fn check_standalone(client: &Client, stack: &String) -> Result<()> {
+    if !matches!(client.host(), Host::Socket(_)) || client.daemon().is_limited() {
+        return Ok(());
+    }
+    match running(client)
+        .await?
+        .iter()
+        .find(|one| one.service.is_empty() && one.labels.get(PROJECT_LABEL) == Some(stack))
+    {
+        Some(other) => Err(Error::Conflict(format!(
+            "container {} of docker compose uses the same data; first: docker compose down",
+            other.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Changes the stack's home to what it will be after `--here` and `--to-volume`. Returns the folders to copy.
+pub async fn locate(
     client: &Client,
     args: &Wanted,
-    files: &[ComposeFile],
+    project: &Path,
+    home: Option<&mut Home>,
     present: &[ServiceView],
-) -> Result<(Option<Home>, Vec<ToVolume>)> {
+) -> Result<Vec<ToVolume>> {
     let (stack, flags) = (&args.stack, &args.project);
-    let own = || present.iter().map(|view| &view.service.spec).filter(|spec| spec.stack() == Some(stack));
-    if !args.files.compose && !own().any(|spec| spec.is_compose()) {
+    let Some(home) = home else {
         let wrong = || Error::Usage("--force-recreate, --here, --pull and --to-volume need --compose".into());
-        return (*flags == Default::default()).then(Default::default).ok_or_else(wrong);
-    }
-    check_nodes(client, COMPOSE_LEVEL).await?;
-    let mut home = client.daemon().stack_home(stack, !flags.here).await.map_err(|status| client.explain(status))?;
-    let project = files.first().map_or(Path::new("/"), |file| &file.dir);
-    let mut local = None;
-    if let Host::Socket(socket) = client.host()
-        && !client.daemon().is_limited()
-    {
-        let is_direct = local_daemon::IS_INCLUDED && is_served_by_rswarm(socket).await;
-        // A client in a container, or behind a forwarded socket, does not see the node's folders.
-        let is_same = |info: &pb::NodeInfo| {
-            local_daemon::IS_INCLUDED
-                && (info.hostname == rustix::system::uname().nodename().to_string_lossy()
-                    || is_direct && Path::new(&info.data_dir).exists())
-        };
-        local = Some(client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?).filter(is_same);
-        if let Some(other) = running(client)
-            .await?
-            .iter()
-            .find(|one| one.service.is_empty() && one.labels.get(PROJECT_LABEL) == Some(stack))
-        {
-            return Err(Error::Conflict(format!(
-                "container {} of docker compose uses the same data; first: docker compose down",
-                other.name
-            )));
-        }
-    }
+        return (*flags == Default::default()).then(Vec::new).ok_or_else(wrong);
+    };
+    check_standalone(client, stack).await?;
+    let local = local_node(client).await?;
     home.is_here = local.as_ref().is_some_and(|info| info.node == home.node.to_pb());
     match local {
         _ if !flags.here => {}
@@ -82,20 +86,20 @@ pub async fn find(
             return Err(local_daemon::refusal("--here", "run the command on the node"));
         }
         None => return Err(Error::Usage("--here works only on a node, for an admin".into())),
-        Some(_) if own().next().is_some() => {
+        Some(_) if members(stack, present).next().is_some() => {
             return Err(Error::Conflict(format!(
                 "stack {stack} still uses its folders; before you copy them: rswarm down"
             )));
         }
         Some(info) => {
-            check_copy(stack, project, &home)?;
-            home = Home {
+            check_copy(stack, project, home)?;
+            *home = Home {
                 node: Wire::from_pb(info.node)?,
                 node_name: info.hostname,
                 is_here: true,
                 folders: Default::default(),
                 written: Default::default(),
-                ..home
+                ..home.clone()
             }
         }
     }
@@ -109,8 +113,7 @@ pub async fn find(
             *old = own.display().to_string();
         }
     }
-    let moves = flags.to_volume.iter().map(|path| planned(stack, project, path, &mut home)).collect::<Result<_>>()?;
-    Ok((Some(home), moves))
+    flags.to_volume.iter().map(|path| planned(stack, project, path, home)).collect()
 }
 
 /// For `--here`: refuses a copy of the project that lacks a folder with data, and says where the newest data is.
@@ -159,68 +162,6 @@ fn planned(stack: &str, project: &Path, path: &Path, home: &mut Home) -> Result<
 
 async fn running(client: &Client) -> Result<Vec<pb::Container>> {
     Ok(client.node(pb::ContainersRequest::default(), async |mut c, r| c.containers(r).await).await?.containers)
-}
-
-/// Looks at the services that are not in this deploy: those of the same stack, and those that may be this project under
-/// another name.
-pub fn check_others(stack: &Stack, present: &[ServiceView], prunes: bool) -> Result<()> {
-    for mount in stack
-        .services
-        .iter()
-        .flat_map(|spec| &spec.task.container.mounts)
-        .filter(|mount| !mount.bind.project_path.is_empty())
-    {
-        let (folder, mark) = (&mount.source, Path::new(&mount.source).join(MOVED));
-        if mark.is_file() {
-            return Err(Error::Conflict(format!(
-                "{folder} is outdated, because --to-volume has moved its data\n       use the project's earlier name with -p, or go back to the old data: rm {}",
-                mark.display()
-            )));
-        }
-    }
-    let is_new = present.iter().all(|view| view.service.spec.stack() != Some(&stack.name));
-    for spec in present
-        .iter()
-        .map(|view| &view.service.spec)
-        .filter(|spec| stack.services.iter().all(|listed| listed.name != spec.name))
-    {
-        let (name, of) = (&spec.name, spec.stack().unwrap_or_default());
-        if let Some(path) = stack.services.iter().filter(|_| is_new).find_map(|new| common_folder(spec, new)) {
-            return Err(Error::Conflict(format!(
-                "service {name} already runs this image on {path}, perhaps from before the project's folder was renamed\n       update it with -p {of}, or first: rswarm down -p {of}"
-            )));
-        } else if prunes && stack.skipped.contains(name) {
-            return Err(Error::Conflict(format!(
-                "service {name} would be removed, although it is in the files; enable its profile, or first: rswarm service rm {name}"
-            )));
-        } else if !prunes && of == stack.name && !stack.skipped.contains(name) {
-            note(&format!(
-                "warning: service {name} is not in this deploy, and keeps running; to remove it, add --prune\n"
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Returns a project's folder that two services with the same image would write. A running task follows a renamed folder.
-fn common_folder<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a str> {
-    let [was, is] = [old, new].map(|spec| {
-        (
-            spec.home_constraint(),
-            spec.task.container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next()),
-        )
-    });
-    let is_same = |own: &Mount, other: &Mount| {
-        let has_moved =
-            || Path::new(&other.source).try_exists().is_ok_and(|exists| !exists) && Path::new(&own.source).exists();
-        !other.read_only
-            && own.bind.project_path == other.bind.project_path
-            && (own.source == other.source || has_moved())
-    };
-    let mut own =
-        new.task.container.mounts.iter().filter(|own| was == is && !own.read_only && !own.bind.project_path.is_empty());
-    own.find(|own| old.task.container.mounts.iter().any(|other| is_same(own, other)))
-        .map(|own| own.bind.project_path.as_str())
 }
 
 /// Carries out `--to-volume`. A volume replaces its folder at the moment when it becomes managed, so after an

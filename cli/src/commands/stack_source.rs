@@ -4,14 +4,14 @@ use std::io::IsTerminal as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use rswarm_api::pb;
-use rswarm_client::deploy::{Lookup, Options};
+use rswarm_client::deploy::{Options, Project};
 use rswarm_client::diff::NetworkNames;
 use rswarm_client::{plan, shell};
 use rswarm_stack::source;
 use rswarm_types::source::StackSource;
 
-use super::{services, stack, stack_diff, stack_home};
+use super::data_checks::can_ask;
+use super::{stack, stack_diff, stack_prepare};
 use crate::args::stack::{Edit, Source};
 use crate::client::Client;
 use crate::confirm::is_confirmed;
@@ -55,7 +55,10 @@ pub async fn source(client: &Client, args: Source) -> Result<()> {
 
 /// Fails if deploying the source would change something, because compose files cannot express every setting.
 async fn check_complete(client: &Client, name: &str, kept: &StackSource) -> Result<()> {
-    let planned = client.read(change(client, name, kept, false).await?, async |mut c, r| c.plan_stack(r).await).await?;
+    let project = Project::Stored { source: kept.clone(), basis: String::new() };
+    let prepared =
+        stack_prepare::stored(client, &project, &Options { stack: name.into(), ..Options::default() }).await?;
+    let planned = client.read(prepared.change, async |mut c, r| c.plan_stack(r).await).await?;
     let changed: Vec<String> =
         plan::entries(&planned, &NetworkNames::new())?.into_iter().map(|entry| entry.name).collect();
     changed.is_empty().then_some(()).ok_or_else(|| {
@@ -71,25 +74,6 @@ fn content(kept: &StackSource, name: &str) -> Result<Vec<u8>> {
             kept.files.keys().cloned().collect::<Vec<_>>().join(", ")
         ))
     })
-}
-
-async fn change(client: &Client, name: &str, kept: &StackSource, prune: bool) -> Result<pb::StackChange> {
-    let (daemon, present) = (client.daemon(), services(client).await?);
-    let home =
-        match present.iter().any(|view| view.service.spec.stack() == Some(name) && view.service.spec.is_compose()) {
-            true => Some(daemon.stack_home(name, true).await.map_err(|status| client.explain(status))?),
-            false => None,
-        };
-    let (loaded, source) = source::load(name, kept, home).map_err(stack::file_errors)?;
-    loaded.warnings.iter().for_each(|warning| note(&format!("{warning}\n")));
-    stack_home::check_others(&loaded, &present, prune)?;
-    Error::gather(daemon.check_stack(&loaded).await.into_iter().map(|status| client.explain(status)).collect())?;
-    let options =
-        Options { prune, lookup: Lookup::Changed, built: None, login: &stack::login, sends_logins: false, source };
-    let (change, notes) =
-        daemon.stack_change(loaded, &present, options).await.map_err(|status| client.explain(status))?;
-    notes.iter().for_each(|text| note(&format!("{text}\n")));
-    Ok(change)
 }
 
 pub async fn edit(client: &Client, args: Edit) -> Result<()> {
@@ -125,8 +109,16 @@ pub async fn edit(client: &Client, args: Edit) -> Result<()> {
             .or(kept.compose.first().cloned());
         draft = Some(Draft::new(&kept, name.unwrap_or_default(), args.resume.as_deref())?);
     }
+    let options = Options {
+        stack: args.stack.clone(),
+        prune: args.prune,
+        rolls_back_on_failure: args.rollback_on_failure,
+        accept_data: args.consent.accept_data.clone(),
+        can_ask: can_ask(),
+        ..Options::default()
+    };
     let deployed = async {
-        let change = loop {
+        let prepared = loop {
             let planned = async {
                 if let Some(draft) = &draft
                     && !draft.edit(&mut kept)?
@@ -148,15 +140,12 @@ pub async fn edit(client: &Client, args: Edit) -> Result<()> {
                         args.stack
                     )));
                 }
-                let change = pb::StackChange {
-                    basis: opened.basis.clone(),
-                    rolls_back_on_failure: args.rollback_on_failure,
-                    ..change(client, &args.stack, &kept, args.prune).await?
-                };
-                stack_diff::show(client, change.clone()).await.map(|_| Some(change))
+                let project = Project::Stored { source: kept.clone(), basis: opened.basis.clone() };
+                let prepared = stack_prepare::stored(client, &project, &options).await?;
+                stack_diff::show(client, prepared.change.clone(), &prepared.hidden).await.map(|_| Some(prepared))
             };
             match planned.await {
-                Ok(Some(change)) => break change,
+                Ok(Some(prepared)) => break prepared,
                 Ok(None) => return Ok(()),
                 Err(error) if asks && draft.is_some() && !matches!(error, Error::Stale(_)) => {
                     if !is_confirmed(&format!("{}Edit it again?", error.report()), "--yes")? {
@@ -169,7 +158,7 @@ pub async fn edit(client: &Client, args: Edit) -> Result<()> {
         if asks && !is_confirmed("Deploy this?", "--yes")? {
             return Err(Error::Failed("nothing was deployed".into()));
         }
-        stack::send(client, change, &[], &args.wait).await
+        stack::send(client, prepared, &[], &args.wait).await
     }
     .await;
     if let Some(draft) = draft {

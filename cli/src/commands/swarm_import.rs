@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use rswarm_api::{Wire, pb};
+use rswarm_client::deploy::{self, Hidden, Options};
 use rswarm_docker_api::swarm_import::{Objects, Plan};
+use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::sort::CollectExt;
-use rswarm_types::{NetworkId, ServiceId};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -131,28 +132,15 @@ fn advice(plan: &Plan, missing: &[String]) -> String {
     text
 }
 
-fn change_of(plan: &Plan) -> pb::StackChange {
-    let networks = plan.networks.iter();
-    let services = plan.services.iter();
-    pb::StackChange {
+fn change_of(plan: &Plan) -> Result<pb::StackChange> {
+    let stack = Stack {
         name: NAME.into(),
-        networks: networks
-            .map(|spec| pb::NetworkSpecWithId { id: NetworkId::default().to_pb(), spec: Some(spec.to_pb()) })
-            .collect(),
-        payloads: plan.configs.to_pb(),
-        services: services
-            .map(|spec| pb::StackService {
-                id: ServiceId::default().to_pb(),
-                spec: Some(spec.to_pb()),
-                auth: String::new(),
-            })
-            .collect(),
-        prune: false,
-        basis: String::new(),
-        rolls_back_on_failure: false,
-        volumes: Vec::new(),
-        source: None,
-    }
+        networks: plan.networks.iter().cloned().map(StackNetwork::Own).collect(),
+        payloads: plan.configs.clone(),
+        services: plan.services.clone(),
+        ..Stack::default()
+    };
+    Ok(deploy::request(&stack, &Options::default(), stack::login)?)
 }
 
 pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
@@ -168,7 +156,7 @@ pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
         // The managers can only compare a complete plan. If there are problems or missing secrets, list the names
         // instead.
         match is_whole {
-            true => drop(stack_diff::show(client, change_of(&plan)).await?),
+            true => drop(stack_diff::show(client, change_of(&plan)?, &Hidden::default()).await?),
             false => out(&listed(&plan))?,
         }
         return out(&advice(&plan, &missing));
@@ -184,7 +172,7 @@ pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
     if !plan.configs.is_empty() {
         payload::check_level(client).await?;
     }
-    let answer = client.change(change_of(&plan), async |mut c, r| c.deploy_stack(r).await).await?;
+    let answer = client.change(change_of(&plan)?, async |mut c, r| c.deploy_stack(r).await).await?;
     stack::tell(&answer).map(drop)
 }
 

@@ -42,6 +42,7 @@ pub async fn up(client: &Client, args: Up) -> Result<()> {
         prune: args.project.remove_orphans,
         resolve_image,
         project,
+        consent: args.consent,
         with_registry_auth,
         stack,
     };

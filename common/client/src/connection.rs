@@ -3,10 +3,16 @@
 use std::io;
 use std::path::Path;
 
-use rswarm_api::grpc::{self, Duplex, Opening};
+use rswarm_api::grpc::{self, Accepted, Duplex, Opening};
+use rswarm_api::pb::control_api_server::{ControlApi, ControlApiServer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
-use tonic::transport::{Channel, Endpoint};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::server::UdsConnectInfo;
+use tonic::transport::{Channel, Endpoint, Server};
+use tonic::{Request, Status};
 
 /// Maximum size of a response in bytes: enough for ten thousand tasks, but not for a million.
 pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -36,6 +42,24 @@ where
 pub fn socket_channel(socket: &Path) -> Channel {
     let socket = socket.to_owned();
     channel(move || UnixStream::connect(socket.clone()))
+}
+
+/// Creates a connection to a manager in this process, for the simulator. Calls arrive like those from the local socket.
+/// The returned future serves them, so the caller must poll it meanwhile.
+pub fn in_process<C: ControlApi>(control: C) -> (Channel, impl Future<Output = Result<(), tonic::transport::Error>>) {
+    const BUFFER_BYTES: usize = 1 << 20;
+    fn mark_as_local(mut request: Request<()>) -> Result<Request<()>, Status> {
+        request.extensions_mut().insert(UdsConnectInfo { peer_addr: None, peer_cred: None });
+        Ok(request)
+    }
+    let (connections, incoming) = tokio::sync::mpsc::channel(1);
+    let open = move || {
+        let (client, server) = tokio::io::duplex(BUFFER_BYTES);
+        let sent = connections.try_send(Ok(Box::new(server) as Box<dyn Accepted>));
+        std::future::ready(sent.map(|()| client).map_err(|_| io::ErrorKind::ConnectionRefused.into()))
+    };
+    let routes = Routes::new(InterceptedService::new(ControlApiServer::new(control), mark_as_local));
+    (channel(open), grpc::serve(Server::builder(), routes, Box::pin(ReceiverStream::new(incoming)), Default::default()))
 }
 
 #[cfg(test)]

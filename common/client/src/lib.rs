@@ -23,6 +23,7 @@ pub mod human;
 pub mod left_data;
 pub mod lists;
 pub mod plan;
+pub mod project_files;
 mod registry_login;
 pub mod resolve;
 pub mod service;
@@ -35,7 +36,7 @@ pub mod volume;
 
 pub use behalf::Behalf;
 pub use build_cache::{add_cache_export, add_cache_import};
-pub use connection::{channel, endpoint, socket_channel};
+pub use connection::{channel, endpoint, in_process, socket_channel};
 pub use container::{ContainerStream, INPUT_BYTES, message};
 pub use daemon::{Control, Daemon, Node, reference};
 pub use events::{EventStream, Scope, now_ns};

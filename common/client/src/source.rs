@@ -1,15 +1,13 @@
-//! Opens the source that the cluster keeps for a stack, and completes stacks whose files hide values.
+//! Opens the source that the cluster keeps for a stack.
 
 use rswarm_api::{Wire, pb};
-use rswarm_stack::source::hiding;
-use rswarm_stack::{Home, Stack};
+use rswarm_stack::Home;
 use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitSpec};
 use rswarm_types::payload::{Payload, PayloadKind};
-use rswarm_types::source::{HIDDEN, StackSource};
+use rswarm_types::source::StackSource;
 use tonic::Status;
 
 use crate::daemon::{Daemon, reference, unreadable};
-use crate::view::ServiceView;
 
 /// The source of a stack at one moment.
 #[derive(Clone, Debug)]
@@ -91,60 +89,5 @@ impl Daemon {
     pub(crate) async fn payload(&self, kind: PayloadKind, name: &str) -> Result<Payload, Status> {
         let request = pb::PayloadRef { kind: kind.to_pb(), name: name.to_owned() };
         Wire::from_pb(self.read(request, |mut c, r| c.get_payload(r)).await?).map_err(unreadable)
-    }
-
-    /// Leaves everything with a hidden value as it is in the cluster. No placeholder may become a password.
-    pub(crate) async fn keep_hidden(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<(), Status> {
-        let refusal = |what: &str| {
-            Status::invalid_argument(format!(
-                "{what} is new or changed, and needs the value behind {HIDDEN}…); write that value in its place"
-            ))
-        };
-        let running =
-            || present.iter().map(|view| &*view.service.spec).filter(|spec| spec.stack() == Some(&stack.name));
-        let hidden: Vec<_> =
-            stack.payloads.extract_if(.., |new| String::from_utf8_lossy(&new.content.bytes).contains(HIDDEN)).collect();
-        let is_hiding = !hidden.is_empty() || stack.services.iter().any(|spec| !hiding(spec).is_empty());
-        let mut unedited = Stack::default();
-        if is_hiding && running().next().is_some() {
-            let home = if running().any(|spec| spec.is_compose()) {
-                Some(self.stack_home(&stack.name, true).await?)
-            } else {
-                None
-            };
-            let kept = self.stack_source(&stack.name, 0, false).await?.source;
-            unedited = rswarm_stack::source::load(&stack.name, &kept, home).unwrap_or_default().0;
-        }
-        for new in hidden {
-            let (kind, name) = (new.spec.kind, &new.spec.name);
-            if !unedited.payloads.contains(&new) {
-                return Err(refusal(&format!("{kind} {name}")));
-            }
-            // After a rollback, the services do not have the latest version.
-            let used = running()
-                .flat_map(|spec| &spec.task.container.files)
-                .filter(|file| (file.kind, &file.source) == (kind, name))
-                .map(|file| file.version)
-                .max();
-            let files = stack.services.iter_mut().flat_map(|spec| &mut spec.task.container.files);
-            files
-                .filter(|file| (file.kind, &file.source) == (kind, name))
-                .for_each(|file| file.version = used.unwrap_or(0));
-        }
-        for spec in &mut stack.services {
-            let known = unedited.services.iter().find(|old| old.name == spec.name).map(hiding).unwrap_or_default();
-            if let Some(old) = running().find(|old| old.name == spec.name)
-                && hiding(spec).iter().all(|text| known.contains(text))
-            {
-                rswarm_stack::source::restore(spec, old);
-            }
-            if format!("{:?}", spec.to_pb()).contains(HIDDEN) {
-                return Err(refusal(&format!("a setting of service {}", spec.name)));
-            }
-        }
-        match format!("{:?}", (&stack.volumes, &stack.networks)).contains(HIDDEN) {
-            true => Err(refusal("a setting of a volume or network")),
-            false => Ok(()),
-        }
     }
 }

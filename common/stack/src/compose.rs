@@ -53,6 +53,22 @@ pub enum Found {
     Foreign,
 }
 
+/// Ends of the names of files that programs write.
+const DATA_NAMES: [&str; 5] = [".db", ".log", ".sqlite", ".sqlite3", "acme.json"];
+const SQLITE: &[u8] = b"SQLite format 3";
+
+impl Found {
+    /// Number of bytes that [`Self::of_file`] needs.
+    pub const START_BYTES: u64 = SQLITE.len() as u64;
+
+    /// Returns the kind of a file whose content begins with `start`.
+    #[must_use]
+    pub fn of_file(path: &Path, start: &[u8]) -> Self {
+        let has_name = DATA_NAMES.iter().any(|end| path.to_string_lossy().ends_with(end));
+        if start.is_empty() || start.starts_with(SQLITE) || has_name { Self::DataFile } else { Self::File }
+    }
+}
+
 /// A `pull_policy` other than the default, which pulls missing images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pull {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rswarm_types::command::NewPayload;
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::source::{HIDDEN, SOURCE_BYTES_MAX, StackSource, hidden, hidden_keys, stands_for};
+use rswarm_types::source::{HIDDEN, SOURCE_BYTES_MAX, StackSource, hidden_keys, stands_for};
 use rswarm_types::spec::{MountKind, ServiceSpec};
 
 use crate::folder::Folder;
@@ -17,9 +17,11 @@ use crate::{Compose, ComposeFile, Found, Home, Input, Stack, StackError};
 mod edit;
 mod hide;
 mod of_specs;
+mod uploads;
 
 pub use edit::{parse_variables, set_image, set_variable, variables_text};
 pub use of_specs::of_specs;
+pub use uploads::Uploads;
 
 /// The parser needs an absolute folder for relative paths. This one exists on no node, and it is deep enough that paths
 /// with `..` stay below `/.uploaded`.
@@ -85,7 +87,7 @@ pub fn record(input: &Input<'_>) -> Loaded {
     let size = source.files.values().map(Vec::len).chain(source.variables.values().map(String::len)).sum::<usize>();
     let why = if size > SOURCE_BYTES_MAX {
         format!("they have more than {} KiB", SOURCE_BYTES_MAX >> 10)
-    } else if with_input(input.name, &source, compose.map(|own| own.home), crate::load)
+    } else if with_input(input.name, &source, compose.map(|own| own.home), &Uploads::NONE, crate::load)
         .is_ok_and(|again| is_alike(again, &stack))
     {
         return Ok((stack, Some(source)));
@@ -101,11 +103,20 @@ pub fn record(input: &Input<'_>) -> Loaded {
 /// # Errors
 /// Returns all errors in the files. A file that the source lacks is an error.
 pub fn load(name: &str, source: &StackSource, home: Option<Home>) -> Loaded {
+    load_with(name, source, home, &Uploads::NONE)
+}
+
+/// Like [`load`], and lets services mount uploaded files and new folders for data.
+///
+/// # Errors
+/// Returns all errors in the files.
+pub fn load_with(name: &str, source: &StackSource, home: Option<Home>, uploads: &Uploads) -> Loaded {
     let relative = |message: &str| message.replace(&format!("{FOLDER}/"), "");
-    let (mut stack, kept) = with_input(name, source, home, record).map_err(|errors| {
+    let (mut stack, kept) = with_input(name, source, home, uploads, record).map_err(|errors| {
         errors.into_iter().map(|one| StackError { message: relative(&one.message), ..one }).collect::<Vec<_>>()
     })?;
     stack.warnings = stack.warnings.iter().map(|warning| relative(warning)).collect();
+    stack.warnings.extend(uploads.warnings(source, &stack));
     Ok((stack, kept))
 }
 
@@ -113,18 +124,13 @@ fn with_input<T>(
     name: &str,
     source: &StackSource,
     home: Option<Home>,
+    uploads: &Uploads,
     load: fn(&Input<'_>) -> Result<T, Vec<StackError>>,
 ) -> Result<T, Vec<StackError>> {
     let all: BTreeMap<String, &Vec<u8>> = source.files.iter().map(|(path, bytes)| (key(source, path), bytes)).collect();
-    let missing = || io::Error::new(io::ErrorKind::NotFound, "it is not among the uploaded files");
     let read = |path: &Path| all.get(&key(source, path)).map(|bytes| bytes.to_vec()).ok_or_else(missing);
-    let look = |_: &Path, path: &Path| {
-        let word = source.mounted.get(&key(source, path)).map(String::as_str);
-        KINDS.iter().find(|(_, own)| Some(*own) == word).map(|(kind, _)| *kind).ok_or_else(missing)
-    };
-    let pack = |path: &Path, _: &[PathBuf]| {
-        source.packed.contains(&key(source, path)).then(|| hidden(&[]).into_bytes()).ok_or_else(missing)
-    };
+    let look = |_: &Path, path: &Path| uploads.look(source, path);
+    let pack = |path: &Path, folders: &[PathBuf]| uploads.archive(source, path, folders);
     let mut files = Vec::new();
     for path in source.compose.iter().map(PathBuf::from) {
         let bytes = read(&path).map_err(|why| vec![error(format!("cannot read {}: {why}", path.display()))])?;
@@ -146,6 +152,10 @@ fn with_input<T>(
         env: &source.variables,
         read: &read,
     })
+}
+
+fn missing() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "it is not among the uploaded files")
 }
 
 fn error(message: String) -> StackError {

@@ -22,6 +22,7 @@ let state = fresh();
 function fresh() {
   return {
     stack: "",
+    isCompose: false,
     prunes: false,
     request: "",
     opened: "",
@@ -96,7 +97,7 @@ function changed(isDraft) {
 
 function request() {
   const flags = { prunes: state.prunes, rolls_back: state.rollsBack, is_draft: state.isDraft, opened: state.opened };
-  return { action: "stack.deploy", object: state.stack, values: { ...values(), ...flags } };
+  return { action: "stack.deploy", object: state.stack, values: { ...values(), ...flags, is_compose: state.isCompose } };
 }
 
 /** Asks for the plan. Only one question is on its way at a time. */
@@ -172,7 +173,7 @@ function head(view) {
     { id: "stack-names" },
     view.stacks.map((stack) => h("option", { key: stack }, stack)),
   );
-  const check = (/** @type {"prunes" | "rollsBack"} */ flag, /** @type {string} */ label) => {
+  const check = (/** @type {"isCompose" | "prunes" | "rollsBack"} */ flag, /** @type {string} */ label) => {
     const onchange = () => {
       state[flag] = !state[flag];
       changed(false);
@@ -198,6 +199,8 @@ function head(view) {
     h(
       "div",
       { class: "deploy-flags" },
+      // A stack remembers its meaning.
+      (!view.exists || state.isCompose) && check("isCompose", "Compose project, as with rswarm up"),
       check("prunes", "Remove services that are not in the file"),
       check("rollsBack", "Roll back if a service fails"),
     ),

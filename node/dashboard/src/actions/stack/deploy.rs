@@ -1,14 +1,15 @@
 //! The action `stack.deploy`. It reads only what the browser has sent and the cluster keeps, and builds no images.
 
+use std::convert::Infallible;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::digest::{SHA256, digest};
 use rswarm_api::{pb, status};
-use rswarm_client::deploy::{Lookup, Options};
+use rswarm_client::deploy::{Caller, Options, Prepared, Project, Reason, Refused, check_files, prepare};
 use rswarm_client::plan::{self as words, Entry};
 use rswarm_client::shell;
-use rswarm_stack::Stack;
-use rswarm_stack::source::{Loaded, parse_variables, variables_text};
+use rswarm_stack::source::{parse_variables, variables_text};
 use rswarm_types::source::StackSource;
 use serde::Serialize;
 use serde_json::json;
@@ -20,7 +21,7 @@ use crate::Context;
 use crate::actions::{Dialog, Done, Run};
 use crate::calls::explain;
 use crate::pages::service::network_names;
-use crate::pages::stack::{Planned, members};
+use crate::pages::stack::Planned;
 use crate::view::{count, href};
 
 /// The details that the page draws beside the file and inside it.
@@ -34,23 +35,32 @@ struct Details {
     newer: String,
 }
 
-#[derive(Clone, Copy)]
-pub struct Flags {
-    pub prunes: bool,
-    pub rolls_back: bool,
+/// The files and logins on the server's machine belong to somebody else, so this caller has none.
+pub struct Browser;
+
+impl Caller for Browser {
+    type Error = Infallible;
+    const IS_SERVER: bool = true;
 }
 
 pub async fn plan(context: &Context, dialog: &mut Dialog) -> Result<Run, Status> {
     let mut details = Details::default();
-    let planned = prepare(context, dialog, &mut details).await;
+    let planned = plan_with(context, dialog, &mut details).await;
     dialog.details = json!(details);
     planned
 }
 
-async fn prepare(context: &Context, dialog: &mut Dialog, details: &mut Details) -> Result<Run, Status> {
+async fn plan_with(context: &Context, dialog: &mut Dialog, details: &mut Details) -> Result<Run, Status> {
     let (mirror, name) = (context.mirror()?, dialog.object.clone());
     dialog.ask(format!("Deploy the stack {name}?"), "Deploy");
-    let flags = Flags { prunes: is_set(dialog, "prunes")?, rolls_back: is_set(dialog, "rolls_back")? };
+    let options = Options {
+        stack: name.clone(),
+        compose: is_set(dialog, "is_compose")?,
+        prune: is_set(dialog, "prunes")?,
+        rolls_back_on_failure: is_set(dialog, "rolls_back")?,
+        can_ask: true,
+        ..Options::default()
+    };
     let mut upload = uploaded(dialog)?;
     if name.is_empty() {
         return Err(dialog.needs("Enter the name of the stack."));
@@ -71,25 +81,24 @@ async fn prepare(context: &Context, dialog: &mut Dialog, details: &mut Details) 
         upload = StackSource { compose: upload.compose, files: upload.files, variables, ..now.source };
         details.remarks.extend(now.warnings.iter().flat_map(|warning| source::warnings(warning)));
     }
-    let (stack, kept) = match load(context, &name, upload.clone()).await? {
-        Ok(loaded) => loaded,
-        Err(errors) => {
-            details.remarks = errors.iter().map(source::error).collect();
-            return Err(dialog.needs(&format!("Correct {} to see the plan.", count(errors.len() as u64, "error"))));
-        }
-    };
-    details.remarks.extend(stack.warnings.iter().flat_map(|warning| source::warnings(warning)));
-    dialog.command = if opened.is_some() {
-        shell::command(&["stack", "edit", &name])
-    } else {
-        command(&name, &upload, flags, !stack.builds.is_empty())
+    let project = match opened {
+        Some(basis) => Project::Stored { source: upload.clone(), basis },
+        None => Project::Upload(upload.clone()),
     };
     // A plan asks the registries, which limit the number of requests. So it does not follow each keystroke.
     if is_set(dialog, "is_draft")? {
+        let checked = check_files(&context.daemon, &project, &options, &mut Browser).await;
+        let stack = checked.map_err(|reason| show_refusal(reason, dialog, details))?;
+        details.remarks.extend(stack.warnings.iter().flat_map(|warning| source::warnings(warning)));
+        dialog.command = command(&project, &options, !stack.builds.is_empty());
         return Err(dialog.needs("The files are valid."));
     }
-
-    let (run, entries, notes) = planned(context, dialog, (stack, kept), flags, opened).await?;
+    let mut result = prepare(&context.daemon, &project, &options, &mut Browser).await;
+    let (Ok(Prepared { notes, .. }) | Err(Refused { notes, .. })) = &mut result;
+    details.remarks.extend(notes.drain(..).flat_map(|note| source::warnings(&note)));
+    dialog.command = command(&project, &options, result.as_ref().is_ok_and(|prepared| prepared.has_builds));
+    let prepared = result.map_err(|refused| show_refusal(refused.reason, dialog, details))?;
+    let (run, entries, notes) = planned(context, dialog, prepared).await?;
     details.remarks.extend(notes.iter().flat_map(|note| source::warnings(note)));
     for file in &upload.compose {
         let text = upload.files.get(file).and_then(|bytes| rswarm_stack::decode(bytes).ok()).unwrap_or_default();
@@ -100,42 +109,41 @@ async fn prepare(context: &Context, dialog: &mut Dialog, details: &mut Details) 
     Ok(run)
 }
 
-/// Converts files with the meaning that the stack has.
-pub async fn load(context: &Context, name: &str, files: StackSource) -> Result<Loaded, Status> {
-    let is_compose = members(&*context.mirror()?, name).iter().any(|view| view.service.spec.is_compose());
-    let (home, name) =
-        (if is_compose { Some(context.daemon.stack_home(name, true).await?) } else { None }, name.to_owned());
-    let parsing = tokio::task::spawn_blocking(move || rswarm_stack::source::load(&name, &files, home));
-    parsing.await.map_err(|error| Status::internal(format!("cannot read the files: {error}")))
+/// Puts errors in the files beside their lines.
+fn show_refusal(reason: Reason<Infallible>, dialog: &mut Dialog, details: &mut Details) -> Status {
+    let Reason::Files(errors) = reason else { return refusal(reason) };
+    details.remarks = errors.iter().map(source::error).collect();
+    dialog.needs(&format!("Correct {} to see the plan.", count(errors.len() as u64, "error")))
 }
 
-/// Returns a deploy with its changes and warnings. `opened` is the basis of the kept files that the user has edited.
+pub fn refusal(reason: Reason<Infallible>) -> Status {
+    match reason {
+        Reason::Files(errors) => {
+            Status::invalid_argument(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
+        }
+        Reason::Cluster(mut all) if all.len() == 1 => all.remove(0),
+        Reason::Cluster(all) => Status::failed_precondition(all.iter().map(explain).collect::<Vec<_>>().join("\n")),
+    }
+}
+
+/// Returns a deploy with its changes and warnings. Confirming the plan answers its questions.
 pub async fn planned(
     context: &Context,
     dialog: &mut Dialog,
-    (stack, source): (Stack, Option<StackSource>),
-    flags: Flags,
-    opened: Option<String>,
+    prepared: Prepared,
 ) -> Result<(Run, Vec<Entry>, Vec<String>), Status> {
-    let (mirror, daemon, name) = (context.mirror()?, context.daemon.clone(), stack.name.clone());
-    let problems = daemon.check_stack(&stack).await;
-    if !problems.is_empty() {
-        return Err(Status::failed_precondition(problems.iter().map(explain).collect::<Vec<_>>().join("\n")));
-    }
-    if flags.rolls_back {
+    let Prepared { mut change, mut notes, questions, hidden, .. } = prepared;
+    let (mirror, daemon, name) = (context.mirror()?, context.daemon.clone(), change.name.clone());
+    notes.extend(questions.iter().map(ToString::to_string));
+    if change.rolls_back_on_failure {
         // Older managers would drop the flag, but they fail this call.
         match daemon.stack_history(&name).await {
             Err(error) if error.code() != tonic::Code::NotFound => return Err(error),
             _ => {}
         }
     }
-    let present = daemon.services().await?;
-    // An edit of one value must not bring new versions of all images.
-    let lookup = if opened.is_some() { Lookup::Changed } else { Lookup::Unfollowed };
-    let options = Options { prune: flags.prunes, lookup, source, built: None, login: &no_login, sends_logins: false };
-    let (mut change, mut notes) = daemon.stack_change(stack, &present, options).await?;
-    (change.rolls_back_on_failure, change.basis) = (flags.rolls_back, opened.unwrap_or_default());
-    let plan = daemon.read(change.clone(), |mut c, r| async move { c.plan_stack(r).await }).await?;
+    let mut plan = daemon.read(change.clone(), |mut c, r| async move { c.plan_stack(r).await }).await?;
+    hidden.mask(&mut plan).map_err(status::from_wire)?;
     notes.extend(plan.warnings.clone());
     let entries = words::entries(&plan, &network_names(&mirror)).map_err(status::from_wire)?;
     dialog.basis = basis(&plan.basis, &change, &entries);
@@ -152,11 +160,6 @@ pub async fn planned(
         Ok(Done::new(format!("Deploying {name}")).with_warnings(warnings).then_open(href("stacks", &name)))
     });
     Ok((run, entries, notes))
-}
-
-/// The logins on the server's machine belong to somebody else.
-fn no_login(_image: &str) -> Result<String, Status> {
-    Ok(String::new())
 }
 
 fn is_set(dialog: &Dialog, name: &str) -> Result<bool, Status> {
@@ -180,8 +183,15 @@ fn uploaded(dialog: &mut Dialog) -> Result<StackSource, Status> {
     Ok(upload)
 }
 
-fn command(stack: &str, upload: &StackSource, flags: Flags, has_builds: bool) -> String {
-    let options = [(has_builds, "--no-build"), (flags.prunes, "--prune"), (flags.rolls_back, "--rollback-on-failure")];
+fn command(project: &Project, options: &Options, has_builds: bool) -> String {
+    let stack = options.stack.as_str();
+    let Project::Upload(upload) = project else { return shell::command(&["stack", "edit", stack]) };
+    let options = [
+        (options.compose, "--compose"),
+        (has_builds, "--no-build"),
+        (options.prune, "--prune"),
+        (options.rolls_back_on_failure, "--rollback-on-failure"),
+    ];
     let mut arguments = vec!["stack", "deploy"];
     arguments.extend(options.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag));
     arguments.extend(upload.compose.iter().flat_map(|file| ["-c", file.as_str()]));
@@ -217,7 +227,8 @@ mod tests {
     #[test]
     fn the_command_has_the_variables_the_flags_and_all_compose_files() {
         let values = json!({ "compose": ["a b.yml", "c.yml"], "files": [], "variables": "# note\n\nTAG=2\n X=$(id)=" });
-        let line = command("shop", &read(values).unwrap(), Flags { prunes: true, rolls_back: false }, true);
+        let options = Options { stack: "shop".into(), prune: true, ..Options::default() };
+        let line = command(&Project::Upload(read(values).unwrap()), &options, true);
         assert_eq!(line, "TAG=2 X='$(id)=' rswarm stack deploy --no-build --prune -c 'a b.yml' -c c.yml shop");
     }
 

@@ -1,12 +1,13 @@
 //! The small forms that change an image or a variable in a stack's files, and the actions for its repository.
 
+use rswarm_client::deploy::{Options, Project, prepare};
 use rswarm_client::human::{capital, service_image};
 use rswarm_client::shell;
 use rswarm_stack::source;
 use rswarm_types::follow::FollowVerb;
 use tonic::Status;
 
-use super::deploy::{self, Flags};
+use super::deploy::{self, Browser};
 use super::{check_role, describe_entries};
 use crate::Context;
 use crate::actions::{Dialog, Done, Run};
@@ -45,13 +46,11 @@ pub async fn change(context: &Context, is_image: bool, dialog: &mut Dialog) -> R
     let mut opened = context.daemon.stack_source(&name, 0, false).await?;
     let set = if is_image { source::set_image } else { source::set_variable };
     set(&mut opened.source, &key, &value).map_err(|why| dialog.needs(&format!("{}.", capital(&why))))?;
-    let loaded = deploy::load(context, &name, opened.source).await?;
-    let loaded = loaded.map_err(|errors| {
-        Status::invalid_argument(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
-    })?;
-    let (run, entries, notes) =
-        deploy::planned(context, dialog, loaded, Flags { prunes: false, rolls_back: false }, Some(opened.basis))
-            .await?;
+    let project = Project::Stored { source: opened.source, basis: opened.basis };
+    let options = Options { stack: name, can_ask: true, ..Options::default() };
+    let prepared = prepare(&context.daemon, &project, &options, &mut Browser).await;
+    let prepared = prepared.map_err(|refused| deploy::refusal(refused.reason))?;
+    let (run, entries, notes) = deploy::planned(context, dialog, prepared).await?;
     dialog.warnings.extend(opened.warnings.iter().chain(&notes).map(|warning| capital(warning)));
     describe_entries(entries, dialog);
     Ok(run)

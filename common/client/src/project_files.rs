@@ -12,13 +12,13 @@ use rswarm_types::limits::PROJECT_PATH_BYTES_MAX;
 use rswarm_types::spec::ARCHIVE_ROOT;
 use tar::{Builder, EntryType, Header};
 
-/// Ends of the names of files that programs write.
-const DATA_NAMES: [&str; 5] = [".db", ".log", ".sqlite", ".sqlite3", "acme.json"];
-const SQLITE: &[u8] = b"SQLite format 3";
 /// Size that an entry has in a node's memory, in addition to its content.
 const ENTRY_BYTES: u64 = 4_096;
 
 /// See [`rswarm_stack::Compose::look`].
+///
+/// # Errors
+/// If the path is unreadable.
 pub fn look(project: &Path, path: &Path) -> io::Result<Found> {
     let exists = |path: &&Path| !path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
     let existing = path.ancestors().find(exists).unwrap_or(path);
@@ -30,15 +30,17 @@ pub fn look(project: &Path, path: &Path) -> io::Result<Found> {
         about if about.is_dir() => Found::Folder,
         about if about.is_file() => {
             let mut start = Vec::new();
-            File::open(path)?.take(SQLITE.len() as u64).read_to_end(&mut start)?;
-            let has_name = DATA_NAMES.iter().any(|end| path.to_string_lossy().ends_with(end));
-            if start.is_empty() || start == SQLITE || has_name { Found::DataFile } else { Found::File }
+            File::open(path)?.take(Found::START_BYTES).read_to_end(&mut start)?;
+            Found::of_file(path, &start)
         }
         _ => Found::Foreign,
     })
 }
 
 /// See [`rswarm_stack::Compose::pack`]. The archive has no times, so that the same files give the same bytes.
+///
+/// # Errors
+/// If a file is unreadable, or the files are too large.
 pub fn pack(path: &Path, folders: &[PathBuf]) -> io::Result<Vec<u8>> {
     let mut archive = Archive { builder: Builder::new(GzEncoder::new(Vec::new(), Default::default())), size: 0 };
     if path.try_exists()? {
@@ -50,6 +52,34 @@ pub fn pack(path: &Path, folders: &[PathBuf]) -> io::Result<Vec<u8>> {
         archive.builder.append_data(&mut header(EntryType::Directory, [0o755, 0, 0]), name, io::empty())?;
     }
     archive.builder.into_inner()?.finish()
+}
+
+/// See [`rswarm_stack::source::Uploads::pack`]. Browsers send no modes, so only scripts become executable.
+pub(crate) fn pack_uploads(files: &[(PathBuf, &[u8])], folders: &[PathBuf]) -> io::Result<Vec<u8>> {
+    let parents = files.iter().filter_map(|(path, _)| path.parent());
+    let folders: BTreeSet<&Path> =
+        parents.chain(folders.iter().map(PathBuf::as_path)).flat_map(Path::ancestors).collect();
+    let content_bytes: u64 = files.iter().map(|(_, content)| content.len() as u64).sum();
+    check_size(content_bytes + ENTRY_BYTES * (files.len() + folders.len()) as u64)?;
+    let name = |path: &Path| Path::new(ARCHIVE_ROOT).join(path).components().collect::<PathBuf>();
+    let mut builder = Builder::new(GzEncoder::new(Vec::new(), Default::default()));
+    for folder in folders {
+        builder.append_data(&mut header(EntryType::Directory, [0o755, 0, 0]), name(folder), io::empty())?;
+    }
+    for (path, content) in files {
+        let mode = if content.starts_with(b"#!") { 0o755 } else { 0o644 };
+        let mut header = header(EntryType::Regular, [mode, 0, 0]);
+        header.set_size(content.len() as u64);
+        builder.append_data(&mut header, name(path), *content)?;
+    }
+    builder.into_inner()?.finish()
+}
+
+fn check_size(bytes: u64) -> io::Result<()> {
+    if bytes > PROJECT_PATH_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {} MiB", PROJECT_PATH_BYTES_MAX >> 20)));
+    }
+    Ok(())
 }
 
 fn header(kind: EntryType, [mode, user, group]: [u32; 3]) -> Header {
@@ -71,9 +101,7 @@ impl Archive {
     /// Adds a path with everything below it. Links stay links.
     fn add(&mut self, path: &Path, name: &Path, about: &Metadata) -> io::Result<()> {
         self.size += ENTRY_BYTES + if about.is_file() { about.len() } else { 0 };
-        if self.size > PROJECT_PATH_BYTES_MAX {
-            return Err(io::Error::other(format!("it has more than {} MiB", PROJECT_PATH_BYTES_MAX >> 20)));
-        }
+        check_size(self.size)?;
         let named = |error: io::Error| io::Error::other(format!("{}: {error}", path.display()));
         let header = |kind| header(kind, [about.mode(), about.uid(), about.gid()]);
         if about.is_symlink() {

@@ -1,14 +1,11 @@
-//! Turns a parsed compose project into the request that deploys it.
+//! Chooses the exact image of each service in a deploy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rswarm_api::{Wire, pb, status};
-use rswarm_stack::{Build, IMAGE_LABEL, Pull, Stack, StackNetwork};
-use rswarm_types::level::{self, PAYLOADS_LEVEL, VOLUMES_LEVEL};
-use rswarm_types::network::DEFAULT_BRIDGE;
+use rswarm_api::Wire;
+use rswarm_stack::{Build, IMAGE_LABEL, Pull, Stack};
 use rswarm_types::parse::with_tag;
 use rswarm_types::spec::ServiceSpec;
-use rswarm_types::{NetworkId, ServiceId};
 use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, reference, unreadable};
@@ -17,6 +14,9 @@ use crate::view::ServiceView;
 
 /// Label of a service whose image `stack deploy` has built.
 pub const BUILT_LABEL: &str = "rswarm.stack.built";
+
+/// Exact versions of images, by their names in the files.
+pub type Images = BTreeMap<String, Resolution>;
 
 /// The images whose digests a deploy looks up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,99 +31,33 @@ pub enum Lookup {
     Policy,
 }
 
-/// Returns the encoded login for the registry of an image, or an empty text.
-pub type Login<'a> = dyn Fn(&str) -> Result<String, Status> + Sync + 'a;
-
-/// The options of a deploy.
-pub struct Options<'a> {
-    pub prune: bool,
-    pub lookup: Lookup,
-    /// The images that the caller has built, by their names in the files. `None`: the caller builds nothing, so nodes
-    /// must already have the images of services without `image:`.
-    pub built: Option<BTreeMap<String, Resolution>>,
-    pub login: &'a Login<'a>,
-    /// Whether the cluster stores the logins, so that nodes can pull the images.
-    pub sends_logins: bool,
-    /// The files that the history keeps.
-    pub source: Option<rswarm_types::source::StackSource>,
-}
-
-/// Returns the error for an external network that the caller does not see. Deployers do not see those of other stacks.
-fn missing_network(name: &str, stack: &str, is_admin: bool) -> Status {
-    let advice = match is_admin {
-        true => format!("create it with: rswarm network create --driver overlay {name}"),
-        false => format!("if it exists, an admin can allow it: rswarm stack allow --network {name} {stack}"),
-    };
-    Status::not_found(format!("network \"{name}\" is declared as external, but could not be found\n       {advice}"))
-}
-
 impl Daemon {
-    /// Returns the reasons why the cluster cannot take a stack: external networks are missing, or nodes are too old.
-    /// Older managers would silently drop the fields that they do not know.
-    pub async fn check_stack(&self, stack: &Stack) -> Vec<Status> {
-        let mut problems = Vec::new();
-        for network in &stack.networks {
-            let name = match network {
-                // Every node has the default bridge network.
-                StackNetwork::External { name } if name != DEFAULT_BRIDGE => name,
-                _ => continue,
-            };
-            match self.read(reference(name), |mut c, r| async move { c.get_network(r).await }).await {
-                Ok(_) => {}
-                Err(error) if error.code() == Code::NotFound => {
-                    // Managers before 0.4.0 have neither roles nor this call.
-                    let caller = self.read(pb::Empty {}, |mut c, r| async move { c.get_caller(r).await }).await;
-                    let is_admin = caller.ok().is_none_or(|caller| caller.grants.iter().any(|grant| grant == "admin"));
-                    problems.push(missing_network(name, &stack.name, is_admin));
-                }
-                Err(error) => return vec![error],
-            }
-        }
-        let levels = [
-            stack.services.iter().map(ServiceSpec::needs_level).max().unwrap_or(1),
-            if stack.payloads.is_empty() { 1 } else { PAYLOADS_LEVEL },
-            if stack.volumes.is_empty() { 1 } else { VOLUMES_LEVEL },
-        ];
-        if !problems.is_empty() || levels == [1; 3] {
-            return problems;
-        }
-        let older_than = levels.into_iter().max().unwrap_or(1);
-        let nodes = match self.nodes(pb::ListNodesRequest { older_than, ..Default::default() }).await {
-            Ok(nodes) => nodes,
-            Err(error) => return vec![error],
-        };
-        let lacking = levels.into_iter().find_map(|needed| level::lacking(needed, nodes.iter().map(|view| &view.node)));
-        lacking.iter().map(status::from_refusal).collect()
-    }
-
-    /// Returns the request for `PlanStack` and `DeployStack`, with notes for the user. `present` are the cluster's
-    /// services. Reads no file and no environment variable.
-    ///
-    /// # Errors
-    /// Returns an error if an image's name is invalid, if an image was never built, or if the daemon does not answer.
-    pub async fn stack_change(
+    /// Gives each service the exact version of its image. `built` are the images that the caller has built, by their
+    /// names in the files. Without them, nodes must already have the images of services without `image:`.
+    pub(super) async fn settle_images(
         &self,
-        mut stack: Stack,
+        stack: &mut Stack,
         present: &[ServiceView],
-        mut options: Options<'_>,
-    ) -> Result<(pb::StackChange, Vec<String>), Status> {
-        self.keep_hidden(&mut stack, present).await?;
-        let mut notes = Vec::new();
-        let mut answers = match options.built.take() {
+        lookup: Lookup,
+        built: Option<Images>,
+        login: fn(&str) -> Result<String, Status>,
+        notes: &mut Vec<String>,
+    ) -> Result<(), Status> {
+        let mut answers = match built {
             Some(built) => built,
-            None => self.built_earlier(&stack.builds, present, options.lookup, &mut notes).await?,
+            None => self.built_earlier(&stack.builds, present, lookup, notes).await?,
         };
         let mut logins = BTreeMap::new();
         for spec in &stack.services {
             let image = &spec.task.container.image;
-            let is_asked = match options.lookup {
+            let is_asked = match lookup {
                 Lookup::Always | Lookup::Unfollowed => true,
                 Lookup::Changed => same_image(spec, spec_named(present, &spec.name)).is_none(),
                 Lookup::Never => false,
                 Lookup::Policy if answers.contains_key(image) || logins.contains_key(image) => false,
                 Lookup::Policy if stack.pulls.get(image) == Some(&Pull::Always) => true,
                 Lookup::Policy => {
-                    let found = self.held_image(image, &mut notes).await?;
+                    let found = self.held_image(image, notes).await?;
                     let is_missing = found.is_none() && same_image(spec, spec_named(present, &spec.name)).is_none();
                     if is_missing && stack.pulls.get(image) == Some(&Pull::Never) {
                         return Err(Status::not_found(format!(
@@ -136,13 +70,13 @@ impl Daemon {
                 }
             };
             if is_asked && !answers.contains_key(image) && !logins.contains_key(image) {
-                logins.insert(image.clone(), (options.login)(image)?);
+                logins.insert(image.clone(), login(image)?);
             }
         }
-        let resolved = self.resolve_images(&stack.name, logins, &mut notes).await?;
+        let resolved = self.resolve_images(&stack.name, logins, notes).await?;
         answers.extend(resolved);
-        let change = change(stack, present, &answers, &options, &mut notes)?;
-        Ok((change, notes))
+        settle_all(stack, present, &answers, lookup, notes);
+        Ok(())
     }
 
     /// Returns the nodes' newest image with this name.
@@ -198,60 +132,35 @@ fn spec_named<'a>(present: &'a [ServiceView], name: &str) -> Option<&'a ServiceS
     present.iter().map(|view| &*view.service.spec).find(|spec| spec.name == name)
 }
 
-fn change(
-    stack: Stack,
-    present: &[ServiceView],
-    answers: &BTreeMap<String, Resolution>,
-    options: &Options<'_>,
-    notes: &mut Vec<String>,
-) -> Result<pb::StackChange, Status> {
-    let (mut services, mut unknown) = (Vec::new(), BTreeSet::new());
-    for mut spec in stack.services {
+fn settle_all(stack: &mut Stack, present: &[ServiceView], answers: &Images, lookup: Lookup, notes: &mut Vec<String>) {
+    let mut unknown = BTreeSet::new();
+    for spec in &mut stack.services {
         let old =
             stack.builds.iter().find(|build| build.service == spec.name).and_then(|build| deployed(build, present));
         if old.is_some_and(|old| old.labels.contains_key(BUILT_LABEL)) {
             spec.labels.insert(BUILT_LABEL.into(), "true".into());
         }
         let image = spec.task.container.image.clone();
-        let auth = if options.sends_logins { (options.login)(&image)? } else { String::new() };
         let old = spec_named(present, &spec.name);
-        let keeps = options.lookup == Lookup::Unfollowed
+        let keeps = lookup == Lookup::Unfollowed
             && spec.auto_update().is_some()
             && !spec.labels.contains_key(BUILT_LABEL)
-            && same_image(&spec, old).is_some();
+            && same_image(spec, old).is_some();
         if keeps {
             notes.push(format!(
                 "note: {} has auto_update and keeps its image; for the newest one: --resolve-image always",
                 spec.name
             ));
         }
-        if !settle_image(&mut spec, old, if keeps { const { &BTreeMap::new() } } else { answers }) {
+        if !settle_image(spec, old, if keeps { const { &BTreeMap::new() } } else { answers }) {
             unknown.insert(image);
         }
-        services.push(pb::StackService { id: ServiceId::default().to_pb(), spec: Some(spec.to_pb()), auth });
     }
     for image in &unknown {
         if let Some(Resolution::Unknown(why)) = answers.get(image) {
             notes.push(resolve::warning(image, why));
         }
     }
-    let own = |network: &StackNetwork| match network {
-        StackNetwork::Own(spec) => {
-            Some(pb::NetworkSpecWithId { id: NetworkId::default().to_pb(), spec: Some(spec.to_pb()) })
-        }
-        StackNetwork::External { .. } => None,
-    };
-    Ok(pb::StackChange {
-        name: stack.name,
-        networks: stack.networks.iter().filter_map(own).collect(),
-        services,
-        prune: options.prune,
-        payloads: stack.payloads.to_pb(),
-        volumes: stack.volumes.to_pb(),
-        basis: String::new(),
-        rolls_back_on_failure: false,
-        source: options.source.to_pb(),
-    })
 }
 
 /// Returns the service's current spec if it was deployed with the same image name.
@@ -299,12 +208,6 @@ mod tests {
     }
 
     #[test]
-    fn a_deployer_is_told_about_the_allowance_for_a_missing_network() {
-        assert!(missing_network("front", "shop", false).message().ends_with("stack allow --network front shop"));
-        assert!(missing_network("front", "shop", true).message().ends_with("network create --driver overlay front"));
-    }
-
-    #[test]
     fn an_image_gets_a_tag_unless_it_runs_already_without_one() {
         let silent = BTreeMap::from([("nginx".to_owned(), Resolution::Unknown("no answer".into()))]);
         let settled = |old: Option<ServiceSpec>, answers| {
@@ -324,20 +227,15 @@ mod tests {
     }
 
     #[test]
-    fn a_deploy_without_a_build_keeps_the_built_image_and_sends_logins_only_on_request() {
+    fn a_deploy_without_a_build_keeps_the_built_image() {
         let mut old = service("app_web@sha256:1", "app_web");
         old.labels.insert(BUILT_LABEL.into(), "true".into());
         let present =
             [ServiceView { service: Service { spec: old.clone().into(), ..Service::default() }, ..Default::default() }];
         let build = Build { service: "app_web".into(), image: "app_web".into(), ..Build::default() };
-        let stack = Stack { services: vec![service("app_web", "app_web")], builds: vec![build], ..Stack::default() };
-        for (sends_logins, expected) in [(false, ""), (true, "login")] {
-            let login = |_: &str| Ok::<_, Status>("login".to_owned());
-            let options =
-                Options { prune: false, lookup: Lookup::Never, built: None, login: &login, sends_logins, source: None };
-            let change = change(stack.clone(), &present, &BTreeMap::new(), &options, &mut Vec::new()).unwrap();
-            assert_eq!(change.services[0].spec, Some(old.to_pb()));
-            assert_eq!(change.services[0].auth, expected);
-        }
+        let mut stack =
+            Stack { services: vec![service("app_web", "app_web")], builds: vec![build], ..Stack::default() };
+        settle_all(&mut stack, &present, &Images::new(), Lookup::Never, &mut Vec::new());
+        assert_eq!(stack.services, [old]);
     }
 }

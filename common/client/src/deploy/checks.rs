@@ -1,0 +1,191 @@
+//! The refusals, warnings and questions that a client finds before it sends a deploy.
+
+use std::path::Path;
+
+use rswarm_api::{pb, status};
+use rswarm_stack::{Found, Stack, StackNetwork};
+use rswarm_types::level::{self, PAYLOADS_LEVEL, VOLUMES_LEVEL};
+use rswarm_types::network::DEFAULT_BRIDGE;
+use rswarm_types::spec::{Mount, ServiceSpec};
+use rswarm_types::volume::VolumePolicy;
+use rswarm_types::{Refusal, ServiceId};
+use tonic::{Code, Status};
+
+use super::{Caller, Question, members};
+use crate::daemon::{Daemon, reference};
+use crate::view::ServiceView;
+
+/// File in a folder whose data has moved to a volume.
+pub const MOVED: &str = ".rswarm-moved";
+
+impl Daemon {
+    /// Returns a question for each volume that would get a second writing replica. `policies` arrive with the specs.
+    ///
+    /// # Errors
+    /// If the managers do not answer.
+    pub async fn writer_questions(
+        &self,
+        specs: &[ServiceSpec],
+        policies: &[VolumePolicy],
+    ) -> Result<Vec<Question>, Status> {
+        let mut questions = Vec::new();
+        for spec in specs {
+            for volume in spec.written_by_replicas(ServiceId::default()) {
+                let is_old = match self.service(&spec.name).await {
+                    Err(error) if error.code() == Code::NotFound => false,
+                    found => found?.service.spec.written_by_replicas(ServiceId::default()).contains(&volume),
+                };
+                if is_old || policies.iter().any(|policy| policy.name == volume && policy.settings.writers.is_some()) {
+                    continue;
+                }
+                let view = self.read(reference(&volume), |mut c, r| c.get_cluster_volume(r)).await;
+                if !view.is_ok_and(|view| view.own_settings.is_some_and(|own| own.writers.is_some())) {
+                    questions.push(Question::SecondWriter { service: spec.name.clone(), volume });
+                }
+            }
+        }
+        Ok(questions)
+    }
+
+    /// Returns an error for each external network that does not exist.
+    pub(super) async fn missing_networks(&self, stack: &Stack) -> Result<Vec<Status>, Status> {
+        let mut problems = Vec::new();
+        for network in &stack.networks {
+            let name = match network {
+                // Every node has the default bridge network.
+                StackNetwork::External { name } if name != DEFAULT_BRIDGE => name,
+                _ => continue,
+            };
+            match self.read(reference(name), |mut c, r| c.get_network(r)).await {
+                Ok(_) => {}
+                Err(error) if error.code() == Code::NotFound => {
+                    // Managers before 0.4.0 have neither roles nor this call.
+                    let caller = self.read(pb::Empty {}, |mut c, r| c.get_caller(r)).await;
+                    let is_admin = caller.ok().is_none_or(|caller| caller.grants.iter().any(|grant| grant == "admin"));
+                    problems.push(missing_network(name, &stack.name, is_admin));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(problems)
+    }
+
+    /// Refuses the first feature level that a node lacks. Older managers would drop the fields that they do not know.
+    pub(super) async fn check_levels(&self, levels: &[u32]) -> Result<(), Status> {
+        let older_than = levels.iter().copied().max().unwrap_or(1);
+        if older_than == 1 {
+            return Ok(());
+        }
+        let nodes = self.nodes(pb::ListNodesRequest { older_than, ..Default::default() }).await?;
+        let lacking = levels.iter().find_map(|needed| level::lacking(*needed, nodes.iter().map(|view| &view.node)));
+        lacking.map_or(Ok(()), |refusal| Err(status::from_refusal(&refusal)))
+    }
+}
+
+/// Returns the feature levels that the parts of a stack need.
+pub(super) fn levels(stack: &Stack) -> [u32; 3] {
+    [
+        stack.services.iter().map(ServiceSpec::needs_level).max().unwrap_or(1),
+        if stack.payloads.is_empty() { 1 } else { PAYLOADS_LEVEL },
+        if stack.volumes.is_empty() { 1 } else { VOLUMES_LEVEL },
+    ]
+}
+
+/// Returns the error for an external network that the caller does not see. Deployers do not see those of other stacks.
+fn missing_network(name: &str, stack: &str, is_admin: bool) -> Status {
+    let advice = match is_admin {
+        true => format!("create it with: rswarm network create --driver overlay {name}"),
+        false => format!("if it exists, an admin can allow it: rswarm stack allow --network {name} {stack}"),
+    };
+    Status::not_found(format!("network \"{name}\" is declared as external, but could not be found\n       {advice}"))
+}
+
+fn conflict(text: String) -> Status {
+    status::from_refusal(&Refusal::Conflict(text))
+}
+
+/// Refuses to prune a service that is in the files, under a profile that is not enabled.
+pub(super) fn check_profiles(stack: &Stack, present: &[ServiceView]) -> Result<(), Status> {
+    match members(&stack.name, present).find(|spec| stack.skipped.contains(&spec.name)) {
+        Some(ServiceSpec { name, .. }) => Err(conflict(format!(
+            "service {name} would be removed, although it is in the files; enable its profile, or first: rswarm service rm {name}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Warns of each service of the stack that is not in its files.
+pub(super) fn note_orphans(stack: &Stack, present: &[ServiceView], notes: &mut Vec<String>) {
+    for ServiceSpec { name, .. } in members(&stack.name, present) {
+        if !stack.skipped.contains(name) && stack.services.iter().all(|listed| listed.name != *name) {
+            notes.push(format!(
+                "warning: service {name} is not in this deploy, and keeps running; to remove it, add --prune"
+            ));
+        }
+    }
+}
+
+/// Returns whether a path exists on the caller's machine, if the caller can tell.
+fn exists(path: &str, caller: &impl Caller) -> Option<bool> {
+    caller.look(Path::new("/"), Path::new(path)).ok().map(|found| found != Found::Nothing)
+}
+
+/// Refuses a folder whose data `--to-volume` has moved.
+pub(super) fn check_moved(stack: &Stack, caller: &impl Caller) -> Result<(), Status> {
+    for mount in stack.services.iter().flat_map(|spec| &spec.task.container.mounts) {
+        let (folder, mark) = (&mount.source, format!("{}/{MOVED}", mount.source));
+        if !mount.bind.project_path.is_empty() && exists(&mark, caller) == Some(true) {
+            return Err(conflict(format!(
+                "{folder} is outdated, because --to-volume has moved its data\n       use the project's earlier name with -p, or go back to the old data: rm {mark}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a new stack that may be a running project under another name.
+pub(super) fn check_renamed(stack: &Stack, present: &[ServiceView], caller: &impl Caller) -> Result<(), Status> {
+    if members(&stack.name, present).next().is_some() {
+        return Ok(());
+    }
+    for spec in present.iter().map(|view| &view.service.spec) {
+        let (name, of) = (&spec.name, spec.stack().unwrap_or_default());
+        if let Some(path) = stack.services.iter().find_map(|new| common_folder(spec, new, caller)) {
+            return Err(conflict(format!(
+                "service {name} already runs this image on {path}, perhaps from before the project's folder was renamed\n       update it with -p {of}, or first: rswarm down -p {of}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a project's folder that two services with the same image would write. A running task follows a renamed folder.
+fn common_folder<'a>(old: &ServiceSpec, new: &'a ServiceSpec, caller: &impl Caller) -> Option<&'a str> {
+    let [was, is] = [old, new].map(|spec| {
+        (
+            spec.home_constraint(),
+            spec.task.container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next()),
+        )
+    });
+    let is_same = |own: &Mount, other: &Mount| {
+        let has_moved = || exists(&other.source, caller) == Some(false) && exists(&own.source, caller) == Some(true);
+        !other.read_only
+            && own.bind.project_path == other.bind.project_path
+            && (own.source == other.source || has_moved())
+    };
+    let mut own =
+        new.task.container.mounts.iter().filter(|own| was == is && !own.read_only && !own.bind.project_path.is_empty());
+    own.find(|own| old.task.container.mounts.iter().any(|other| is_same(own, other)))
+        .map(|own| own.bind.project_path.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deployer_is_told_about_the_allowance_for_a_missing_network() {
+        assert!(missing_network("front", "shop", false).message().ends_with("stack allow --network front shop"));
+        assert!(missing_network("front", "shop", true).message().ends_with("network create --driver overlay front"));
+    }
+}

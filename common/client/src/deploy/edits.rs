@@ -1,0 +1,81 @@
+//! Remembers the settings that were edited in the cluster, so that a deploy of the user's own files can name the edits
+//! that it undoes.
+
+use std::collections::BTreeSet;
+
+use rswarm_api::pb;
+use rswarm_stack::source::FOLDER;
+use rswarm_types::command::Fate;
+use rswarm_types::source::StackSource;
+use tonic::Status;
+
+use super::{Project, Question};
+use crate::daemon::{Daemon, unreadable};
+use crate::diff::NetworkNames;
+use crate::plan::{self, Entry};
+use crate::source::Opened;
+
+/// Key in [`StackSource::mounted`] whose value lists the edited settings, one on each line. No path there starts with a
+/// slash, so all releases keep this entry and ignore it.
+const EDITED: &str = "/edited";
+
+/// Records the changes of an edit in its `source`. For other deploys, returns the edits that they undo.
+pub(super) async fn track(
+    daemon: &Daemon,
+    project: &Project,
+    change: &pb::StackChange,
+    kept: &Opened,
+    source: Option<&mut StackSource>,
+) -> Result<Option<Question>, Status> {
+    let edited = edited(&kept.source);
+    let (is_edit, can_undo) = match project {
+        Project::Stored { .. } => (true, false),
+        // The folder of the last deploy lacks an upload's changes too.
+        Project::Upload(_) => (!kept.is_from_specs && !kept.source.folder.starts_with(FOLDER), true),
+        Project::Folder(_) => (false, true),
+    };
+    if !is_edit && edited.is_empty() {
+        return Ok(None);
+    }
+    let planned = daemon.read(change.clone(), |mut c, r| c.plan_stack(r)).await?;
+    let changed = settings(&plan::entries(&planned, &NetworkNames::new()).map_err(unreadable)?);
+    let all: Vec<&str> = edited.union(&changed).map(String::as_str).collect();
+    if let Some(source) = source
+        && is_edit
+        && !all.is_empty()
+    {
+        source.mounted.insert(EDITED.into(), all.join("\n"));
+    }
+    let settings: Vec<String> = edited.intersection(&changed).cloned().collect();
+    Ok((can_undo && !settings.is_empty()).then(|| Question::UndoesEdit { stack: change.name.clone(), settings }))
+}
+
+fn edited(source: &StackSource) -> BTreeSet<String> {
+    source.mounted.get(EDITED).into_iter().flat_map(|list| list.lines()).map(str::to_owned).collect()
+}
+
+/// Names the settings that a plan changes, without their values.
+fn settings(entries: &[Entry]) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    for Entry { fate, kind, name, differences, .. } in entries {
+        if *kind != "service" || *fate != Fate::Updated {
+            all.insert(format!("{kind} {name}"));
+            continue;
+        }
+        for difference in differences {
+            match difference.field.as_str() {
+                // These follow from other changes.
+                "Forced restarts" | "Platforms" => {}
+                "Variables" => {
+                    for line in difference.before.iter().chain(&difference.after) {
+                        all.insert(format!("variable {} of {name}", line.split('=').next().unwrap_or_default()));
+                    }
+                }
+                field => {
+                    all.insert(format!("{} of {name}", field.to_lowercase()));
+                }
+            }
+        }
+    }
+    all
+}

@@ -1,0 +1,350 @@
+//! Turns a project into the request that deploys it. Every client calls [`prepare`], and only shows the result.
+
+mod checks;
+mod edits;
+mod hidden;
+mod images;
+mod project;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use rswarm_api::{Wire, pb};
+use rswarm_stack::source::{self, Loaded, Uploads};
+use rswarm_stack::{Compose, Home, Stack, StackError, StackNetwork};
+use rswarm_types::level::COMPOSE_LEVEL;
+use rswarm_types::source::StackSource;
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::{NetworkId, ServiceId};
+use tonic::{Code, Status};
+
+use crate::daemon::Daemon;
+use crate::project_files::pack_uploads;
+use crate::source::Opened;
+use crate::view::ServiceView;
+
+pub use checks::MOVED;
+pub use hidden::Hidden;
+pub use images::{BUILT_LABEL, Images, Lookup, deployed};
+pub use project::{Caller, Folder, Options, Project};
+
+/// A deploy that is ready for `PlanStack` and `DeployStack`.
+pub struct Prepared {
+    pub change: pb::StackChange,
+    pub notes: Vec<String>,
+    /// The user must agree to each of these before the deploy.
+    pub questions: Vec<Question>,
+    /// The settings whose values a plan must not show.
+    pub hidden: Hidden,
+    pub has_builds: bool,
+}
+
+/// A consequence of a deploy that the user may not expect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Question {
+    SecondWriter { service: String, volume: String },
+    UndoesEdit { stack: String, settings: Vec<String> },
+}
+
+impl fmt::Display for Question {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SecondWriter { service, volume } => {
+                write!(f, "several replicas of {service} will write volume {volume}. This destroys most databases.")
+            }
+            Self::UndoesEdit { stack, settings } => write!(
+                f,
+                "these files undo changes from stack edit or the dashboard: {}; look at: rswarm stack history --details {stack}",
+                settings.join(", ")
+            ),
+        }
+    }
+}
+
+/// A project that cannot be deployed, with the notes up to that point.
+#[derive(Debug)]
+pub struct Refused<E> {
+    pub reason: Reason<E>,
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug)]
+pub enum Reason<E> {
+    Files(Vec<StackError>),
+    Cluster(Vec<Status>),
+    Caller(E),
+}
+
+impl<E> From<Status> for Reason<E> {
+    fn from(status: Status) -> Self {
+        Self::Cluster(vec![status])
+    }
+}
+
+/// The rules by which a stack's files are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Meaning {
+    Swarm,
+    Compose,
+}
+
+/// Decides a stack's meaning. `present` are the cluster's services.
+pub fn meaning(options: &Options, present: &[ServiceView]) -> Meaning {
+    if options.compose || members(&options.stack, present).any(ServiceSpec::is_compose) {
+        Meaning::Compose
+    } else {
+        Meaning::Swarm
+    }
+}
+
+/// Returns the specs of a stack's services.
+pub fn members<'a>(stack: &'a str, present: &'a [ServiceView]) -> impl Iterator<Item = &'a ServiceSpec> {
+    present.iter().map(|view| &*view.service.spec).filter(move |spec| spec.stack() == Some(stack))
+}
+
+/// Reads and checks a project, lets the caller build its images, and returns its deploy. Changes no service.
+///
+/// # Errors
+/// If the files have errors, a check fails, or the managers do not answer.
+pub async fn prepare<C: Caller>(
+    daemon: &Daemon,
+    project: &Project,
+    options: &Options,
+    caller: &mut C,
+) -> Result<Prepared, Refused<C::Error>> {
+    let mut deploy = Preparation { daemon, project, options, caller, notes: Vec::new() };
+    let result = deploy.run().await;
+    result.map_err(|reason| Refused { reason, notes: deploy.notes })
+}
+
+/// Performs only the first step of [`prepare`], which asks no registry. For an editor, while the user types.
+///
+/// # Errors
+/// If the files have errors, or the managers do not answer.
+pub async fn check_files<C: Caller>(
+    daemon: &Daemon,
+    project: &Project,
+    options: &Options,
+    caller: &mut C,
+) -> Result<Stack, Reason<C::Error>> {
+    Ok(Preparation { daemon, project, options, caller, notes: Vec::new() }.read().await?.stack)
+}
+
+/// Returns the request for a stack whose images are settled. `login` is [`Caller::login`].
+///
+/// # Errors
+/// If a login is unreadable.
+pub fn request(
+    stack: &Stack,
+    options: &Options,
+    login: fn(&str) -> Result<String, Status>,
+) -> Result<pb::StackChange, Status> {
+    let mut services = Vec::new();
+    for mut spec in stack.services.iter().cloned() {
+        spec.task.force_update += u64::from(options.force_recreate);
+        let auth = if options.sends_logins { login(&spec.task.container.image)? } else { String::new() };
+        services.push(pb::StackService { id: ServiceId::default().to_pb(), spec: Some(spec.to_pb()), auth });
+    }
+    let mut networks = Vec::new();
+    for network in &stack.networks {
+        if let StackNetwork::Own(spec) = network {
+            networks.push(pb::NetworkSpecWithId { id: NetworkId::default().to_pb(), spec: Some(spec.to_pb()) });
+        }
+    }
+    Ok(pb::StackChange {
+        name: stack.name.clone(),
+        networks,
+        services,
+        prune: options.prune,
+        payloads: stack.payloads.to_pb(),
+        volumes: stack.volumes.to_pb(),
+        basis: String::new(),
+        rolls_back_on_failure: options.rolls_back_on_failure,
+        source: None,
+    })
+}
+
+struct Preparation<'a, C> {
+    daemon: &'a Daemon,
+    project: &'a Project,
+    options: &'a Options,
+    caller: &'a mut C,
+    notes: Vec<String>,
+}
+
+/// A converted project, and the cluster's state at that time.
+struct Converted {
+    stack: Stack,
+    /// The files for the history.
+    source: Option<StackSource>,
+    meaning: Meaning,
+    home: Option<Home>,
+    present: Vec<ServiceView>,
+    /// The files of the last deploy.
+    kept: Option<Opened>,
+}
+
+impl<C: Caller> Preparation<'_, C> {
+    async fn run(&mut self) -> Result<Prepared, Reason<C::Error>> {
+        let (daemon, options) = (self.daemon, self.options);
+        let Converted { mut stack, mut source, meaning, home, present, kept } = self.read().await?;
+        self.notes.append(&mut stack.warnings);
+        self.check(&stack, &present, meaning).await?;
+
+        let unedited = hidden::placeholders(&options.stack, kept.as_ref().map(|kept| &kept.source), home.clone());
+        hidden::keep(&mut stack, &unedited, &present)?;
+        let hidden = Hidden::of([unedited, hidden::placeholders(&options.stack, source.as_ref(), home)]);
+
+        if let Some(pull) = options.pull {
+            stack.pulls = stack.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
+        }
+        let built = self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?;
+        daemon.settle_images(&mut stack, &present, self.lookup(meaning), built, C::login, &mut self.notes).await?;
+
+        let mut change = request(&stack, options, C::login)?;
+        if let Project::Stored { basis, .. } = self.project {
+            change.basis.clone_from(basis);
+        }
+        let mut questions = Vec::new();
+        if let Some(kept) = &kept {
+            questions.extend(edits::track(daemon, self.project, &change, kept, source.as_mut()).await?);
+        }
+        change.source = source.to_pb();
+        if options.can_ask {
+            questions.extend(daemon.writer_questions(&stack.services, &stack.volumes).await?);
+        } else {
+            self.notes.extend(questions.drain(..).map(|question| format!("warning: {question}")));
+        }
+        let notes = std::mem::take(&mut self.notes);
+        Ok(Prepared { change, notes, questions, hidden, has_builds: !stack.builds.is_empty() })
+    }
+
+    /// Converts the files with the meaning that the stack has.
+    async fn read(&mut self) -> Result<Converted, Reason<C::Error>> {
+        let present = match self.caller.services(self.daemon).await {
+            Ok(present) => present,
+            Err(reason) => {
+                // Without an answer, errors in the files come first.
+                if let (Project::Folder(folder), false) = (self.project, self.options.compose) {
+                    self.notes = self.load_folder(folder, None).map_err(Reason::Files)?.0.warnings;
+                }
+                return Err(reason);
+            }
+        };
+        let meaning = meaning(self.options, &present);
+        let mut home = None;
+        if meaning == Meaning::Compose {
+            self.daemon.check_levels(&[COMPOSE_LEVEL]).await?;
+            home = Some(self.daemon.stack_home(&self.options.stack, !self.options.replaces_home).await?);
+        }
+        self.caller.locate(home.as_mut(), &present).await.map_err(Reason::Caller)?;
+        let kept = self.kept(&present).await?;
+        let loaded = match self.project {
+            Project::Folder(folder) => self.load_folder(folder, home.clone()),
+            Project::Upload(source) => self.load_source(source, None, home.clone()).await?,
+            Project::Stored { source, .. } => self.load_source(source, kept.as_ref(), home.clone()).await?,
+        };
+        let (stack, source) = loaded.map_err(Reason::Files)?;
+        Ok(Converted { stack, source, meaning, home, present, kept })
+    }
+
+    /// Returns the files of the stack's last deploy.
+    async fn kept(&self, present: &[ServiceView]) -> Result<Option<Opened>, Status> {
+        // A commit has no hidden values, and an edit has already warned that the next commit replaces it.
+        if self.is_checkout() || members(&self.options.stack, present).next().is_none() {
+            return Ok(None);
+        }
+        match self.daemon.stack_source(&self.options.stack, 0, false).await {
+            // Managers before 0.5.0 keep no files, and a Compose project's files may have been too large.
+            Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::FailedPrecondition) => {
+                Ok(None)
+            }
+            // The deploy itself explains a lack of rights.
+            Err(error) if error.code() == Code::PermissionDenied => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    fn load_folder(&self, folder: &Folder, home: Option<Home>) -> Loaded {
+        let read = |path: &Path| self.caller.read(path);
+        let look = |project: &Path, path: &Path| self.caller.look(project, path);
+        let pack = |path: &Path, folders: &[PathBuf]| self.caller.pack(path, folders);
+        let compose = home.map(|home| Compose { home, look: &look, pack: &pack });
+        source::record(&folder.input(&self.options.stack, compose.as_ref(), &read))
+    }
+
+    /// Converts a source. Its files count as uploads unless they come from `kept`.
+    async fn load_source(
+        &self,
+        files: &StackSource,
+        kept: Option<&Opened>,
+        home: Option<Home>,
+    ) -> Result<Loaded, Status> {
+        let mut names: Vec<String> = files.files.keys().cloned().collect();
+        if let Some(kept) = kept {
+            names.retain(|name| !kept.source.files.contains_key(name) && !files.compose.contains(name));
+        }
+        let (name, files) = (self.options.stack.clone(), files.clone());
+        let load = move || source::load_with(&name, &files, home, &Uploads { names, pack: pack_uploads });
+        if !C::IS_SERVER {
+            return Ok(load());
+        }
+        tokio::task::spawn_blocking(load)
+            .await
+            .map_err(|error| Status::internal(format!("cannot read the files: {error}")))
+    }
+
+    async fn check(
+        &mut self,
+        stack: &Stack,
+        present: &[ServiceView],
+        meaning: Meaning,
+    ) -> Result<(), Reason<C::Error>> {
+        if self.is_checkout() && stack.services.is_empty() {
+            return Err(Status::invalid_argument("the files have no service").into());
+        }
+        checks::check_moved(stack, self.caller)?;
+        checks::check_renamed(stack, present, self.caller)?;
+        // With Swarm's meaning, users deploy parts of a stack, and choose its profiles anew in each command.
+        let is_whole =
+            meaning == Meaning::Compose || self.is_checkout() || matches!(self.project, Project::Stored { .. });
+        if self.options.prune && (is_whole || matches!(self.project, Project::Upload(_))) {
+            checks::check_profiles(stack, present)?;
+        } else if is_whole {
+            checks::note_orphans(stack, present, &mut self.notes);
+        }
+        self.caller.check(stack, present, &mut self.notes).await.map_err(Reason::Caller)?;
+        let missing = self.daemon.missing_networks(stack).await?;
+        if !missing.is_empty() {
+            return Err(Reason::Cluster(missing));
+        }
+        Ok(self.daemon.check_levels(&checks::levels(stack)).await?)
+    }
+
+    fn is_checkout(&self) -> bool {
+        matches!(self.project, Project::Folder(Folder { is_checkout: true, .. }))
+    }
+
+    fn lookup(&self, meaning: Meaning) -> Lookup {
+        self.options.lookup.unwrap_or(match (self.project, meaning) {
+            // An edit of one value must not bring new versions of all images.
+            (Project::Stored { .. }, _) => Lookup::Changed,
+            (_, Meaning::Compose) => Lookup::Policy,
+            (_, Meaning::Swarm) => Lookup::Unfollowed,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logins_are_sent_only_on_request() {
+        let stack = Stack { services: vec![ServiceSpec::default()], ..Stack::default() };
+        for (sends_logins, expected) in [(false, ""), (true, "login")] {
+            let change = request(&stack, &Options { sends_logins, ..Options::default() }, |_| Ok("login".into()));
+            assert_eq!(change.unwrap().services[0].auth, expected);
+        }
+    }
+}

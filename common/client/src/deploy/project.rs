@@ -1,0 +1,151 @@
+//! The input of a deploy: its files, its options, and the abilities of the program that asks for it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rswarm_stack::{Compose, ComposeFile, Found, Home, Input, Pull, Stack};
+use rswarm_types::source::StackSource;
+use tonic::Status;
+
+use super::{Images, Lookup, Reason};
+use crate::Daemon;
+use crate::view::ServiceView;
+
+/// The files of a deploy.
+pub enum Project {
+    Folder(Folder),
+    /// Files from a browser.
+    Upload(StackSource),
+    /// The files that the cluster keeps, with the user's changes. The deploy fails if the stack has left this basis.
+    Stored {
+        source: StackSource,
+        basis: String,
+    },
+}
+
+/// A project on the caller's machine. [`Input`] describes the fields.
+#[derive(Clone, Default)]
+pub struct Folder {
+    pub files: Vec<ComposeFile>,
+    pub env_files: Vec<PathBuf>,
+    pub profiles: Vec<String>,
+    pub is_strict: bool,
+    pub env: BTreeMap<String, String>,
+    /// The folder is a commit of the stack's repository, so nobody watches the deploy.
+    pub is_checkout: bool,
+}
+
+impl Folder {
+    /// Returns the input for the parser.
+    pub fn input<'a>(
+        &'a self,
+        name: &'a str,
+        compose: Option<&'a Compose<'a>>,
+        read: &'a rswarm_stack::Reader<'a>,
+    ) -> Input<'a> {
+        let Self { files, env_files, profiles, is_strict, env, is_checkout: _ } = self;
+        Input { name, files, env_files, profiles, is_strict: *is_strict, compose, env, read }
+    }
+}
+
+/// The options of a deploy.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub stack: String,
+    /// Gives the stack Compose's meaning. A stack that has it keeps it anyway.
+    pub compose: bool,
+    pub prune: bool,
+    pub rolls_back_on_failure: bool,
+    /// `None`: the project and its meaning decide.
+    pub lookup: Option<Lookup>,
+    /// Overrides the `pull_policy` of all services.
+    pub pull: Option<Pull>,
+    pub force_recreate: bool,
+    /// [`Caller::locate`] chooses a new home, so the old one may be gone.
+    pub replaces_home: bool,
+    /// Whether the cluster stores the logins, so that nodes can pull the images.
+    pub sends_logins: bool,
+    /// The values of `--accept-data`: `[SERVICE:]PATH`.
+    pub accept_data: Vec<String>,
+    /// Whether somebody can answer questions. Otherwise, notes or the managers' warnings take their place.
+    pub can_ask: bool,
+}
+
+/// The steps of a deploy that depend on the caller's machine. By default, a caller has no files and no logins, is not
+/// on the stack's home, and builds nothing.
+#[expect(async_fn_in_trait, reason = "the command line's futures are not Send, and the dashboard's are")]
+pub trait Caller {
+    type Error;
+    /// Whether the caller serves other users meanwhile, so that uploads must be parsed on another thread.
+    const IS_SERVER: bool = false;
+
+    /// See [`rswarm_stack::Reader`].
+    ///
+    /// # Errors
+    /// If the file is unreadable.
+    fn read(&self, _path: &Path) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    /// See [`Compose::look`].
+    ///
+    /// # Errors
+    /// If the path is unreadable.
+    fn look(&self, _project: &Path, _path: &Path) -> io::Result<Found> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// See [`Compose::pack`].
+    ///
+    /// # Errors
+    /// If the path is unreadable or too large.
+    fn pack(&self, _path: &Path, _folders: &[PathBuf]) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns the encoded login for the registry of an image, or an empty text.
+    ///
+    /// # Errors
+    /// If the user's logins are unreadable.
+    fn login(_image: &str) -> Result<String, Status> {
+        Ok(String::new())
+    }
+
+    /// Returns the cluster's services. This is the first call, so a caller may want to explain its failure.
+    ///
+    /// # Errors
+    /// If the managers do not answer.
+    async fn services(&self, daemon: &Daemon) -> Result<Vec<ServiceView>, Reason<Self::Error>> {
+        Ok(daemon.services().await?)
+    }
+
+    /// Corrects the home, for example if the caller runs there. Stacks with Swarm's meaning have none.
+    ///
+    /// # Errors
+    /// Returns the caller's refusal.
+    async fn locate(&mut self, _home: Option<&mut Home>, _present: &[ServiceView]) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
+    /// Checks the stack against the caller's machine. Slow steps follow, so the caller may take and show the notes.
+    ///
+    /// # Errors
+    /// Returns the caller's refusal.
+    async fn check(
+        &self,
+        _stack: &Stack,
+        _present: &[ServiceView],
+        _notes: &mut Vec<String>,
+    ) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
+    /// Builds the stack's images. `None`: the caller builds nothing.
+    ///
+    /// # Errors
+    /// If a build fails.
+    async fn build(&self, _stack: &mut Stack, _present: &[ServiceView]) -> Result<Option<Images>, Self::Error> {
+        Ok(None)
+    }
+}
