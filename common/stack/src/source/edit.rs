@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use granit_parser::{Event, Parser};
 use rswarm_types::source::StackSource;
 
+use super::{Uploads, with_input};
 use crate::config::write::quote;
+use crate::report::Report;
 use crate::tree::{Entry, Node, Position};
-use crate::{decode, dotenv, keys, merge, yaml};
+use crate::{decode, dotenv, keys, merge, project, yaml};
 
 /// Returns the tree of a text that is a compose file.
 pub(super) fn document(text: &str) -> Option<Node> {
@@ -106,11 +108,7 @@ fn change_services(source: &mut StackSource, find: &dyn Fn(&Entry) -> Option<(Po
         let places: BTreeMap<_, _> =
             tree.get("services").map_or(&[][..], Node::entries).iter().filter_map(find).collect();
         for (place, value) in places.into_iter().rev() {
-            let mut new = String::new();
-            quote(&value.replace('$', "$$"), None, &mut new);
-            // Between braces, a comma would end a plain text.
-            let new = if new.contains(',') && !new.starts_with('"') { format!("\"{new}\"") } else { new };
-            if let Some(changed) = replace_scalar(&text, place, &new) {
+            if let Some(changed) = replace_scalar(&text, place, &literal(&value)) {
                 (text, is_found) = (changed, true);
             }
         }
@@ -119,21 +117,80 @@ fn change_services(source: &mut StackSource, find: &dyn Fn(&Entry) -> Option<(Po
     is_found
 }
 
-/// Changes the image of the service with this key.
+/// Writes a value as YAML that inserts no variable.
+fn literal(value: &str) -> String {
+    let mut text = String::new();
+    quote(&value.replace('$', "$$"), None, &mut text);
+    // Between braces, a comma would end a plain text.
+    if text.contains(',') && !text.starts_with('"') { format!("\"{text}\"") } else { text }
+}
+
+/// Changes the image of the service with this key, and of no other service.
 ///
 /// # Errors
-/// If the service has no `image` of its own.
+/// If the service has no image, or if it cannot get one of its own.
 pub fn set_image(source: &mut StackSource, service: &str, image: &str) -> Result<(), String> {
-    let find = |entry: &Entry| {
-        entry
-            .value
-            .get("image")
-            .filter(|_| entry.key.replace('.', "-") == service)
-            .map(|node| (node.place, image.to_owned()))
-    };
-    change_services(source, &find)
-        .then_some(())
-        .ok_or_else(|| format!("the files have no service {service} with an image; edit them instead"))
+    let mut wanted = images(source)?;
+    if wanted.insert(service.to_owned(), image.to_owned()).is_none() {
+        return Err(format!("the files have no service {service} with an image; edit them instead"));
+    }
+    // Services share text through anchors and `extends`, so only the merged files show what a change does.
+    for change in [replace_image, add_image] {
+        let mut changed = source.clone();
+        change(&mut changed, service, image);
+        if images(&changed).is_ok_and(|images| images == wanted) {
+            *source = changed;
+            return Ok(());
+        }
+    }
+    Err(format!("service {service} shares the text of its image with other services; edit the files instead"))
+}
+
+fn service_name(entry: &Entry) -> String {
+    entry.key.replace('.', "-")
+}
+
+/// Returns the image of each service in the merged files, whatever its profile.
+fn images(source: &StackSource) -> Result<BTreeMap<String, String>, String> {
+    let merged = with_input("stack", source, None, &Uploads::NONE, |input| {
+        let mut report = Report::new(input.read, false);
+        project::load(input, true, &mut report).ok_or_else(|| report.into_errors())
+    });
+    let merged = merged.map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
+    let services = merged.tree.get("services").map_or(&[][..], Node::entries);
+    Ok(services
+        .iter()
+        .filter_map(|entry| Some((service_name(entry), entry.value.get("image")?.scalar()?.to_owned())))
+        .collect())
+}
+
+fn replace_image(source: &mut StackSource, service: &str, image: &str) {
+    change_services(source, &|entry| {
+        let node = entry.value.get("image")?;
+        (service_name(entry) == service).then(|| (node.place, image.to_owned()))
+    });
+}
+
+/// Gives a service the key `image`, which overrides an inherited one.
+fn add_image(source: &mut StackSource, service: &str, image: &str) {
+    for bytes in source.files.values_mut() {
+        if let Some(text) = decode(bytes).ok().and_then(|text| with_image_key(&text, service, image)) {
+            *bytes = text.into_bytes();
+        }
+    }
+}
+
+fn with_image_key(text: &str, service: &str, image: &str) -> Option<String> {
+    let tree = document(text)?;
+    let place = tree.get("services")?.entries().iter().find(|entry| service_name(entry) == service)?.place;
+    // The first scalar behind the service's name is its first key.
+    let (_, span) = Parser::new_from_str(text).map_while(Result::ok).find(|(event, span)| {
+        matches!(event, Event::Scalar(..)) && (span.start.line(), span.start.col() + 1) > (place.line, place.column)
+    })?;
+    let (before, after) = text.split_at_checked(span.byte_range()?.start)?;
+    let separator =
+        if before.trim_end().ends_with('{') { ", ".to_owned() } else { format!("\n{}", " ".repeat(span.start.col())) };
+    Some(format!("{before}image: {}{separator}{after}", literal(image)))
 }
 
 /// Changes a variable for `${…}`, or else one in the environment of the services that have it.

@@ -33,7 +33,7 @@ impl Uploads {
             return Ok(*kind);
         }
         // A forgotten `nginx.conf` must not become an empty volume, which would hide the file in all later deploys.
-        let is_file = path.extension().is_some() || path.ends_with(".env");
+        let is_file = path.extension().is_some() || name.ends_with(".env") || name.ends_with("file");
         let has_content = source.files.keys().any(|file| Path::new(file).starts_with(&name));
         // Only the home knows what is in its own folder.
         if source.is_at_home || is_file || has_content { Err(missing()) } else { Ok(Found::Nothing) }

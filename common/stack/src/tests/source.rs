@@ -128,6 +128,43 @@ fn an_image_and_a_variable_change_in_their_place() {
     assert!(set_image(&mut given, "db", "db").is_err() && set_variable(&mut given, "D", "1").is_err());
 }
 
+#[test]
+fn a_new_image_reaches_only_its_service() {
+    for (services, is_possible) in [
+        ("{web: {<<: *app}, worker: {<<: *app}}", true),
+        ("\n  web:\n    # why\n    <<: *app\n  worker: *app", true),
+        ("{web: {extends: worker}, worker: *app}", true),
+        ("{web: {image: 'app:1'}, worker: {extends: web}}", false),
+        ("{web: &web {image: 'app:1'}, worker: {<<: *web, profiles: [later]}}", false),
+        ("{web: *app, worker: *app}", false),
+    ] {
+        let mut given = upload(&format!("x-app: &app {{image: 'app:1'}}\nservices: {services}\n"), &[]);
+        assert_eq!(set_image(&mut given, "web", "app:2").is_ok(), is_possible, "{services}");
+        for spec in load("shop", &given).unwrap().services {
+            assert_eq!(spec.task.container.image == "app:2", is_possible && spec.name == "shop_web", "{services}");
+        }
+    }
+}
+
+#[test]
+fn an_uploaded_compose_project_mounts_uploads_and_new_folders_but_no_forgotten_file() {
+    let with = |mount: &str| {
+        let compose = format!("services: {{web: {{image: web, volumes: ['{mount}']}}}}");
+        let given = upload(&compose, &[("conf/a.ini", "a"), ("kept", "partial")]);
+        let uploads = source::Uploads { names: vec!["conf/a.ini".into()], pack: |_, _| Ok(b"archive".to_vec()) };
+        let (mut stack, kept) = source::load_with("shop", &given, Some(crate::Home::default()), &uploads).ok()?;
+        assert!(kept.is_some(), "{mount}");
+        Some(stack.services.remove(0).task.container)
+    };
+    assert_eq!(with("./data:/data").unwrap().mounts[0].source, "shop_folder.data");
+    for mount in ["./conf:/conf:ro", "./conf/a.ini:/a.ini"] {
+        assert!(with(mount).unwrap().files[0].is_archive, "{mount}");
+    }
+    for mount in ["./nginx.conf:/nginx.conf", "./Caddyfile:/Caddyfile", "./html:/html:ro", "./kept:/kept"] {
+        assert!(with(mount).is_none(), "{mount}");
+    }
+}
+
 /// Checks that the file written from a stack's specs gives the same services and settings of volumes.
 pub fn check_written(stack: &Stack) {
     let network = |name: &str| {
