@@ -20,7 +20,7 @@ use crate::json::{Json, Object};
 use crate::pages::{List, Pages, respond};
 use crate::request::Request;
 use crate::server::Engine;
-use crate::specs::service_spec;
+use crate::specs::{is_written_anew, keep_labelled, service_spec};
 use crate::view::ServiceView;
 
 pub async fn all(engine: &Engine) -> Result<Vec<ServiceView>, ApiError> {
@@ -168,7 +168,9 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
         "previous" => true,
         other => return Err(ApiError::invalid(format!("unrecognized rollback option {other}"))),
     };
-    let spec = if rollback { now.as_ref().clone() } else { service_spec(given, Some(now))? };
+    let is_anew = is_written_anew(&given);
+    let mut spec = if rollback { now.as_ref().clone() } else { service_spec(given, Some(now))? };
+    let kept = if is_anew { keep_labelled(&mut spec, now) } else { Vec::new() };
     if spec.name != now.name {
         let text = "rpc error: code = Unimplemented desc = renaming services is not supported";
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text));
@@ -189,6 +191,7 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
     };
     let changed = engine.daemon.change(request, |mut c, r| async move { c.update_service(r).await }).await;
     let mut changed = changed.map_err(|status| not_stored(status, &spec.task.resources).into_invalid())?;
+    changed.warnings.extend(kept);
     // An error would also stop `docker stack deploy`, which sends the same request as `docker service scale`.
     if let Some(why) = spec.objection_to_scaling().filter(|_| spec.mode != now.mode) {
         changed.warnings.push(format!("the number of replicas has no effect: {why}"));

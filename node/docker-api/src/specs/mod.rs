@@ -3,6 +3,7 @@
 mod cluster;
 mod container;
 mod device;
+mod labelled;
 mod limits;
 mod network;
 mod service;
@@ -14,6 +15,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub use cluster::{cluster_spec, first_cluster_spec, given_settings, next_root, node_spec};
+pub use labelled::{is_written_anew, keep_labelled};
 pub use limits::container_update;
 pub use network::network_spec;
 pub use service::service_spec;
