@@ -37,13 +37,13 @@ pub async fn history(client: &Client, args: History) -> Result<()> {
 }
 
 pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
-    let request = StackRollback { name: args.stack.clone(), to: args.to.unwrap_or(0), basis: String::new() }.to_pb();
+    let request = StackRollback { name: args.stack.clone(), to: args.to.unwrap_or(0), basis: String::new() };
     if args.dry_run {
-        let plan = client.read(request, async |mut c, r| c.plan_stack_rollback(r).await).await?;
+        let plan = client.daemon().plan_stack_rollback(&request).await.map_err(|status| client.explain(status))?;
         note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
         return stack_diff::print(client, plan).await.map(drop);
     }
-    let answer = client.change(request, async |mut c, r| c.roll_back_stack(r).await).await?;
+    let answer = client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     if answer.restores > 0 {
         line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;

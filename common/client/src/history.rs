@@ -7,6 +7,7 @@ use rswarm_types::history::{Deploy, DeployState, FATE_FIELD, IMAGE_FIELD, Origin
 use tonic::Status;
 
 use crate::daemon::{Daemon, reference, unreadable};
+use crate::deploy::Hidden;
 use crate::diff::Difference;
 use crate::human::service_image;
 use crate::plan::{Entry, sign};
@@ -34,12 +35,14 @@ impl Daemon {
         Ok(History { deploys: Wire::from_pb(answer.deploys).map_err(unreadable)?, previous: answer.previous })
     }
 
-    /// Returns what [`Self::roll_back_stack`] would do.
+    /// Returns what [`Self::roll_back_stack`] would do, without the values that the sources hide.
     ///
     /// # Errors
     /// Returns the reason why the rollback would fail.
     pub async fn plan_stack_rollback(&self, rollback: &StackRollback) -> Result<pb::StackPlan, Status> {
-        self.read(rollback.to_pb(), |mut c, r| async move { c.plan_stack_rollback(r).await }).await
+        let mut plan = self.read(rollback.to_pb(), |mut c, r| c.plan_stack_rollback(r)).await?;
+        Hidden::of_rollback(self, &rollback.name, plan.restores).await?.mask(&mut plan).map_err(unreadable)?;
+        Ok(plan)
     }
 
     /// Restores an entry of a stack's history, without waiting for the tasks.

@@ -5,7 +5,7 @@ use rswarm_stack::Home;
 use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitSpec};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::source::StackSource;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, reference, unreadable};
 
@@ -16,6 +16,8 @@ pub struct Opened {
     /// A deploy with this basis is refused if the stack has changed since.
     pub basis: String,
     pub is_from_specs: bool,
+    /// The services that other commands have changed since these files were deployed.
+    pub drift: Vec<String>,
     pub warnings: Vec<String>,
 }
 
@@ -36,8 +38,22 @@ impl Daemon {
             source,
             basis: view.basis,
             is_from_specs: view.is_from_specs,
+            drift: view.drift,
             warnings: warnings.into_iter().flatten().collect(),
         })
+    }
+
+    /// Like [`Self::stack_source`], for callers that can do without the files.
+    pub(crate) async fn kept_source(&self, name: &str, number: u64) -> Result<Option<Opened>, Status> {
+        match self.stack_source(name, number, false).await {
+            // Managers before 0.5.0 keep no files, and a Compose project's files may have been too large.
+            Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::FailedPrecondition) => {
+                Ok(None)
+            }
+            // The deploy itself explains a lack of rights.
+            Err(error) if error.code() == Code::PermissionDenied => Ok(None),
+            answer => answer.map(Some),
+        }
     }
 
     /// Returns what earlier deploys with Compose's meaning have decided. With `needs_node`, fails if that node is gone.

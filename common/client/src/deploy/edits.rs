@@ -9,7 +9,7 @@ use rswarm_types::command::Fate;
 use rswarm_types::source::StackSource;
 use tonic::Status;
 
-use super::{Project, Question};
+use super::{Meaning, Project, Question};
 use crate::daemon::{Daemon, unreadable};
 use crate::diff::NetworkNames;
 use crate::plan::{self, Entry};
@@ -23,9 +23,11 @@ const EDITED: &str = "/edited";
 pub(super) async fn track(
     daemon: &Daemon,
     project: &Project,
+    meaning: Meaning,
     change: &pb::StackChange,
     kept: &Opened,
     source: Option<&mut StackSource>,
+    notes: &mut Vec<String>,
 ) -> Result<Option<Question>, Status> {
     let edited = edited(&kept.source);
     let (is_edit, can_undo) = match project {
@@ -34,11 +36,19 @@ pub(super) async fn track(
         Project::Upload(_) => (!kept.is_from_specs && !kept.source.folder.starts_with(FOLDER), true),
         Project::Folder(_) => (false, true),
     };
-    if !is_edit && edited.is_empty() {
+    // Users of Swarm expect a deploy to overwrite `service update`. Compose has no such command.
+    let has_drift = can_undo && meaning == Meaning::Compose && !kept.drift.is_empty();
+    if !is_edit && !has_drift && edited.is_empty() {
         return Ok(None);
     }
     let planned = daemon.read(change.clone(), |mut c, r| c.plan_stack(r)).await?;
-    let changed = settings(&plan::entries(&planned, &NetworkNames::new()).map_err(unreadable)?);
+    let mut entries = plan::entries(&planned, &NetworkNames::new()).map_err(unreadable)?;
+    let changed = settings(&entries);
+    entries.retain(|entry| entry.kind == "service" && entry.fate == Fate::Updated && kept.drift.contains(&entry.name));
+    let replaced = Vec::from_iter(settings(&entries)).join(", ");
+    if has_drift && !replaced.is_empty() {
+        notes.push(format!("warning: services were edited since the last deploy, and these files replace: {replaced}"));
+    }
     let all: Vec<&str> = edited.union(&changed).map(String::as_str).collect();
     if let Some(source) = source
         && is_edit

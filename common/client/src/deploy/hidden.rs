@@ -11,7 +11,8 @@ use rswarm_types::source::{HIDDEN, StackSource};
 use rswarm_types::spec::ServiceSpec;
 use tonic::Status;
 
-use super::members;
+use super::{Meaning, Options, meaning, members};
+use crate::Daemon;
 use crate::view::ServiceView;
 
 /// The services of the old and of the new source, with placeholders in the settings that contain a secret.
@@ -21,6 +22,17 @@ pub struct Hidden(Vec<ServiceSpec>);
 impl Hidden {
     pub(super) fn of(stacks: [Stack; 2]) -> Self {
         Self(stacks.into_iter().flat_map(|stack| stack.services).filter(|spec| !hiding(spec).is_empty()).collect())
+    }
+
+    /// Returns the hidden settings of the last deploy, and of the one that a rollback restores.
+    pub(crate) async fn of_rollback(daemon: &Daemon, stack: &str, restores: u64) -> Result<Self, Status> {
+        let kept = [daemon.kept_source(stack, 0).await?, daemon.kept_source(stack, restores).await?];
+        let options = Options { stack: stack.to_owned(), ..Options::default() };
+        let home = match meaning(&options, &daemon.services().await?) {
+            Meaning::Compose => Some(daemon.stack_home(stack, false).await?),
+            Meaning::Swarm => None,
+        };
+        Ok(Self::of(kept.map(|kept| placeholders(stack, kept.as_ref().map(|kept| &kept.source), home.clone()))))
     }
 
     /// Removes the hidden values from the specs in a plan. The plan still shows which of them change.

@@ -16,7 +16,7 @@ use rswarm_types::level::COMPOSE_LEVEL;
 use rswarm_types::source::StackSource;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::{NetworkId, ServiceId};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::daemon::Daemon;
 use crate::project_files::pack_uploads;
@@ -207,7 +207,8 @@ impl<C: Caller> Preparation<'_, C> {
         }
         let mut questions = Vec::new();
         if let Some(kept) = &kept {
-            questions.extend(edits::track(daemon, self.project, &change, kept, source.as_mut()).await?);
+            let undone = edits::track(daemon, self.project, meaning, &change, kept, source.as_mut(), &mut self.notes);
+            questions.extend(undone.await?);
         }
         change.source = source.to_pb();
         if options.can_ask {
@@ -254,15 +255,7 @@ impl<C: Caller> Preparation<'_, C> {
         if self.is_checkout() || members(&self.options.stack, present).next().is_none() {
             return Ok(None);
         }
-        match self.daemon.stack_source(&self.options.stack, 0, false).await {
-            // Managers before 0.5.0 keep no files, and a Compose project's files may have been too large.
-            Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::FailedPrecondition) => {
-                Ok(None)
-            }
-            // The deploy itself explains a lack of rights.
-            Err(error) if error.code() == Code::PermissionDenied => Ok(None),
-            answer => answer.map(Some),
-        }
+        self.daemon.kept_source(&self.options.stack, 0).await
     }
 
     fn load_folder(&self, folder: &Folder, home: Option<Home>) -> Loaded {
