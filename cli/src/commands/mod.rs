@@ -37,6 +37,8 @@ mod context;
 mod copy;
 mod data_checks;
 mod df;
+mod docker_project;
+mod docker_state;
 mod doctor;
 mod drain;
 mod edge;

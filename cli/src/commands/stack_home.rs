@@ -20,7 +20,7 @@ use crate::patience::waits_for;
 use crate::view::ServiceView;
 
 /// Label of the containers of `docker compose`.
-const PROJECT_LABEL: &str = "com.docker.compose.project";
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Label of a volume that is a copy of this folder.
 const COPY_LABEL: &str = "rswarm.stack.copy-of";
 

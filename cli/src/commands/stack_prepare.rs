@@ -3,11 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rswarm_client::deploy::{self, Caller, Images, Lookup, Options, Prepared, Project, Reason, Refused};
+use rswarm_client::deploy::{self, Caller, Images, Lookup, Meaning, Options, Prepared, Project, Reason, Refused};
 use rswarm_client::{Daemon, project_files};
 use rswarm_stack::{ComposeFile, Found, Home, Pull, Stack};
 use tonic::Status;
 
+use super::docker_project::{self, Arrival};
 use super::stack_build::{self, Building};
 use super::stack_home::{self, ToVolume};
 use super::{services, stack};
@@ -125,9 +126,24 @@ impl Caller for CommandLine<'_> {
         Ok(())
     }
 
-    async fn check(&self, _: &Stack, _: &[ServiceView], notes: &mut Vec<String>) -> Result<()> {
+    async fn check(&self, stack: &Stack, present: &[ServiceView], notes: &mut Vec<String>) -> Result<()> {
         print(notes);
-        Ok(())
+        // The deploy of a checkout sees nothing of its host.
+        let Some(folder) = self.folder.as_ref().filter(|folder| !folder.args.files.is_checkout) else { return Ok(()) };
+        let arrival = Arrival {
+            stack: &stack.name,
+            folder: Some(folder.path),
+            services: &stack.services,
+            present,
+            accepted: &self.options.accept_data,
+        };
+        let objections = docker_project::objections(self.client, &arrival).await?;
+        // Users want to see the plan before they stop the project under Docker.
+        if folder.building.is_trial || deploy::meaning(self.options, present) == Meaning::Swarm {
+            docker_project::warn(&objections);
+            return Ok(());
+        }
+        Error::gather(objections.into_iter().map(Error::Conflict).collect())
     }
 
     async fn build(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Option<Images>> {

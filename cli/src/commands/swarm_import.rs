@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use super::docker_project::{self, Arrival};
 use super::{check_level, networks, payload, services, stack, stack_diff};
 use crate::client::Client;
 use crate::errors::{Error, Result};
@@ -27,7 +28,7 @@ const ANSWER_MAX: u64 = 256 << 20;
 const NAME: &str = "import";
 
 /// Sends a GET request to the API of another Docker engine.
-async fn get(from: &Host, path: &str) -> Result<Value> {
+pub async fn get(from: &Host, path: &str) -> Result<Value> {
     let failed = |why: String| Error::Failed(format!("cannot read {path} from {from}: {why}"));
     let asked = async {
         let mut stream = from.open().await?;
@@ -151,6 +152,8 @@ pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
     if !known.is_empty() {
         note(&format!("Here already, and left as it is: {}\n", known.join(", ")));
     }
+    let import = Arrival { stack: "", folder: None, services: &plan.services, present: &[], accepted: &[] };
+    docker_project::warn(&docker_project::objections(client, &import).await?);
     let is_whole = plan.problems.is_empty() && !missing.iter().any(|secret| is_needed(&plan, secret));
     if is_dry {
         // The managers can only compare a complete plan. If there are problems or missing secrets, list the names
