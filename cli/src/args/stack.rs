@@ -93,6 +93,9 @@ pub struct GitFlags {
     /// For the leader: the root of a checkout, and then the project's folder in it
     #[arg(long, hide = true, value_name = "FOLDER", conflicts_with = "git")]
     pub checkout: Vec<PathBuf>,
+    /// For the leader: find the files of a compose project as up does
+    #[arg(long, hide = true, requires = "checkout")]
+    pub files_of_up: bool,
 }
 
 /// The consent to start on other data.

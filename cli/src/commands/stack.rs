@@ -58,8 +58,11 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
                 return stack_git::follow(client, &args, url).await;
             }
             if let [root, folder] = &args.git.checkout[..] {
-                stack_git::enter(client, (root, folder), &mut args.wanted.files.compose_file).await?;
+                stack_git::enter(client, root, folder).await?;
                 args.wanted.files.is_checkout = true;
+                if args.wanted.files.compose_file.is_empty() {
+                    args.wanted.files.compose_file = stack_git::find_files(client, &args).await?;
+                }
             }
             deploy(client, &args, &compose_files(&args.wanted.files.compose_file)?).await
         }

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rswarm_api::pb;
+use rswarm_client::deploy::{Meaning, meaning};
 use rswarm_types::follow::{Follow, FollowVerb, GitOption, GitSpec, short_commit};
-use rswarm_types::level::SOURCES_LEVEL;
+use rswarm_types::level::{FILES_OF_UP_LEVEL, SOURCES_LEVEL, lacking};
 use rswarm_types::parse::format_duration;
 use tokio::time::Instant;
 
 use super::stack_history::{Watch, present};
-use super::{check_nodes, up};
+use super::{check_nodes, services, some_nodes, stack_prepare, up};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{Deploy, SyncStack, Wanted};
 use crate::client::Client;
@@ -24,6 +25,7 @@ const LOOK_PERIOD: Duration = Duration::from_millis(250);
 
 pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
     let Wanted { files, no_build, prune, resolve_image, project, stack, .. } = &args.wanted;
+    check_nodes(client, SOURCES_LEVEL).await?;
     let (resolve, pull) = (resolve_image.as_deref(), project.pull.as_deref());
     let options = [
         (files.compose, GitOption::Compose),
@@ -35,6 +37,7 @@ pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
         (resolve == Some("never"), GitOption::ResolveNever),
         (pull == Some("always"), GitOption::PullAlways),
         (pull == Some("never"), GitOption::PullNever),
+        (files.compose_file.is_empty() && reads_files_of_up(client, stack).await?, GitOption::FilesOfUp),
     ];
     let flags = options.into_iter().filter(|(is_set, _)| *is_set).map(|(_, option)| option).collect();
     let texts = |paths: &[PathBuf]| paths.iter().map(|path| path.display().to_string()).collect();
@@ -48,8 +51,18 @@ pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
         profiles: files.profile.clone(),
         flags,
     };
-    check_nodes(client, SOURCES_LEVEL).await?;
     deploy(client, stack, Some(spec), &args.wait).await
+}
+
+/// Returns whether a new record gets [`GitOption::FilesOfUp`]. A stack that follows one file stays with that file.
+async fn reads_files_of_up(client: &Client, stack: &str) -> Result<bool> {
+    let (old, _) = client.daemon().follow_of(stack).await.map_err(|status| client.explain(status))?;
+    if old.is_some_and(|old| old.spec.files.is_empty() && !old.spec.flags.contains(&GitOption::FilesOfUp)) {
+        return Ok(false);
+    }
+    let nodes =
+        some_nodes(client, pb::ListNodesRequest { older_than: FILES_OF_UP_LEVEL, ..Default::default() }).await?;
+    Ok(lacking(FILES_OF_UP_LEVEL, nodes.iter().map(|view| &view.node)).is_none())
 }
 
 pub async fn unfollow(client: &Client, stack: &str) -> Result<()> {
@@ -135,21 +148,32 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, flags: &Wai
     watch.follow(client, 0, &awaited, &specs, flags).await
 }
 
-/// Makes a checkout this process's whole file system, so that no path or link in it leads to the host. Chooses the
-/// compose files unless the user has named them.
-pub async fn enter(client: &Client, (root, folder): (&Path, &Path), files: &mut Vec<PathBuf>) -> Result<()> {
+/// Makes a checkout this process's whole file system, so that no path or link in it leads to the host.
+pub async fn enter(client: &Client, root: &Path, folder: &Path) -> Result<()> {
     // Connect to the daemon now, because `chroot` hides its socket.
     client.read(pb::Empty {}, async |mut c, r| c.get_caller(r).await).await?;
     rswarm_files::change_root(root).map_err(|error| Error::Failed(format!("cannot confine the deploy: {error}")))?;
     std::env::set_current_dir(folder)
-        .map_err(|error| Error::Failed(format!("cannot open the folder {}: {error}", folder.display())))?;
-    let names = [&up::FILES[..], &["stack.yml", "stack.yaml"]].concat();
-    if files.is_empty() {
-        files.push(
-            up::first(Path::new(""), &names).ok_or_else(|| {
-                Error::NotFound(format!("the folder has no {}; name a file with -c", names.join(", ")))
-            })?,
-        );
+        .map_err(|error| Error::Failed(format!("cannot open the folder {}: {error}", folder.display())))
+}
+
+/// Chooses the compose files of a checkout for which the user has named none.
+pub async fn find_files(client: &Client, args: &Deploy) -> Result<Vec<PathBuf>> {
+    let mut of_up = Vec::new();
+    if meaning(&stack_prepare::options(&args.wanted), &services(client).await?) == Meaning::Compose {
+        of_up = up::files_in(Path::new(""), &args.wanted.files)?;
     }
-    Ok(())
+    if args.git.files_of_up && !of_up.is_empty() {
+        return Ok(of_up);
+    }
+    let names = [&up::FILES[..], &["stack.yml", "stack.yaml"]].concat();
+    let file = up::first(Path::new(""), &names)
+        .ok_or_else(|| Error::NotFound(format!("the folder has no {}; name a file with -c", names.join(", "))))?;
+    for other in of_up.iter().filter(|other| **other != file) {
+        note(&format!(
+            "warning: {} is ignored, although rswarm up reads it; to choose the files, repeat stack deploy --git with -c for each\n",
+            other.display()
+        ));
+    }
+    Ok(vec![file])
 }

@@ -82,27 +82,16 @@ fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
     let (here, given) = (absolute(Path::new("."))?, args.project_directory.as_deref().map(absolute).transpose()?);
     if flags.compose_file.is_empty() {
         let start = given.as_ref().unwrap_or(&here);
-        let variables = |dir: &Path| {
-            let names = ["COMPOSE_FILE", "COMPOSE_PATH_SEPARATOR"];
-            stack::with_files("", &flags, &[], None, |input| {
-                Ok(names.map(|name| rswarm_stack::variable(input, dir, name)))
-            })
-        };
         let project = start.ancestors().find(|dir| FILES.iter().any(|name| dir.join(name).exists()));
-        let dir = if variables(start)?[0].is_some() { start } else { project.unwrap_or(start) };
-        let paths: Vec<PathBuf> = match (variables(dir)?, project) {
-            ([Some(list), separator], _) => {
-                list.split(separator.as_deref().unwrap_or(":")).map(|name| dir.join(name)).collect()
-            }
-            (_, Some(_)) => [FILES, OVERRIDES].iter().filter_map(|names| first(dir, names)).collect(),
-            _ => {
-                return Err(Error::NotFound(format!(
-                    "no {} in {} or above it; name a file with -f",
-                    FILES.join(", "),
-                    start.display()
-                )));
-            }
-        };
+        let dir = if variable(&flags, start, "COMPOSE_FILE")?.is_some() { start } else { project.unwrap_or(start) };
+        let paths = files_in(dir, &flags)?;
+        if paths.is_empty() {
+            return Err(Error::NotFound(format!(
+                "no {} in {} or above it; name a file with -f",
+                FILES.join(", "),
+                start.display()
+            )));
+        }
         flags.compose_file = paths.iter().map(|path| path.strip_prefix(&here).unwrap_or(path).to_owned()).collect();
     }
     let mut files = stack::compose_files(&flags.compose_file)?;
@@ -119,6 +108,20 @@ fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
         Some(violation) => Err(Error::Usage(format!("{violation}; name the project with -p"))),
         None => Ok((name, flags, files)),
     }
+}
+
+fn variable(flags: &Files, dir: &Path, name: &str) -> Result<Option<String>> {
+    stack::with_files("", flags, &[], None, |input| Ok(rswarm_stack::variable(input, dir, name)))
+}
+
+/// Returns the files that Compose reads in a folder: those of `COMPOSE_FILE`, or else the usual file and its override.
+pub fn files_in(dir: &Path, flags: &Files) -> Result<Vec<PathBuf>> {
+    if let Some(list) = variable(flags, dir, "COMPOSE_FILE")? {
+        let separator = variable(flags, dir, "COMPOSE_PATH_SEPARATOR")?;
+        return Ok(list.split(separator.as_deref().unwrap_or(":")).map(|name| dir.join(name)).collect());
+    }
+    let Some(main) = first(dir, &FILES) else { return Ok(Vec::new()) };
+    Ok([main].into_iter().chain(first(dir, &OVERRIDES)).collect())
 }
 
 pub fn first(dir: &Path, names: &[&str]) -> Option<PathBuf> {

@@ -21,6 +21,7 @@ use crate::edge::certificate::EdgeChange;
 use crate::edge::domain;
 use crate::edge::rule::Rule;
 use crate::edge::settings::EdgeSpec;
+use crate::follow::GitOption;
 use crate::limits::FEATURE_LEVEL;
 use crate::network::DEFAULT_BRIDGE;
 use crate::node::Node;
@@ -164,6 +165,8 @@ pub const DATA_LEVEL: u32 = 5;
 pub const SITES_LEVEL: u32 = 5;
 /// The history keeps the files of deploys, stacks follow repositories, and services follow their images.
 pub const SOURCES_LEVEL: u32 = 5;
+/// Feature level of managers that know [`GitOption::FilesOfUp`].
+pub const FILES_OF_UP_LEVEL: u32 = 6;
 
 /// Log drivers and options that level 1 supports.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
@@ -245,6 +248,9 @@ impl Body {
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::SetSite(_) => SITES_LEVEL,
+            Self::Follow(change) if change.spec.iter().any(|spec| spec.flags.contains(&GitOption::FilesOfUp)) => {
+                FILES_OF_UP_LEVEL
+            }
             Self::Follow(_) | Self::ReportFollow(_) | Self::ReportImage(_) => SOURCES_LEVEL,
             Self::Batch(_) => BATCH_LEVEL,
             Self::SetEdgeVersion { .. } => EDGE_CHANGES_LEVEL,
