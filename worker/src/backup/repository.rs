@@ -49,13 +49,14 @@ impl Repository {
         Self { runner, env, dir, tags: Vec::new(), scope: Vec::new() }
     }
 
-    /// Names the origin of the next snapshot. The retention then removes only snapshots of this cluster, and never that
-    /// snapshot, whatever its time is.
+    /// Names the origin of the next snapshot. The retention then removes only snapshots of this cluster and group, and
+    /// never that snapshot, whatever its time is. A removed volume with the same name had another group.
     pub(crate) fn set_origin(&mut self, cluster: &str, group: GroupId, entry: EntryId) {
         let (cluster, order) =
             (format!("--tag={CLUSTER_TAG}{cluster}"), format!("{ORDER_TAG}{}.{}", entry.era, entry.index));
         self.tags = vec![cluster.clone(), format!("--tag={GROUP_TAG}{group}"), format!("--tag={order}")];
-        self.scope = vec![cluster, format!("--keep-tag={order}")];
+        // Tags in one argument must all match.
+        self.scope = vec![format!("{cluster},{GROUP_TAG}{group}"), format!("--keep-tag={order}")];
     }
 
     /// Checks that the repository exists and the password fits. Call this first: only it fails quickly.
@@ -108,15 +109,21 @@ impl Repository {
         }
     }
 
-    /// Removes the snapshots that the retention does not keep. Without any rule, all are kept.
+    /// Removes the snapshots that the retention does not keep, except those with the ids in `pinned`. Without any rule,
+    /// all are kept.
     ///
     /// # Errors
     /// Returns restic's error.
-    pub async fn forget(&self, keep: Retention) -> Result<(), ResticError> {
-        match forget_arguments(keep) {
-            Some(arguments) => self.quietly([arguments, self.scope.clone()].concat()).await.map(drop),
-            None => Ok(()),
+    pub async fn forget(&self, keep: Retention, pinned: &[String]) -> Result<(), ResticError> {
+        let Some(mut arguments) = forget_arguments(keep) else { return Ok(()) };
+        arguments.extend_from_slice(&self.scope);
+        if !pinned.is_empty() {
+            if self.scope.is_empty() {
+                return Err(ResticError::Failed("snapshots without an origin cannot be pinned".to_owned()));
+            }
+            arguments.extend(pin_arguments(&self.list().await?, pinned));
         }
+        self.quietly(arguments).await.map(drop)
     }
 
     /// Checks the repository and a part of its data that changes each week, and then deletes unused data.
@@ -254,9 +261,22 @@ fn forget_arguments(keep: Retention) -> Option<Vec<String>> {
     (!rules.is_empty()).then(|| [words(&["forget", HOST, GROUP_BY, "--retry-lock=30s"]), rules].concat())
 }
 
+/// restic cannot keep a snapshot by its id, but each snapshot with an origin has a tag of its own.
+fn pin_arguments(all: &[pb::StoredBackup], pinned: &[String]) -> Vec<String> {
+    let kept = all.iter().filter(|backup| pinned.iter().any(|id| backup.id.starts_with(id)));
+    kept.map(|backup| format!("--keep-tag={ORDER_TAG}{}.{}", backup.era, backup.index)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pinned_snapshot_is_kept_by_its_tag() {
+        let backup = |id: &str, index| pb::StoredBackup { id: id.into(), era: 1, index, ..Default::default() };
+        let arguments = pin_arguments(&[backup("aa11", 5), backup("bb22", 7)], &words(&["bb22", "gone"]));
+        assert_eq!(arguments, [format!("--keep-tag={ORDER_TAG}1.7")]);
+    }
 
     #[test]
     fn a_retention_without_rules_removes_nothing() {

@@ -19,6 +19,8 @@ pub struct Job<'a> {
     pub access: &'a pb::RepositoryAccess,
     /// The copy that restic reads. Nothing changes it meanwhile.
     pub folder: &'a Path,
+    /// Ids of the snapshots that the retention must not remove.
+    pub pinned: &'a [String],
 }
 
 /// Stores a snapshot for the instant `result.wall`, and then applies the retention. `result` shows how far it got.
@@ -38,7 +40,7 @@ pub async fn back_up(
     let stored = repository.store(&paths, &job.group.volumes, result.wall, progress).await;
     let stored = stored.map_err(|error| error.to_string())?;
     (result.snapshot, result.size) = (stored.id, stored.size);
-    let forgotten = repository.forget(job.settings.keep).await;
+    let forgotten = repository.forget(job.settings.keep, job.pinned).await;
     forgotten.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;
     if job.run.maintains {
         let maintained = repository.maintain(result.wall).await;
