@@ -12,6 +12,13 @@ use rswarm_types::limits::PROJECT_PATH_BYTES_MAX;
 use rswarm_types::spec::ARCHIVE_ROOT;
 use tar::{Archive, EntryType};
 
+/// Unpacks the archive into a new volume's folder, unless its disk is too full.
+pub fn fill_volume(packed: &[u8], folder: &Path) -> io::Result<()> {
+    let bytes = io::copy(&mut GzDecoder::new(packed).take(PROJECT_PATH_BYTES_MAX), &mut io::sink())?;
+    rswarm_image::rootfs::check_space(folder, bytes)?;
+    unpack(packed, folder, None)
+}
+
 /// Creates the archive's file or folder at `to`, which nobody else may write. If `to` is an empty folder, it becomes
 /// the archive's folder, or gets its file. `users` is the map of the container's user namespace.
 pub fn unpack(packed: &[u8], to: &Path, users: Option<&UserMap>) -> io::Result<()> {

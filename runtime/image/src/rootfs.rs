@@ -2,8 +2,8 @@
 //!
 //! Every path is resolved with `openat2(RESOLVE_IN_ROOT)`, because the image may contain any symlink.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, OsStr};
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
@@ -14,11 +14,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod, futimens,
-    linkat, mkdirat, mknodat, openat, readlinkat, statat, symlinkat,
+    linkat, mkdirat, mknodat, openat, readlinkat, statat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
 use crate::confined;
+use crate::layer::layered::open_folder;
 
 /// Maximum number of bytes to read from `/etc/passwd` and `/etc/group`.
 const TEXT_BYTES_MAX: u64 = 4 * 1_024 * 1_024;
@@ -127,6 +128,7 @@ fn split(path: &str) -> (&str, &str) {
 /// Copies the folder `path` of the image into an empty volume, including owners, modes, times and extended attributes.
 ///
 /// A lock ensures that only one container at a time copies into a volume. A volume that is not empty is not changed.
+/// A failed copy leaves the volume empty, because the next start would take a part of the files for all of them.
 pub fn fill_volume(root: &Root, path: &str, volume: &Path) -> io::Result<()> {
     let source = match root.open_in(path, OFlags::RDONLY | OFlags::DIRECTORY) {
         Ok(fd) => fd,
@@ -135,11 +137,46 @@ pub fn fill_volume(root: &Root, path: &str, volume: &Path) -> io::Result<()> {
     };
     let target = openat(CWD, volume, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     rustix::fs::flock(&target, rustix::fs::FlockOperation::LockExclusive)?;
-    let is_empty = entries(&target)?.is_empty();
-    if is_empty {
-        Copying { volume: &target, links: BTreeMap::new() }.folder(&source, &target, Path::new(""), 0)?;
+    if !entries(&target)?.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    check_space(volume, bytes_below(&source, &mut BTreeSet::new(), 0)?)?;
+    let mut copying = Copying { volume: &target, links: BTreeMap::new(), created: Vec::new() };
+    let Err(error) = copying.folder(&source, &target, Path::new(""), 0) else { return Ok(()) };
+    match copying.undo() {
+        Ok(()) => Err(error),
+        Err(more) => Err(io::Error::new(error.kind(), format!("{error}; a part of the copy remains: {more}"))),
+    }
+}
+
+/// Fails unless the file system of `folder` has room for a copy of this size.
+pub fn check_space(folder: &Path, needed_bytes: u64) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(folder)?;
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    // Some file systems report no size at all.
+    if needed_bytes <= free_bytes || disk.f_blocks == 0 {
+        return Ok(());
+    }
+    let (needed, free) = (needed_bytes.div_ceil(1_024), free_bytes / 1_024);
+    let text = format!("no space left on device: the copy needs {needed} KiB, and {free} KiB are free");
+    Err(io::Error::new(io::ErrorKind::StorageFull, text))
+}
+
+/// Returns the size of the files below a folder. `seen` has the files with several links that were already counted.
+fn bytes_below(folder: &OwnedFd, seen: &mut BTreeSet<(u64, u64)>, depth: usize) -> io::Result<u64> {
+    let mut bytes = 0_u64;
+    for name in entries(folder)? {
+        let stat = statat(folder, &name, AtFlags::SYMLINK_NOFOLLOW)?;
+        bytes = bytes.saturating_add(match FileType::from_raw_mode(stat.st_mode) {
+            // The copy refuses deeper folders.
+            FileType::Directory if depth < DEPTH_MAX => bytes_below(&open_folder(folder, &name)?, seen, depth + 1)?,
+            FileType::RegularFile if stat.st_nlink == 1 || seen.insert((stat.st_dev, stat.st_ino)) => {
+                stat.st_size.unsigned_abs()
+            }
+            _ => 0,
+        });
+    }
+    Ok(bytes)
 }
 
 /// State of a copy into an empty volume.
@@ -148,6 +185,8 @@ struct Copying<'a> {
     /// Files with several hard links that were already copied: their paths in the volume, by their device and inode
     /// number in the image.
     links: BTreeMap<(u64, u64), PathBuf>,
+    /// Paths in the volume that this copy has created, oldest first.
+    created: Vec<PathBuf>,
 }
 
 fn entries(folder: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
@@ -162,6 +201,20 @@ fn entries(folder: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
 }
 
 impl Copying<'_> {
+    /// Removes only what this copy has created, because a running container may have written to the volume meanwhile.
+    fn undo(&self) -> io::Result<()> {
+        for path in self.created.iter().rev() {
+            let (Some(above), Some(name)) = (path.parent(), path.file_name()) else { continue };
+            let above = Path::new("/").join(above);
+            let above = confined::open_in(self.volume, above.as_os_str().as_bytes(), OFlags::PATH | OFlags::DIRECTORY)?;
+            match unlinkat(&above, name, AtFlags::empty()) {
+                Err(Errno::ISDIR) => unlinkat(&above, name, AtFlags::REMOVEDIR)?,
+                removed => removed?,
+            }
+        }
+        Ok(())
+    }
+
     /// Copies the content of a folder. `path` is the folder's path in the volume.
     fn folder(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
@@ -181,7 +234,11 @@ impl Copying<'_> {
         let can_be_linked = !matches!(kind, FileType::Directory | FileType::Socket | FileType::Unknown);
         if can_be_linked && stat.st_nlink > 1 {
             match self.links.entry((stat.st_dev, stat.st_ino)) {
-                Entry::Occupied(first) => return Ok(linkat(self.volume, first.get(), to, name, AtFlags::empty())?),
+                Entry::Occupied(first) => {
+                    linkat(self.volume, first.get(), to, name, AtFlags::empty())?;
+                    self.created.push(path.to_owned());
+                    return Ok(());
+                }
                 Entry::Vacant(free) => drop(free.insert(path.to_owned())),
             }
         }
@@ -190,6 +247,7 @@ impl Copying<'_> {
         match kind {
             FileType::Directory => {
                 mkdirat(to, name, Mode::RWXU)?;
+                self.created.push(path.to_owned());
                 let source = openat(from, name, read | OFlags::DIRECTORY, Mode::empty())?;
                 let target = openat(to, name, read | OFlags::DIRECTORY, Mode::empty())?;
                 self.folder(&source, &target, path, depth + 1)?;
@@ -198,16 +256,19 @@ impl Copying<'_> {
                 let source = openat(from, name, read, Mode::empty())?;
                 let write = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
                 let target = File::from(openat(to, name, write, Mode::RUSR | Mode::WUSR)?);
+                self.created.push(path.to_owned());
                 let mut reader = File::from(source);
                 io::copy(&mut reader, &mut &target)?;
                 copy_attributes(&OwnedFd::from(reader), &OwnedFd::from(target))?;
             }
             FileType::Symlink => {
                 symlinkat(readlinkat(from, name, Vec::new())?, to, name)?;
+                self.created.push(path.to_owned());
                 chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
             }
             FileType::Fifo | FileType::CharacterDevice | FileType::BlockDevice => {
                 mknodat(to, name, kind, Mode::from_raw_mode(stat.st_mode), stat.st_rdev)?;
+                self.created.push(path.to_owned());
                 chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
             }
             // A socket file is useless without the process that listens on it.

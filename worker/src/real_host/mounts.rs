@@ -119,7 +119,7 @@ impl RealHost {
             let packed = Arc::clone(
                 &payload.ok_or_else(|| format!("the content for volume {name} has not arrived"))?.content.bytes,
             );
-            let fill = move |folder: &Path| project_files::unpack(&packed, folder, None);
+            let fill = move |folder: &Path| project_files::fill_volume(&packed, folder);
             let created = self.volumes.create_filled(name, mount.volume.labels.clone(), fill).await;
             created.map_err(|error| format!("volume {name}: {}", chain(&error)))?;
             self.make_volumes(task, image).await.map_err(|error| error.to_string())?;
