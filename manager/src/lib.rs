@@ -20,6 +20,7 @@ mod jobs;
 mod leader;
 pub mod liveness;
 pub mod load;
+mod lookup;
 pub mod manager;
 pub mod orchestrate;
 mod preview;

@@ -393,6 +393,14 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
             Ok(Response::new(pb::VolumeNames { names }))
         })
     }
+
+    fn look_up(&self, request: Request<pb::LookupRequest>) -> Reply<'_, pb::LookupReply> {
+        Box::pin(async move {
+            let node = node_of(&self.core, &request)?.node;
+            let state = self.core.consensus.read().await.map_err(Status::from)?.state;
+            crate::lookup::answer(&state, node, request.into_inner()).map(Response::new).map_err(status::from_wire)
+        })
+    }
 }
 
 /// Serves calls from other managers.

@@ -78,6 +78,11 @@ pub trait Link: Send + Sync + 'static {
         Err("this node cannot ask managers about volumes".to_owned())
     }
 
+    /// Returns the cluster's records that concern this node's own containers.
+    async fn look_up(&self, _manager: SocketAddr, _request: pb::LookupRequest) -> Result<pb::LookupReply, String> {
+        Err("this node cannot ask managers".to_owned())
+    }
+
     /// Sends the results of an examination to a manager.
     async fn examined(&self, manager: SocketAddr, run: u128, examination: Examination) -> Result<(), String>;
 
@@ -276,6 +281,15 @@ impl Link for GrpcLink {
         match client.needed_volumes(pb::VolumeNames { names }).await {
             Ok(answer) => Ok(answer.into_inner().names),
             Err(status) if status.code() == tonic::Code::Unimplemented => Err("it is older than version 0.4.0".into()),
+            Err(status) => Err(words(&status)),
+        }
+    }
+
+    async fn look_up(&self, manager: SocketAddr, request: pb::LookupRequest) -> Result<pb::LookupReply, String> {
+        let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
+        match client.look_up(request).await {
+            Ok(answer) => Ok(answer.into_inner()),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(pb::LookupReply::default()),
             Err(status) => Err(words(&status)),
         }
     }

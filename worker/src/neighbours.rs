@@ -15,6 +15,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_image::{Digest, ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
 use rswarm_netd::handover::{Expected, Handover};
 use rswarm_types::NodeId;
+use rswarm_types::level::LOOKUP_LEVEL;
 use rswarm_types::sort::SortExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -184,6 +185,19 @@ impl Worker {
     /// Returns the reason if no manager answers.
     pub async fn needed_volumes(&self, names: Vec<String>) -> Result<Vec<String>, String> {
         self.ask_any_manager(|manager| self.inner.link.needed_volumes(manager, names.clone())).await
+    }
+
+    /// Returns the cluster's records that concern this node's own containers; none below [`LOOKUP_LEVEL`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if no manager answers.
+    pub async fn look_up(&self, request: pb::LookupRequest) -> Result<pb::LookupReply, String> {
+        // The level is 0 until the first orders arrive.
+        if (1..LOOKUP_LEVEL).contains(&self.level()) {
+            return Ok(pb::LookupReply::default());
+        }
+        self.ask_any_manager(|manager| self.inner.link.look_up(manager, request.clone())).await
     }
 
     async fn ask_any_manager<T, F>(&self, ask: impl Fn(SocketAddr) -> F) -> Result<T, String>

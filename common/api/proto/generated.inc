@@ -6907,6 +6907,63 @@ pub struct VolumeNames {
     #[prost(string, repeated, tag = "1")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Each field is a question of its own, and may be empty.
+/// project: the name of a Compose project. task: the id of one ProjectTask.
+/// volumes: names that the calling node lacks. slots: those whose writable layer it keeps.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LookupRequest {
+    #[prost(string, tag = "1")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "3")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "4")]
+    pub slots: ::prost::alloc::vec::Vec<ServiceSlot>,
+}
+/// tasks: empty unless the project is a stack with Compose's meaning.
+/// elsewhere: the name of the node with the data, by volume. ended: slots that no longer need their layer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LookupReply {
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<ProjectTask>,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub elsewhere: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(message, repeated, tag = "3")]
+    pub ended: ::prost::alloc::vec::Vec<ServiceSlot>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceSlot {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub slot: ::prost::alloc::string::String,
+}
+/// A service without a live task appears once, with its own id and name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectTask {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub number: u64,
+    #[prost(string, tag = "6")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub node_name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8")]
+    pub is_running: bool,
+    #[prost(uint64, tag = "9")]
+    pub created_at: u64,
+}
 /// digest: a blob of the image. Empty: the manifest of `image`.
 /// offset: number of bytes to skip.
 /// except: nodes that must not be used, because they returned wrong data.
@@ -8164,6 +8221,19 @@ pub mod dispatcher_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Returns the cluster's records that concern the calling node's own containers. Since 0.6.0.
+        pub fn look_up(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LookupRequest>,
+        ) -> Reply<'static, super::LookupReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LookupRequest>,
+            ) -> Reply<'static, super::LookupReply> {
+                caller.unary("/rswarm.v1.Dispatcher/LookUp", request)
+            }
+            call(&self.0, request.into_request())
+        }
     }
 }
 pub mod dispatcher_server {
@@ -8271,6 +8341,11 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::VolumeNames>,
         ) -> Reply<'_, super::VolumeNames>;
+        /// Returns the cluster's records that concern the calling node's own containers. Since 0.6.0.
+        fn look_up(
+            &self,
+            request: tonic::Request<super::LookupRequest>,
+        ) -> Reply<'_, super::LookupReply>;
     }
     /// Serves an implementation of [`Dispatcher`].
     pub struct DispatcherServer<T> {
@@ -8363,6 +8438,9 @@ pub mod dispatcher_server {
                 }
                 "/rswarm.v1.Dispatcher/NeededVolumes" => {
                     call.unary(|service, request| service.needed_volumes(request))
+                }
+                "/rswarm.v1.Dispatcher/LookUp" => {
+                    call.unary(|service, request| service.look_up(request))
                 }
                 _ => call.unknown(),
             }
@@ -13791,6 +13869,19 @@ pub mod node_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Asks a manager, whatever the node's `control` setting is. The reply is empty outside a cluster.
+        pub fn look_up(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LookupRequest>,
+        ) -> Reply<'static, super::LookupReply> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LookupRequest>,
+            ) -> Reply<'static, super::LookupReply> {
+                caller.unary("/rswarm.v1.NodeApi/LookUp", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Like ListVolumes, with the size of each volume.
         pub fn measure_volumes(
             &mut self,
@@ -14142,6 +14233,11 @@ pub mod node_api_server {
             &self,
             request: tonic::Request<super::VolumeNames>,
         ) -> Reply<'_, super::VolumeNames>;
+        /// Asks a manager, whatever the node's `control` setting is. The reply is empty outside a cluster.
+        fn look_up(
+            &self,
+            request: tonic::Request<super::LookupRequest>,
+        ) -> Reply<'_, super::LookupReply>;
         /// Like ListVolumes, with the size of each volume.
         fn measure_volumes(
             &self,
@@ -14392,6 +14488,9 @@ pub mod node_api_server {
                 "/rswarm.v1.NodeApi/NeededVolumes" => {
                     call.unary(|service, request| service.needed_volumes(request))
                 }
+                "/rswarm.v1.NodeApi/LookUp" => {
+                    call.unary(|service, request| service.look_up(request))
+                }
                 "/rswarm.v1.NodeApi/MeasureVolumes" => {
                     call.unary(|service, request| service.measure_volumes(request))
                 }
@@ -14501,6 +14600,8 @@ crate::grpc::coded!(LoginReply);
 crate::grpc::coded!(LoginRequest);
 crate::grpc::coded!(LogsOfTask);
 crate::grpc::coded!(LogsRequest);
+crate::grpc::coded!(LookupReply);
+crate::grpc::coded!(LookupRequest);
 crate::grpc::coded!(NeededImagesReply);
 crate::grpc::coded!(NeededImagesRequest);
 crate::grpc::coded!(Network);

@@ -48,6 +48,12 @@ pub const TEAMS_LEVEL: u32 = 5;
 /// Feature level of nodes that keep samples of their load.
 pub const LOAD_LEVEL: u32 = 4;
 
+/// Level from which a node asks managers about Compose projects, volumes on other nodes and ended slots.
+pub const LOOKUP_LEVEL: u32 = 6;
+
+/// Feature level of nodes that keep the writable layers of Compose's slots, and record the disks of bind mounts.
+pub const KEPT_FILES_LEVEL: u32 = 6;
+
 /// Level from which nodes report failing requests and closed ports.
 pub const SYMPTOMS_LEVEL: u32 = 5;
 

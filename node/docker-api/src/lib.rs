@@ -7,6 +7,7 @@
 mod answer;
 mod builder;
 mod caller;
+pub mod compose;
 mod container_call;
 pub mod docker_json;
 pub mod filters;

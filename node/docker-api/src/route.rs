@@ -3,7 +3,6 @@
 use rswarm_types::payload::PayloadKind;
 
 use crate::answer::{ApiError, Response, ok};
-use crate::builder;
 use crate::handlers::{
     attach, containers, events, files, image_from, images, inspect_running, logs, networks, nodes, payloads, services,
     swarm, system, tasks, volumes,
@@ -11,6 +10,7 @@ use crate::handlers::{
 use crate::json::Json;
 use crate::request::Request;
 use crate::server::Engine;
+use crate::{builder, compose};
 
 /// Returns Docker's error for an unknown path or method.
 fn no_page() -> ApiError {
@@ -27,6 +27,11 @@ pub async fn route(engine: &Engine, asked: Request) -> Result<Response, ApiError
     // Only an import may name another platform, because it describes its archive.
     if matches!(path[..], ["containers" | "images", ..]) && asked.option("fromSrc").is_empty() {
         images::check_platforms(&asked)?;
+    }
+    if let ["containers", name, rest @ ..] = &path[..]
+        && let Some(task) = compose::marked_task(name)
+    {
+        return Box::pin(compose::answer(engine, asked, task, rest)).await;
     }
     match (method.as_str(), &path[..]) {
         ("GET" | "HEAD", ["_ping"]) => system::ping(engine).await,
@@ -115,7 +120,7 @@ pub async fn route(engine: &Engine, asked: Request) -> Result<Response, ApiError
     }
 }
 
-async fn container(engine: &Engine, asked: Request, path: &[&str]) -> Result<Response, ApiError> {
+pub(crate) async fn container(engine: &Engine, asked: Request, path: &[&str]) -> Result<Response, ApiError> {
     match (asked.method.clone().as_str(), path) {
         ("GET", ["json"]) => containers::list(engine, &asked).await,
         ("POST", ["create"]) => containers::create(engine, asked).await,

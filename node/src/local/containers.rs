@@ -212,6 +212,7 @@ impl LocalApi {
             let others: Vec<Mount> = others.collect();
             own.extend(others);
         }
+        self.check_container(&spec.task.container).await?;
         let reference = spec.task.container.image.clone();
         self.follow_name(&reference).await?;
         let image = self.daemon.images.get(&reference);
@@ -270,6 +271,7 @@ impl LocalApi {
 
     pub(super) async fn start_one(&self, request: pb::StartContainerRequest) -> Result<pb::Empty, Status> {
         let (worker, id) = self.standalone(&request.name).await?;
+        self.check_start(&worker, id).await?;
         // Only a new run can wait for the client before it produces output.
         if request.is_attached && worker.standing(id).await.is_some_and(|standing| standing.phase != Phase::Running) {
             self.daemon.runtime.await_reader(&id.to_string());
@@ -290,6 +292,7 @@ impl LocalApi {
     pub(super) async fn restart_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
         let stop = stop_order(request.stop)?;
         let (worker, id) = self.running_or_named(&request.name).await?;
+        self.check_start(&worker, id).await?;
         let (mut watch, stop) = (Watch::new(&self.daemon, worker, id), &stop);
         watch
             .call(|worker| async move { worker.restart_container(id, stop.clone()).await })

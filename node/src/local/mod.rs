@@ -10,6 +10,7 @@ mod image_names;
 mod image_store;
 mod images;
 mod info;
+mod lookup;
 mod made_images;
 mod mounts;
 mod names;

@@ -64,6 +64,7 @@ impl LocalApi {
     }
 
     pub(super) async fn make_network(&self, request: pb::NetworkSpec) -> Result<pb::Network, Status> {
+        self.check_project(&request.labels).await?;
         let spec = NetworkSpec::from_pb(request).map_err(status::from_wire)?;
         let around = self.daemon.surroundings().map_err(|error| refused(&error))?;
         let (id, now) = (NetworkId(self.daemon.environment.random()), self.daemon.environment.wall());

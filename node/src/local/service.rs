@@ -146,6 +146,7 @@ forward! {
         list_build_cache(pb::Empty) -> pb::BuildCacheList = cache_list;
         check_login(pb::LoginRequest) -> pb::LoginReply = login;
         needed_volumes(pb::VolumeNames) -> pb::VolumeNames = volumes_of_services;
+        look_up(pb::LookupRequest) -> pb::LookupReply = look_up_for_client;
         measure_volumes(pb::Empty) -> pb::VolumeList = volume_sizes;
     }
     // These methods get the caller, and decide themselves.

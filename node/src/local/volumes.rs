@@ -12,7 +12,6 @@ use tonic::Status;
 
 use super::LocalApi;
 use crate::errors::chain;
-use crate::life::State;
 
 fn refused(error: &VolumeError) -> Status {
     let text = chain(error);
@@ -47,6 +46,7 @@ fn shown(volume: Volume) -> pb::Volume {
 
 impl LocalApi {
     pub(super) async fn make_volume(&self, request: pb::Volume) -> Result<pb::Volume, Status> {
+        self.check_project(&request.labels).await?;
         let mut wanted_state =
             VolumeWish { driver: driver_name(&request.driver), options: request.options, labels: request.labels };
         let problems = validate::volume_driver(&wanted_state.driver, &wanted_state.options);
@@ -102,17 +102,12 @@ impl LocalApi {
 
     /// Returns which of these volumes services use or wait for. A node in a cluster never guesses this.
     pub(super) async fn volumes_of_services(&self, request: pb::VolumeNames) -> Result<pb::VolumeNames, Status> {
-        let (worker, state) = {
-            let view = self.daemon.membership.view();
-            (view.member.as_ref().map(|member| member.worker.clone()), view.state.clone())
-        };
         let (mut managed, others): (Vec<_>, Vec<_>) =
             request.names.into_iter().partition(|name| self.daemon.volumes.is_managed(name));
-        let names = match (worker, state) {
-            (_, State::NoCluster | State::Removed(_)) => Ok(Vec::new()),
-            (Some(worker), _) => worker.needed_volumes(others).await,
-            (None, State::Locked) => Err("this manager is locked".to_owned()),
-            (None, _) => Err("this node is not connected to its cluster".to_owned()),
+        let names = match self.cluster_worker() {
+            Ok(Some(worker)) => worker.needed_volumes(others).await,
+            Ok(None) => Ok(Vec::new()),
+            Err(why) => Err(why),
         };
         let names = names.map(|names| {
             managed.extend(names);

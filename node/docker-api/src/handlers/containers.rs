@@ -139,6 +139,7 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
         return Err(ApiError::invalid(format!("invalid port filter \"{text}\"; allowed: PORT[-PORT][/PROTOCOL]")));
     }
     let mut containers = all(engine, asked.is("size")).await?;
+    crate::compose::add_tasks(engine, &filters, &mut containers).await?;
     let bound = |key: &str| -> Result<Option<u64>, ApiError> {
         let Some(name) = filters.values(key).last() else { return Ok(None) };
         find_listed(containers.iter().map(|listed| &listed.container), name)

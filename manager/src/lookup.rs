@@ -1,0 +1,106 @@
+//! Answers what a node must know about the cluster to decide about its own containers. Pure.
+//!
+//! Every node may ask, so the answers contain names and states, but no specs.
+
+use rswarm_api::{Wire, WireError, pb};
+use rswarm_store::State;
+use rswarm_types::service::Service;
+use rswarm_types::task::{Slot, Task};
+use rswarm_types::task_state::TaskState;
+use rswarm_types::{NodeId, ServiceId, TaskId};
+
+pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Result<pb::LookupReply, WireError> {
+    let mut reply = pb::LookupReply::default();
+    if !request.project.is_empty() {
+        for service in state.services_labelled_with_stack(&request.project) {
+            reply.tasks.extend(project_tasks(state, service));
+        }
+    }
+    if !request.task.is_empty() {
+        reply.tasks.extend(find_task(state, Wire::from_pb(request.task)?));
+    }
+    for volume in request.volumes {
+        if let Some(node) = other_node_with(state, &volume, asker) {
+            reply.elsewhere.insert(volume, node_name(state, node));
+        }
+    }
+    for slot in request.slots {
+        if has_ended(state, Wire::from_pb(slot.service.clone())?, &slot.slot, asker) {
+            reply.ended.push(slot);
+        }
+    }
+    Ok(reply)
+}
+
+/// Returns at least one row for a service with Compose's meaning. One that is being removed may still write its data.
+fn project_tasks(state: &State, service: &Service) -> Vec<pb::ProjectTask> {
+    let tasks = || state.tasks_of_service(service.id);
+    let is_gone = service.removing && tasks().all(|task| task.status.state.is_terminal());
+    if is_gone || !service.spec.is_compose() {
+        return Vec::new();
+    }
+    let live: Vec<_> = tasks().filter(|task| task.is_live()).map(|task| task_row(state, service, task)).collect();
+    if live.is_empty() { vec![service_row(service)] } else { live }
+}
+
+fn find_task(state: &State, id: TaskId) -> Option<pb::ProjectTask> {
+    let task = state.task(id);
+    let service = state.service(task.map_or(ServiceId(id.0), |task| task.service))?;
+    if !service.spec.is_compose() {
+        return None;
+    }
+    Some(task.map_or_else(|| service_row(service), |task| task_row(state, service, task)))
+}
+
+fn service_row(service: &Service) -> pb::ProjectTask {
+    pb::ProjectTask {
+        id: service.id.to_pb(),
+        name: service.spec.name.clone(),
+        project: service.spec.stack().unwrap_or_default().to_owned(),
+        service: service.spec.name.clone(),
+        number: 1,
+        image: service.spec.task.container.image.clone(),
+        node_name: String::new(),
+        is_running: false,
+        created_at: service.meta.created_at.0,
+    }
+}
+
+fn task_row(state: &State, service: &Service, task: &Task) -> pb::ProjectTask {
+    pb::ProjectTask {
+        id: task.id.to_pb(),
+        name: task.name(),
+        number: if let Slot::Number(number) = task.slot { number } else { 1 },
+        image: task.spec.task.container.image.clone(),
+        node_name: task.node.map(|node| node_name(state, node)).unwrap_or_default(),
+        is_running: matches!(task.status.state, TaskState::Starting | TaskState::Running),
+        created_at: task.meta.created_at.0,
+        ..service_row(service)
+    }
+}
+
+fn node_name(state: &State, id: NodeId) -> String {
+    state.node(id).map_or_else(|| id.to_string(), |node| node.display_name())
+}
+
+/// Returns another node with a volume's data. Volumes that only standalone containers have used belong to their nodes,
+/// as in Docker, and do not count.
+fn other_node_with(state: &State, volume: &str, asker: NodeId) -> Option<NodeId> {
+    if let Some(group) = state.group_of_volume(volume) {
+        return group.owner.filter(|owner| *owner != asker);
+    }
+    let used = state.locations_of(volume).filter(|one| one.has_run || !one.stack.is_empty());
+    let elsewhere = used.filter(|one| state.host_of(one.node).is_some_and(|host| host != asker));
+    state.host_of(elsewhere.max_by_key(|one| (one.has_run, !one.is_guest, one.at))?.node)
+}
+
+/// Returns whether no task will continue with the files that a slot has left on a node.
+fn has_ended(state: &State, service: ServiceId, slot: &str, asker: NodeId) -> bool {
+    let Some(service) = state.service(service).filter(|service| !service.removing) else { return true };
+    let mut tasks = state.tasks_of_service(service.id).filter(|task| task.slot.to_string() == slot).peekable();
+    if tasks.peek().is_none() {
+        // A service that was scaled down may get the slot again.
+        return service.spec.mode.is_job();
+    }
+    tasks.any(|task| task.is_live() && task.has_run() && task.node != Some(asker))
+}

@@ -1,0 +1,165 @@
+//! Lets Docker Compose see a project that runs as a stack, but not change it.
+//!
+//! Compose lists a project's containers in the same way for `ps` as for `stop`, and succeeds if it finds none. Its list
+//! therefore gets the stack's tasks on all nodes. Their ids have a mark, by which later requests for changes are refused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rswarm_api::{Wire, pb};
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::standalone::Standalone;
+use rswarm_types::{TaskId, TimestampMs};
+
+use crate::answer::{ApiError, Response, ok};
+use crate::caller::Door;
+use crate::docker_json::{self, Listed};
+use crate::filters::Filters;
+use crate::handlers::containers;
+use crate::request::Request;
+use crate::route;
+use crate::server::Engine;
+
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// Compose sets these two labels on its containers, and filters its lists of containers by at least one of them.
+const HASH_LABEL: &str = "com.docker.compose.config-hash";
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+/// Labels that tell Compose's objects from containers that have only inherited [`PROJECT_LABEL`] from their image.
+const OBJECT_LABELS: [&str; 4] = [HASH_LABEL, ONE_OFF_LABEL, "com.docker.compose.network", "com.docker.compose.volume"];
+/// The second half of a marked id. The first half is the task's id, so short ids stay the same.
+const MARK: &str = "00000000000000000000000000000000";
+
+/// Returns the project for which Compose creates a container, network or volume with these labels.
+pub fn project_of(labels: &BTreeMap<String, String>) -> Option<&str> {
+    let project = labels.get(PROJECT_LABEL)?;
+    OBJECT_LABELS.iter().any(|label| labels.contains_key(*label)).then_some(project)
+}
+
+/// Returns the error for a change that Compose wants to make to a stack.
+pub fn refusal(project: &str) -> String {
+    format!(
+        "project {project} runs as a stack of rswarm, so docker compose cannot change it; on a manager, use:\n  \
+         up       rswarm up -p {project}\n  \
+         down     rswarm down -p {project}\n  \
+         stop     rswarm service scale {project}_SERVICE=0\n  \
+         restart  rswarm service update --force {project}_SERVICE\n  \
+         run      rswarm exec {project}_SERVICE COMMAND"
+    )
+}
+
+/// Adds a stack's tasks to this node's containers, if Compose asks for the containers of that project.
+pub(crate) async fn add_tasks(engine: &Engine, filters: &Filters, all: &mut Vec<Listed>) -> Result<(), ApiError> {
+    let Some(project) = wanted_project(filters) else { return Ok(()) };
+    if engine.door == Door::ReadOnly || engine.token.as_ref().is_some_and(|rights| !rights.is_admin()) {
+        return Ok(());
+    }
+    let is_own = |listed: &Listed| project_of(&listed.container.labels) == Some(project);
+    // Compose must be able to stop the containers that it runs itself, also without a manager.
+    if all.iter().any(|listed| is_own(listed) && listed.container.state == "running") {
+        return Ok(());
+    }
+    for task in look_up(engine, pb::LookupRequest { project: project.to_owned(), ..Default::default() }).await? {
+        let id: TaskId = Wire::from_pb(task.id.clone())?;
+        let mut listed = match all.iter().position(|listed| listed.container.id == id.to_string()) {
+            Some(at) => all.swap_remove(at),
+            None => Listed::read(summary(&task))?,
+        };
+        listed.container.id = marked_id(id);
+        listed.container.labels.extend(labels(&task));
+        all.push(listed);
+    }
+    Ok(())
+}
+
+/// Returns the task behind an id from Compose's list.
+pub(crate) fn marked_task(id: &str) -> Option<TaskId> {
+    TaskId::from_container_id(&id.strip_suffix(MARK)?.repeat(2))
+}
+
+/// Answers a request for `/containers/ID/…` with a marked id.
+pub(crate) async fn answer(engine: &Engine, asked: Request, id: TaskId, rest: &[&str]) -> Result<Response, ApiError> {
+    let found = look_up(engine, pb::LookupRequest { task: id.to_pb(), ..Default::default() }).await?.pop();
+    let task = found.ok_or_else(|| ApiError::not_found(format!("No such container: {}", marked_id(id))))?;
+    let leaves_it_running = matches!(
+        (asked.method.as_str(), rest),
+        ("GET" | "HEAD", _) | ("POST", ["exec" | "attach" | "resize" | "wait"]) | ("PUT", ["archive"])
+    );
+    if !leaves_it_running {
+        // Compose ignores the statuses 404 and 409 when it removes a container.
+        return Err(ApiError::invalid(refusal(&task.project)));
+    }
+    let name = id.to_string();
+    match containers::details_here(engine, &name).await {
+        Ok(_) => route::container(engine, asked, &[&[name.as_str()], rest].concat()).await,
+        Err(error) if error.code != http::StatusCode::NOT_FOUND => Err(error),
+        Err(_) if rest == ["json"] => {
+            let shown = docker_json::standalone(details(id, &task), &[])?;
+            Ok(ok(shown.changing(&["Id"], mark)))
+        }
+        Err(_) => Err(ApiError::invalid(format!(
+            "{} does not run on this node; on a manager, use rswarm exec, rswarm cp or rswarm service logs with {}",
+            task.name, task.service
+        ))),
+    }
+}
+
+fn wanted_project(filters: &Filters) -> Option<&str> {
+    let project = filters.values("label").find_map(|label| label.strip_prefix(PROJECT_LABEL)?.strip_prefix('='))?;
+    filters.values("label").any(|label| label == HASH_LABEL || label.starts_with(ONE_OFF_LABEL)).then_some(project)
+}
+
+fn marked_id(id: TaskId) -> String {
+    format!("{:032x}{MARK}", id.0)
+}
+
+fn mark(id: &str) -> String {
+    id.parse().map_or_else(|_| id.to_owned(), marked_id)
+}
+
+async fn look_up(engine: &Engine, request: pb::LookupRequest) -> Result<Vec<pb::ProjectTask>, ApiError> {
+    Ok(engine.daemon.node(request, |mut c, r| async move { c.look_up(r).await }).await?.tasks)
+}
+
+fn labels(task: &pb::ProjectTask) -> BTreeMap<String, String> {
+    let service = task.service.strip_prefix(&format!("{}_", task.project)).unwrap_or(&task.service);
+    let labels = [
+        (PROJECT_LABEL, task.project.as_str()),
+        ("com.docker.compose.service", service),
+        ("com.docker.compose.container-number", &task.number.to_string()),
+        (ONE_OFF_LABEL, "False"),
+        // No file has this hash, so `up` never reports that the project is up to date.
+        (HASH_LABEL, "rswarm"),
+    ];
+    labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+}
+
+fn state(task: &pb::ProjectTask) -> String {
+    if task.is_running { "running" } else { "exited" }.to_owned()
+}
+
+/// Describes a task without a container on this node, for a list.
+fn summary(task: &pb::ProjectTask) -> pb::Container {
+    pb::Container {
+        name: task.name.clone(),
+        image: task.image.clone(),
+        created_at: task.created_at,
+        state: state(task),
+        status: if task.is_running { format!("Up on {}", task.node_name) } else { "Not running".to_owned() },
+        service: task.service.clone(),
+        ..Default::default()
+    }
+}
+
+/// Like [`summary`], for `inspect`.
+fn details(id: TaskId, task: &pb::ProjectTask) -> pb::ContainerDetails {
+    let mut spec = ServiceSpec { name: task.name.clone(), ..ServiceSpec::default() };
+    spec.task.container.labels = labels(task);
+    let (image, created) = (task.image.clone(), TimestampMs(task.created_at));
+    let record = Standalone { id, spec: Arc::new(spec), image, created, ..Standalone::default() };
+    pb::ContainerDetails {
+        record: Some(record.to_pb()),
+        state: state(task),
+        health: "none".into(),
+        ..Default::default()
+    }
+}
