@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use crate::proc;
+pub use crate::used_disks::{ChangedDisk, UsedDisks};
 
 const FSTAB: &str = "/etc/fstab";
 /// Folder with the links by which an administrator enables systemd's units.
@@ -52,14 +53,14 @@ pub fn missing_for(source: &Path, is_read_only: bool) -> io::Result<Option<Missi
 /// Returns the file systems in /etc/fstab and in enabled mount units that are not mounted. Blocks the thread.
 ///
 /// # Errors
-/// If /etc/fstab or the kernel's list of mounts cannot be read.
+/// If /etc/fstab, a unit or the kernel's list of mounts cannot be read.
 pub fn missing() -> io::Result<Vec<MissingDisk>> {
     let fstab = match proc::text(FSTAB) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read?,
     };
     let mut listed: Vec<_> = in_fstab(&fstab).collect();
-    listed.extend(in_units(Path::new(UNITS)));
+    listed.extend(in_units(Path::new(UNITS))?);
     listed.retain(|disk| disk.point != Path::new("/"));
     if !listed.is_empty() {
         let mounted = proc::mount_points()?;
@@ -115,17 +116,43 @@ fn in_fstab(text: &str) -> impl Iterator<Item = MissingDisk> {
 }
 
 /// Returns the mount units that have a link in a folder such as `multi-user.target.wants`.
-fn in_units(units: &Path) -> Vec<MissingDisk> {
-    let entries = |folder: &Path, endings: &'static [&str]| {
-        let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-        paths.filter(move |path| endings.iter().any(|ending| path.extension().is_some_and(|found| found == *ending)))
+fn in_units(units: &Path) -> io::Result<Vec<MissingDisk>> {
+    let ends_in = |path: &Path, ending: &str| path.extension().is_some_and(|found| found == ending);
+    let mut disks = Vec::new();
+    for folder in entries(units)?.iter().filter(|path| ends_in(path, "wants") || ends_in(path, "requires")) {
+        for unit in entries(folder)?.iter().filter(|path| ends_in(path, "mount")) {
+            if let Some(point) = mount_point_in(unit)? {
+                disks.push(MissingDisk { point, listed_in: folder.clone(), is_automatic: true });
+            }
+        }
+    }
+    Ok(disks)
+}
+
+fn mount_point_in(unit: &Path) -> io::Result<Option<PathBuf>> {
+    let text = match proc::text(unit) {
+        // The link of a removed unit may remain.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|error| naming(unit, &error))?,
     };
-    let disk = |unit: PathBuf| {
-        let text = proc::text(&unit).ok()?;
-        let (_, point) = text.lines().filter_map(|line| line.split_once('=')).find(|(key, _)| key.trim() == "Where")?;
-        Some(MissingDisk { point: point.trim().into(), listed_in: unit.parent()?.to_owned(), is_automatic: true })
-    };
-    entries(units, &["wants", "requires"]).flat_map(|folder| entries(&folder, &["mount"])).filter_map(disk).collect()
+    let mut settings = text.lines().filter_map(|line| line.split_once('='));
+    Ok(settings.find(|(key, _)| key.trim() == "Where").map(|(_, point)| point.trim().into()))
+}
+
+/// Returns the paths in a folder. Only a folder that does not exist counts as empty.
+///
+/// # Errors
+/// If the folder cannot be read.
+pub fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(folder).and_then(|all| all.map(|entry| Ok(entry?.path())).collect()) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(Vec::new()),
+        listed => listed.map_err(|error| naming(folder, &error)),
+    }
+}
+
+/// Adds a path to an error.
+pub(crate) fn naming(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -153,7 +180,12 @@ mod tests {
             fs::write(units.path().join(format!("{name}.mount")), format!("[Mount]\nWhere = /{name}\n")).unwrap();
         }
         symlink("../on.mount", wants.join("on.mount")).unwrap();
-        assert_eq!(in_units(units.path()), [MissingDisk { point: "/on".into(), listed_in: wants, is_automatic: true }]);
+        assert_eq!(
+            in_units(units.path()).unwrap(),
+            [MissingDisk { point: "/on".into(), listed_in: wants.clone(), is_automatic: true }]
+        );
+        fs::create_dir(wants.join("unreadable.mount")).unwrap();
+        assert!(in_units(units.path()).unwrap_err().to_string().contains("unreadable.mount"));
     }
 
     #[test]

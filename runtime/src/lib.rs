@@ -30,6 +30,7 @@ mod seccomp;
 mod state;
 mod sys;
 mod tied;
+mod used_disks;
 mod user;
 mod user_map;
 mod user_namespace;
@@ -48,8 +49,8 @@ pub use plan::{
 };
 pub use rswarm_image::{Blocking, blocking, blocking_in};
 pub use runtime::{
-    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, OpenError, OperateError,
-    Outcome, OutwardHalf, Runtime, RuntimeConfig, StartError, StartErrorKind, Started, States,
+    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, LayerSlot, OpenError,
+    OperateError, Outcome, OutwardHalf, Runtime, RuntimeConfig, StartError, StartErrorKind, Started, States,
 };
 pub use shim::shim_main;
 pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, container_plan, stop_signal};

@@ -159,6 +159,9 @@ impl Worker {
                 left.push(format!("container {id}: {error}"));
             }
         }
+        if let Err(error) = host.discard_layers().await {
+            left.push(format!("the files of removed containers: {error}"));
+        }
         match own.is_empty() {
             true => left.extend(host.teardown().await),
             // Standalone containers still need their networks. The next worker removes those that only the cluster

@@ -45,6 +45,9 @@ pub enum PrepareError {
     /// A later attempt may succeed.
     #[error("{0}")]
     Failed(String),
+    /// The task shows this reason, and is prepared again soon.
+    #[error("{0}")]
+    Waiting(String),
 }
 
 /// The reason why a container did not start.
@@ -186,6 +189,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// Removes everything that is left of a container, including its logs. Succeeds if nothing is left.
     async fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> Result<(), String>;
+
+    /// Removes the writable layers that removed containers have left for their successors.
+    async fn discard_layers(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Returns all containers of this node.
     fn containers(&self) -> Containers;

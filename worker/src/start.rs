@@ -205,6 +205,8 @@ impl WorkerConfig {
             standalone: Arc::default(),
             restarting: Arc::default(),
             gateway: Mutex::default(),
+            keeps_files: self.description.feature_range.1 >= rswarm_types::level::KEPT_FILES_LEVEL,
+            removed: Default::default(),
             builds: self.builds.clone(),
             payloads,
             docker_socket: self.run_dir.join("docker.sock"),
@@ -257,7 +259,10 @@ impl Worker {
         })
         .await?;
         let keeper = KeyKeeper { ring, overlay: overlay.clone(), life: config.tunnel_key_life };
-        let host = config.host(overlay.clone(), managed, netd_cgroups);
+        let host = Arc::new(config.host(overlay.clone(), managed, netd_cgroups));
+        if let Some(orders) = &remembered.orders {
+            host.adopt_files(orders).await;
+        }
         host.restic.clean().await;
         let running = host.containers().into_iter().filter(|(_, container)| container.is_running());
         host.payloads.keep_only(&running.map(|(id, _)| id).collect());
@@ -272,7 +277,7 @@ impl Worker {
         let samples = Arc::clone(&host.samples);
         let parts = Parts {
             node,
-            host: Arc::new(host),
+            host: Arc::clone(&host) as _,
             link,
             ledger,
             standalone,
@@ -288,6 +293,8 @@ impl Worker {
             let sampling =
                 samples.keep(worker.clone(), config.runtime.clone(), Arc::clone(&edge), config.run_dir.clone());
             worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sampling).boxed());
+            let sweeping = host.sweep_layers(worker.clone());
+            worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sweeping).boxed());
             let waking = crate::wake::keep(worker.clone(), edge.holders());
             worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(waking).boxed());
         }

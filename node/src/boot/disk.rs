@@ -75,7 +75,7 @@ pub async fn wait(settings: &Settings) -> Result<(), AnyError> {
 /// Returns a disk that has the data folder or a part of it, and is not mounted.
 fn missing(data_dir: &Path) -> Result<Option<MissingDisk>, AnyError> {
     // A part, such as `volumes`, may be a link to another disk.
-    let parts = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let parts = disks::entries(data_dir)?.into_iter();
     let folders: Vec<PathBuf> = parts.chain([data_dir.to_owned()]).map(|path| disks::resolve(&path)).collect();
     let matters = |disk: &MissingDisk| folders.iter().any(|folder| disk.holds(folder) || disk.is_part_of(folder));
     let listed = disks::missing().map_err(|error| format!("cannot list the host's disks: {error}"))?;

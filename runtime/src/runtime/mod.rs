@@ -4,7 +4,9 @@ mod adopt;
 mod cgroups;
 mod enter;
 mod gates;
+mod journals;
 mod keep_logs;
+mod layers;
 mod program;
 mod remove;
 mod shutdown;
@@ -49,6 +51,7 @@ pub(crate) use remove::gone;
 
 pub use enter::{Entered, ExecError, ExecOutcome, InwardHalf, OutwardHalf};
 pub use gates::Frozen;
+pub use layers::LayerSlot;
 pub use start::{StartError, StartErrorKind, Started};
 pub use table::States;
 
@@ -160,6 +163,8 @@ struct Inner {
     hierarchies: Hierarchies,
     table: Mutex<Table>,
     gates: gates::Gates,
+    /// Locked while a layer changes its container.
+    layers: Mutex<()>,
     /// Ids of the containers to which a client will attach at their next start.
     awaited: Mutex<BTreeSet<String>>,
     /// Containers whose log is forwarded to a server.
@@ -228,6 +233,7 @@ impl Runtime {
             hierarchies,
             table: Mutex::default(),
             gates: gates::Gates::default(),
+            layers: Mutex::default(),
             awaited: Mutex::default(),
             forwarded: Mutex::default(),
             packed: Mutex::default(),
@@ -249,8 +255,16 @@ impl Runtime {
     /// # Cancel safety
     /// If the future is dropped, the start continues, and the container appears in [`Runtime::observe`].
     pub async fn start(&self, plan: ContainerPlan) -> Result<Started, StartError> {
+        self.start_in(None, plan).await
+    }
+
+    /// Like [`Runtime::start`]. A container with a slot continues with the files of its stopped predecessor.
+    ///
+    /// # Errors
+    /// Like [`Runtime::start`]. The slot then keeps its files.
+    pub async fn start_in(&self, slot: Option<LayerSlot>, plan: ContainerPlan) -> Result<Started, StartError> {
         let inner = Arc::clone(&self.inner);
-        let started = crate::blocking_in(&self.inner.tasks, move || start::start(&inner, plan));
+        let started = crate::blocking_in(&self.inner.tasks, move || start::start(&inner, plan, slot.as_ref()));
         started.await.unwrap_or_else(|error| Err(StartError::other(error.to_string())))
     }
 
@@ -351,6 +365,11 @@ impl Runtime {
         static WRITING: Mutex<()> = Mutex::new(());
         let _turn = WRITING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         DeployerFolders::add(&self.inner.config.containers_dir, folders)
+    }
+
+    /// Returns the record of the disks to which containers have written.
+    pub fn used_disks(&self) -> crate::disks::UsedDisks {
+        crate::disks::UsedDisks::new(&self.inner.config.containers_dir)
     }
 
     pub(crate) fn deployer_folders(&self) -> std::io::Result<DeployerFolders> {

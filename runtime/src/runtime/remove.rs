@@ -27,6 +27,7 @@ pub(super) fn remove_files(inner: &Inner, id: &str, with_logs: bool) -> io::Resu
     let dir = inner.dir(id);
     // The container may have ended while no daemon ran.
     crate::shim::run_poststop(&dir);
+    super::layers::park(inner, id)?;
     if with_logs {
         // The next daemon keeps logs that have no plan.
         gone(fs::remove_dir_all(dir.join("logs")))?;

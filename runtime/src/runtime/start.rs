@@ -12,6 +12,7 @@ use rswarm_types::errors::chain;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::process::{Pid, PidfdFlags};
 
+use super::layers::{self, LayerSlot};
 use super::remove::{free_project, gone};
 use super::{ContainerState, Exit, Inner, is_good_id};
 use crate::plan::ContainerPlan;
@@ -79,7 +80,7 @@ impl From<Failure> for StartError {
     }
 }
 
-pub(super) fn start(inner: &Arc<Inner>, plan: ContainerPlan) -> Result<Started, StartError> {
+pub(super) fn start(inner: &Arc<Inner>, plan: ContainerPlan, slot: Option<&LayerSlot>) -> Result<Started, StartError> {
     let id = plan.id.clone();
     if !is_good_id(&id) {
         return Err(StartError::other(format!(
@@ -94,6 +95,12 @@ pub(super) fn start(inner: &Arc<Inner>, plan: ContainerPlan) -> Result<Started, 
         Err(_) => make(&dir, &id)?,
     }
     let order = order(inner, plan);
+    if let Some(slot) = slot
+        && let Err(error) = layers::provide(inner, &order.plan, slot)
+    {
+        clean(inner, &dir, &order);
+        return Err(StartError::other(format!("cannot keep the container's files: {error}")));
+    }
     launch(inner, &dir, &order).inspect_err(|_| clean(inner, &dir, &order))
 }
 
@@ -279,8 +286,9 @@ fn register(
 fn clean(inner: &Inner, dir: &StateDir, order: &Order) {
     let killed = inner.remove_cgroup(&order.cgroup);
     run_poststop(dir);
+    let parked = layers::park(inner, &order.plan.id);
     let project = project_of(&dir.join("upper"));
-    let removed = fs::remove_dir_all(&dir.0).and_then(|()| free_project(inner, project));
+    let removed = parked.and_then(|()| fs::remove_dir_all(&dir.0)).and_then(|()| free_project(inner, project));
     for result in [killed, fs::remove_dir_all(&order.run_dir), removed] {
         if let Err(error) = result.or_else(|e| if e.kind() == ErrorKind::NotFound { Ok(()) } else { Err(e) }) {
             tracing::warn!(container.id = order.plan.id, %error, "cannot clean up after a failed start");

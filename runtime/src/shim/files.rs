@@ -126,8 +126,8 @@ fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Fail
         .map(|name| (format!("/etc/{name}"), Ok(dir.join("files").join(name)), false));
     let of_user = order.plan.mounts.iter().enumerate().filter_map(|(number, mount)| {
         let source = match &mount.source {
-            MountSource::Bind { path, .. } => crate::disks::missing_for(path, mount.read_only)
-                .and_then(|missing| missing.map_or_else(|| dir.pin(path, false), |disk| Err(io::Error::other(disk))))
+            MountSource::Bind { path, .. } => check_disk(dir, path, mount.read_only)
+                .and_then(|()| dir.pin(path, false))
                 .and_then(|found| found.map_or(Ok(path.clone()), |found| put_pinned(dir, &found, number))),
             MountSource::Volume { path, subpath, .. } if subpath.is_empty() => Ok(path.clone()),
             MountSource::Volume { path, subpath, .. } => pinned(dir, path, subpath, number),
@@ -145,6 +145,18 @@ fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Fail
         // The source was removed after the container exited, or another mount covers the target.
         let (true, Ok(place)) = (source.exists(), root.open_in(&target, OFlags::PATH)) else { continue };
         Detached::apart(&source, is_read_only).and_then(|mount| mount.put_over(&place)).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Fails if the disk with a bind mount's source is missing.
+fn check_disk(dir: &StateDir, source: &Path, is_read_only: bool) -> io::Result<()> {
+    if let Some(disk) = crate::disks::missing_for(source, is_read_only)? {
+        return Err(io::Error::other(disk));
+    }
+    let used = crate::disks::UsedDisks::new(dir.0.parent().unwrap_or(&dir.0));
+    if !is_read_only && let Some(disk) = used.changed_for(source)? {
+        return Err(io::Error::other(disk));
     }
     Ok(())
 }

@@ -63,7 +63,7 @@ pub(super) fn limit_tree(folder: &Path, bytes: u64) -> Result<(), QuotaError> {
 }
 
 /// Limits the size of a new, empty folder.
-pub(super) fn limit(folder: &Path, bytes: u64) -> Result<(), QuotaError> {
+pub(crate) fn limit(folder: &Path, bytes: u64) -> Result<(), QuotaError> {
     let folder = enforced(folder)?;
     let _choosing = CHOOSING.lock().unwrap_or_else(PoisonError::into_inner);
     for project in FIRST..FIRST + PROJECTS_MAX {

@@ -58,6 +58,8 @@ const WHOLE_PERIOD: Duration = Duration::from_secs(5);
 /// Minimum time between two checks for volume plugins and devices.
 const PLUGINS_PERIOD: Duration = Duration::from_secs(1);
 const _: () = assert!(PLUGINS_PERIOD.as_secs() <= WHOLE_PERIOD.as_secs());
+/// Time between two attempts to prepare a task that waits, for example for a disk.
+const PREPARE_AGAIN: Duration = Duration::from_secs(1);
 /// Minimum time between two attempts to rewrite the ledger after a disk error.
 const MEND_PERIOD: Duration = Duration::from_secs(10);
 
@@ -395,7 +397,13 @@ impl Agent {
             Step::Prepare(id) => {
                 let Some(task) = self.assigned.get(&id).cloned() else { return false };
                 let host = Arc::clone(&self.host);
-                let handle = self.spawn(id, async move { Done::Prepared(host.prepare(&task).await) });
+                let is_waiting = self.tasks.get(id).is_some_and(|local| !local.status.error.is_empty());
+                let handle = self.spawn(id, async move {
+                    if is_waiting {
+                        tokio::time::sleep(PREPARE_AGAIN).await;
+                    }
+                    Done::Prepared(host.prepare(&task).await)
+                });
                 self.preparing.insert(id, handle);
                 self.local(id).work = Some(Work::Prepare);
             }

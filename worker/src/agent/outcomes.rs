@@ -58,7 +58,9 @@ impl Agent {
                     Ok(image_port) => {
                         let local = self.local(task);
                         (local.prepared, local.status.image_port) = (true, image_port);
+                        local.status.error.clear();
                     }
+                    Err(PrepareError::Waiting(why)) => self.note_waiting(task, why),
                     Err(PrepareError::Rejected(why)) => self.fail(task, TaskState::Rejected, why, None),
                     Err(PrepareError::NoSpace(why)) => {
                         self.local(task).status.lacks_space = true;
@@ -85,6 +87,15 @@ impl Agent {
                 tracing::warn!(task.id = %task, error, "cannot remove the container; retrying");
                 self.note_failed_removal(task);
             }
+        }
+    }
+
+    /// Reports why a task cannot be prepared yet. The next plan prepares it again.
+    fn note_waiting(&mut self, task: TaskId, error: String) {
+        let status = self.local(task).status.clone();
+        if status.error != error && !status.state.is_terminal() {
+            tracing::warn!(task.id = %task, reason = error, "a container waits");
+            self.report(task, TaskStatus { error, ..status });
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rswarm_api::pb::EnterOrder;
 use rswarm_api::pb::enter_order::What;
-use rswarm_runtime::volume::Held;
+use rswarm_runtime::volume::{Held, Volume, VolumeError};
 use rswarm_runtime::{blocking, disks, uptime};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
@@ -14,31 +14,50 @@ use rswarm_types::limits::BOOT_WAIT_MS;
 use rswarm_types::spec::{Mount, MountKind};
 
 use super::RealHost;
-use crate::host::{Container, Host as _};
-
-const POLL: Duration = Duration::from_secs(1);
+use crate::host::{Container, Host as _, PrepareError};
 
 impl RealHost {
-    /// Checks that the disks with the task's host folders are mounted. During a boot, waits for them, so that a slow disk
-    /// uses up none of the task's restarts.
-    pub(super) async fn await_disks(&self, task: &AssignedTask) -> Result<(), String> {
+    /// Checks that the disks with the task's host folders are mounted. Waiting uses up none of the task's restarts.
+    pub(super) async fn check_disks(&self, task: &AssignedTask) -> Result<(), PrepareError> {
+        let is_booting = uptime() < Duration::from_millis(BOOT_WAIT_MS);
         for mount in &task.spec.task.container.mounts {
-            let Some(folder) = self.host_folder(mount) else { continue };
-            let mut has_warned = false;
-            loop {
-                let is_booting = uptime() < Duration::from_millis(BOOT_WAIT_MS);
-                // A reader can do without a disk inside its folder, but only once that disk has had its time.
-                let Some(disk) = missing_disk(folder.clone(), mount.read_only && !is_booting).await? else { break };
-                if !is_booting {
-                    return Err(format!("cannot use {}: {disk}", folder.display()));
-                }
-                if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(task.id = %task.id, reason = %disk, "a container waits for a disk");
-                }
-                tokio::time::sleep(POLL).await;
+            let Some(folder) = self.host_folder(mount).map_err(PrepareError::Failed)? else { continue };
+            let changed = if mount.read_only { Ok(()) } else { self.check_same_disk(folder.clone()).await };
+            // A task waits for the disk that has its data. Otherwise, another node may suit it, and the client of a
+            // standalone container needs an answer.
+            let waits = is_booting || changed.is_err() && !task.is_standalone();
+            // A reader can do without a disk inside its folder, but only once that disk has had its time.
+            let listed = check_listed_disks(folder.clone(), mount.read_only && !is_booting).await;
+            if let Err(why) = listed.and(changed) {
+                let text = format!("cannot use {}: {why}", folder.display());
+                return Err(if waits { PrepareError::Waiting(text) } else { PrepareError::Failed(text) });
             }
         }
         Ok(())
+    }
+
+    /// Records the disks to which a container writes. Fails if one has gone since the container was prepared.
+    pub(super) async fn remember_disks(&self, task: &AssignedTask) -> Result<(), String> {
+        if !self.keeps_files {
+            return Ok(());
+        }
+        for mount in task.spec.task.container.mounts.iter().filter(|mount| !mount.read_only) {
+            let Some(folder) = self.host_folder(mount)? else { continue };
+            self.check_same_disk(folder.clone()).await?;
+            let used = self.runtime.used_disks();
+            let recorded = blocking(move || used.remember(&folder)).await.map_err(|error| error.to_string())?;
+            recorded.map_err(|error| format!("cannot record the disk of {}: {error}", mount.source))?;
+        }
+        Ok(())
+    }
+
+    async fn check_same_disk(&self, folder: PathBuf) -> Result<(), String> {
+        let used = self.runtime.used_disks();
+        match blocking(move || used.changed_for(&folder)).await.map_err(|error| error.to_string())? {
+            Ok(None) => Ok(()),
+            Ok(Some(disk)) => Err(disk.to_string()),
+            Err(error) => Err(format!("cannot tell whether its disk is mounted: {error}")),
+        }
     }
 
     /// Mounts the devices of a stopped container's volumes if `order` copies files. They stay mounted with the result.
@@ -51,14 +70,13 @@ impl RealHost {
         let mut names = Vec::new();
         for (name, _) in &volumes {
             // The volume of an ended task may have been removed.
-            let Ok(volume) = self.volumes.stored(name) else { continue };
+            let Some(volume) = self.stored_volume(name)? else { continue };
             let Some(device) = volume.wish.options.get("device").filter(|_| volume.wish.driver.is_empty()) else {
                 continue;
             };
-            if let Some(folder) = on_host(device)
-                && let Some(disk) = missing_disk(folder, false).await?
-            {
-                return Err(format!("volume {name}: {disk}"));
+            if let Some(folder) = on_host(device) {
+                let listed = check_listed_disks(folder.clone(), false).await;
+                listed.and(self.check_same_disk(folder).await).map_err(|why| format!("volume {name}: {why}"))?;
             }
             names.push(name.as_str());
         }
@@ -68,14 +86,25 @@ impl RealHost {
     }
 
     /// Returns the source of a bind mount, or the `device` of a volume.
-    fn host_folder(&self, mount: &Mount) -> Option<PathBuf> {
-        match mount.kind {
-            MountKind::Bind => on_host(&mount.source),
-            MountKind::Volume => match self.volumes.stored(&mount.source) {
-                Ok(volume) => on_host(volume.wish.options.get("device")?),
-                Err(_) => on_host(mount.volume.options.get("device")?),
+    fn host_folder(&self, mount: &Mount) -> Result<Option<PathBuf>, String> {
+        let options = match mount.kind {
+            MountKind::Bind => return Ok(on_host(&mount.source)),
+            MountKind::Tmpfs => return Ok(None),
+            MountKind::Volume => match self.stored_volume(&mount.source)? {
+                Some(volume) => volume.wish.options,
+                None => mount.volume.options.clone(),
             },
-            MountKind::Tmpfs => None,
+        };
+        Ok(options.get("device").and_then(|device| on_host(device)))
+    }
+
+    /// Returns a volume if it exists. An unreadable record is an error, because it may name a disk.
+    fn stored_volume(&self, name: &str) -> Result<Option<Volume>, String> {
+        match self.volumes.stored(name) {
+            Ok(volume) => Ok(Some(volume)),
+            // An anonymous volume has no name yet.
+            Err(VolumeError::NotFound(_) | VolumeError::BadName(_)) => Ok(None),
+            Err(error) => Err(format!("volume {name}: {}", chain(&error))),
         }
     }
 }
@@ -85,8 +114,11 @@ fn on_host(source: &str) -> Option<PathBuf> {
     (source.starts_with('/') && !source.starts_with("//")).then(|| source.into())
 }
 
-async fn missing_disk(folder: PathBuf, is_read_only: bool) -> Result<Option<disks::MissingDisk>, String> {
-    let missing = blocking(move || disks::missing_for(&folder, is_read_only)).await;
-    let missing = missing.map_err(|error| error.to_string())?;
-    missing.map_err(|error| format!("cannot list the host's disks: {error}"))
+/// Fails if a folder needs a disk from /etc/fstab or a mount unit that is not mounted.
+async fn check_listed_disks(folder: PathBuf, is_read_only: bool) -> Result<(), String> {
+    match blocking(move || disks::missing_for(&folder, is_read_only)).await.map_err(|error| error.to_string())? {
+        Ok(None) => Ok(()),
+        Ok(Some(disk)) => Err(disk.to_string()),
+        Err(error) => Err(format!("cannot list the host's disks: {error}")),
+    }
 }

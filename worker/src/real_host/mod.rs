@@ -64,6 +64,7 @@ mod backups;
 mod cgroups;
 mod disks;
 mod images;
+mod layers;
 mod logs;
 mod managed;
 mod mounts;
@@ -124,6 +125,10 @@ pub struct RealHost {
     pub builds: mpsc::Sender<BuildOrder>,
     /// Last known address and subnet of the containers' gateway.
     pub gateway: Mutex<Option<Ipv4Net>>,
+    /// Set if this node has [`rswarm_types::level::KEPT_FILES_LEVEL`].
+    pub keeps_files: bool,
+    /// Notified after the removal of a container, which may have left its layer.
+    pub removed: tokio::sync::Notify,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -163,8 +168,9 @@ impl RealHost {
             node,
             defaults,
         )?;
-        // Unmounting a durable layer flushes its whole disk. A task's layer does not need that, but its volumes do.
-        plan.host.is_volatile = !task.is_standalone() && !plan.mounts.iter().any(|mount| mount.keeps_writes());
+        // Unmounting a durable layer flushes its whole disk. Only layers that are used again need that, and volumes.
+        let is_used_again = task.is_standalone() || self.hands_layer_on(task);
+        plan.host.is_volatile = !is_used_again && !plan.mounts.iter().any(|mount| mount.keeps_writes());
         plan.host.users = self.runtime.user_map().filter(|_| !task.shares_users()).cloned();
         if plan.host.users.is_some()
             && let Some(conflict) = task.host.remap_conflict(&task.spec.task, sandbox.netns == NetNs::Host)
@@ -219,7 +225,7 @@ impl Host for RealHost {
     async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
         let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
         let task = &*expanded;
-        self.await_disks(task).await.map_err(PrepareError::Failed)?;
+        self.check_disks(task).await?;
         self.follow_cluster(task).await?;
         let image = self.bring_image(task).await?;
         self.make_volumes(task, &image).await?;
@@ -256,6 +262,7 @@ impl Host for RealHost {
         let failed = |text: String| StartFailure { text, exit_code: None };
         let expanded = self.expanded(task).map_err(failed)?;
         let task = &*expanded;
+        self.remember_disks(task).await.map_err(failed)?;
         let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
         let names = self.make_volumes(task, &image).await.map_err(|error| failed(error.to_string()))?;
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -268,7 +275,7 @@ impl Host for RealHost {
         let held = lock(&self.held).remove(&task.id);
         let failed = |text: String| StartFailure { text, exit_code: None };
         let expanded = self.expanded(task).map_err(failed)?;
-        let task = &*expanded;
+        let (ordered, task) = (task, &*expanded);
         if !task.spec.task.container.mounts.is_empty() {
             // The attempt at the arrival of the orders may have failed.
             let added = self.add_deployer_folders(&self.deployer_folders(task, &assignments.node.deployer_folders));
@@ -278,6 +285,7 @@ impl Host for RealHost {
         let sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
         self.check_joined(task, assignments).map_err(failed)?;
         self.fill_volumes(task, &image, assignments).await.map_err(failed)?;
+        let slot = self.layer_slot(ordered, &image, assignments).map_err(failed)?;
         let task = &*self.with_volumes_from(task, assignments).map_err(failed)?;
         let mut plan = self.plan(task, &image, &sandbox).map_err(|error| failed(error.to_string()))?;
         let image_of =
@@ -323,7 +331,8 @@ impl Host for RealHost {
         }
         let is_again = self.containers().contains_key(&task.id);
         self.payloads.write(&subject(task, &self.facts), assignments, plan.host.users.as_ref()).map_err(failed)?;
-        let started = if is_again { self.runtime.start_again(plan).await } else { self.runtime.start(plan).await };
+        let started =
+            if is_again { self.runtime.start_again(plan).await } else { self.runtime.start_in(slot, plan).await };
         self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
         started.map(drop).map_err(|error| {
             self.payloads.remove(task.id);
@@ -390,7 +399,14 @@ impl Host for RealHost {
         if !matches!(self.runtime.state(&id), Some(ContainerState::Running { .. })) {
             self.remove_volumes(&id, volumes).await.map_err(|error| chain(&error))?;
         }
-        self.runtime.delete(&id, true).await.map_err(|error| chain(&error))
+        self.runtime.delete(&id, true).await.map_err(|error| chain(&error))?;
+        self.removed.notify_one();
+        Ok(())
+    }
+
+    async fn discard_layers(&self) -> io::Result<()> {
+        let parked = self.runtime.parked_layers()?;
+        self.runtime.discard_layers(parked.into_iter().map(|(_, container)| container).collect()).await
     }
 
     fn containers(&self) -> Containers {
