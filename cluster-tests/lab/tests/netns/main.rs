@@ -33,6 +33,7 @@ mod mtu;
 mod network;
 mod node_add;
 mod one_host;
+mod own_data;
 mod prepare;
 mod prometheus;
 mod readme;
