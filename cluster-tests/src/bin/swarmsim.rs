@@ -1,10 +1,14 @@
 //! Runs simulations of whole clusters and prints the seeds that violate an invariant.
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Parser;
-use rswarm_cluster_tests::sim::{Act, Events, Outcome, Story, command, failover, recovery, run, scaling, volumes};
+use rswarm_cluster_tests::sequences::{Failure, Script, in_lab};
+use rswarm_cluster_tests::sim::{
+    Act, Events, Outcome, Story, command, failover, recovery, run, scaling, sequence, volumes,
+};
 
 /// Number of lines to show from a failed run without --verbose.
 const LINES_SHOWN: usize = 30;
@@ -34,6 +38,15 @@ struct Arguments {
     /// Move, fail over and restore a database with a managed volume
     #[arg(long, conflicts_with_all = ["quick", "recovery"])]
     volumes: bool,
+    /// Let a random administrator type commands; a single seed that fails is shortened
+    #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes"])]
+    sequences: bool,
+    /// Play this script instead of the seed's own, such as '1+2 Up Drain/nowait Rename'
+    #[arg(long, requires = "sequences")]
+    script: Option<Script>,
+    /// Play the sequences on real hosts, without shortening them; needs root
+    #[arg(long, requires = "sequences")]
+    lab: bool,
     /// Show the whole trace, and the program's own log (RUST_LOG) on standard error
     #[arg(long)]
     verbose: bool,
@@ -58,6 +71,9 @@ fn main() -> ExitCode {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().init();
     }
+    if arguments.sequences {
+        return sequences(&arguments);
+    }
     let mut failed = 0;
     let mut events = Events::new();
     for seed in arguments.seed..arguments.seed.saturating_add(arguments.iterations) {
@@ -78,6 +94,42 @@ fn main() -> ExitCode {
         println!("{} seeds, {failed} failed; {}", arguments.iterations, words(&events));
     }
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Plays a sequence of commands for each seed, and lists the seeds that fail by the kind of their failure.
+fn sequences(arguments: &Arguments) -> ExitCode {
+    let mut kinds: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    let is_single = arguments.iterations == 1;
+    for seed in arguments.seed..arguments.seed.saturating_add(arguments.iterations) {
+        let script = arguments.script.clone().unwrap_or_else(|| Script::of(seed, arguments.lab));
+        let play = |script: &Script| if arguments.lab { in_lab(script) } else { Ok(sequence(seed, script)) };
+        // A panic prints its own message, and must not end a long run.
+        let played = std::panic::catch_unwind(|| play(&script).expect("the lab starts"));
+        let Ok(played) = played else {
+            kinds.entry("panic").or_default().push(seed);
+            continue;
+        };
+        let Some(mut failure) = Failure::of(&script, &played) else {
+            if is_single || arguments.verbose {
+                println!("{}\n\nseed {seed}: ok: {script}", played.story.join("\n"));
+            }
+            continue;
+        };
+        kinds.entry(failure.violation.invariant).or_default().push(seed);
+        if is_single && !arguments.lab && arguments.script.is_none() {
+            failure = failure.shrink(&play);
+        }
+        if is_single || arguments.lab || arguments.verbose {
+            println!("seed {seed}: FAILED\n{failure}\n");
+        } else {
+            println!("seed {seed}: {}\n{}\n", failure.script, failure.violation);
+        }
+    }
+    println!("{} seeds, {} failed", arguments.iterations, kinds.values().map(Vec::len).sum::<usize>());
+    for (kind, seeds) in &kinds {
+        println!("{:5} {kind}: {seeds:?}", seeds.len());
+    }
+    if kinds.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn words(events: &Events) -> String {

@@ -1,6 +1,9 @@
 //! Draws the administrator's steps from a seed, and shortens a list that fails.
 
-use super::Protection;
+use std::fmt;
+use std::str::FromStr;
+
+use super::{Image, Protection, Store};
 use crate::sim::dice::Dice;
 
 const STEPS: usize = 10;
@@ -12,6 +15,13 @@ pub enum Action {
     Deploy,
     /// Changes to `up` and `down` for good.
     Up,
+    /// `stack deploy`, also for a project from `up`.
+    StackDeploy,
+    /// Updates the database from a second copy of the project, as CI does.
+    FromCopy,
+    /// Updates the database in the dashboard.
+    Upload,
+    ToVolume,
     /// `Edit`, `Follow` and `Sync` update the database with `stack edit`, `stack deploy --git` and `stack sync`.
     Edit,
     Follow,
@@ -19,7 +29,13 @@ pub enum Action {
     UpdateDatabase,
     UpdateWeb,
     BreakWeb,
+    /// Renames the database's service.
     Rename,
+    Mount(Store),
+    Use(Image),
+    Localtime,
+    /// Sets a finite `volume_wait`.
+    LimitWait,
     Share,
     AddVolume,
     AddFolder,
@@ -34,6 +50,19 @@ pub enum Action {
     Redeploy,
     RemoveStack,
     Unfollow,
+    /// Runs `up`, renames the project's folder, and runs `up` again.
+    RenameFolder,
+    /// Runs `up`, and then `up` for another project in a folder with the same name.
+    Namesake,
+    /// Deploys another project with its own name.
+    Neighbour,
+    /// Updates the database with Docker's client. An image with a `VOLUME` moves it.
+    DockerUpdate,
+    RollBackDatabase,
+    /// Prunes the volumes of all nodes.
+    Prune,
+    /// Backs everything up, loses all hosts, and follows the manual.
+    LoseAll,
     Scale(u64),
     /// Scales the web service to 0, and back.
     RestartWeb,
@@ -51,6 +80,10 @@ pub enum Action {
     Drain,
     Reboot,
     CutPower,
+    /// Cuts the power for longer than a task with Swarm's meaning waits.
+    Outage,
+    Rejoin,
+    RemoveAndRejoin,
     FailOver,
     RemoveNode,
     FormSite,
@@ -63,6 +96,14 @@ pub struct Step {
     pub is_deployer: bool,
     /// Whether the next step waits until the cluster is at rest.
     pub waits: bool,
+    /// Whether the user types `--accept-data` if rswarm asks for it.
+    pub accepts: bool,
+}
+
+impl From<Action> for Step {
+    fn from(action: Action) -> Self {
+        Self { action, is_deployer: false, waits: true, accepts: true }
+    }
 }
 
 /// A cluster, and what happens in it.
@@ -74,60 +115,135 @@ pub struct Script {
     pub steps: Vec<Step>,
 }
 
+/// Returns groups of related actions. Only real hosts have an edge, sites, Git and `--to-volume`.
+fn themes(managers: u8, is_real: bool) -> Vec<Vec<Action>> {
+    use Action::*;
+    let copies = Protect(if managers == 3 { Protection::Failover } else { Protection::Standby });
+    let (backups, folder) = (Protect(Protection::Backup), Mount(Store::ProjectFolder));
+    let (declared, moved) = (Use(Image::WithVolume), Use(Image::WithMovedVolume));
+    let mut themes = vec![
+        vec![Rename, Redeploy, RemoveStack, Deploy, UpdateDatabase, Join],
+        vec![Share, AddVolume, AddFolder, UpdateDatabase, Protect(Protection::Managed), Protect(Protection::None)],
+        vec![Scale(0), Scale(1), Scale(2), Autoscale, Pin, RollBackStack],
+        vec![Canary, UpdateWeb, UpdateWeb, BreakWeb, Promote, RollBackWeb, RollBackStack, Rotate, RestartWeb],
+        vec![Drain, Activate, Move, Join, Reboot, RemoveNode],
+        vec![copies, copies, Pin, Reboot, CutPower, FailOver],
+        vec![Up, Up, Share, AddFolder, Redeploy, Rename, UpdateDatabase],
+        [&Store::ALL.map(Mount)[..], &[Localtime, RollBackStack]].concat(),
+        vec![declared, declared, moved, DockerUpdate, RollBackDatabase, Move],
+        vec![RenameFolder, Namesake, Neighbour, FromCopy, Mount(Store::FixedName), folder],
+        vec![RemoveStack, RemoveStack, Prune, Prune, StackDeploy, StackDeploy, Edit],
+        vec![Rejoin, Rejoin, RemoveAndRejoin, folder, Localtime],
+        vec![Outage, Outage, LimitWait, Protect(Protection::Leave), Drain, Scale(0)],
+        vec![backups, backups, BackUp, BackUp, Restore, Restore, AddVolume],
+        vec![backups, backups, Localtime, LoseAll, LoseAll],
+    ];
+    if is_real {
+        themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
+        themes.push(vec![FormSite, FormSite, copies, Move, Drain, Activate, Reboot]);
+        themes.push(vec![Edit, Edit, Follow, Follow, Sync, Sync, Unfollow, RollBackStack, Rotate]);
+        themes.push(vec![folder, ToVolume, ToVolume, RemoveStack, StackDeploy]);
+    } else {
+        themes.push(vec![Edit, Upload, Upload, FromCopy, DockerUpdate, RollBackStack]);
+    }
+    themes
+}
+
 impl Script {
-    /// Returns the script of a seed. Only real hosts have backups and an edge.
+    /// Returns the script of a seed.
     pub fn of(seed: u64, is_real: bool) -> Self {
-        use Action::*;
         let dice = Dice::new(seed);
         let (managers, workers) = [(1, 0), (1, 1), (1, 2), (3, 0)][dice.below(4) as usize];
-        let copies = Protect(if managers == 3 { Protection::Failover } else { Protection::Standby });
-        let mut themes = vec![
-            vec![Rename, Redeploy, RemoveStack, Deploy, UpdateDatabase, Join],
-            vec![Share, AddVolume, AddFolder, UpdateDatabase, Protect(Protection::Managed), Protect(Protection::None)],
-            vec![Scale(0), Scale(1), Scale(2), Autoscale, Pin, RollBackStack],
-            vec![Canary, UpdateWeb, UpdateWeb, BreakWeb, Promote, RollBackWeb, RollBackStack, Rotate, RestartWeb],
-            vec![Drain, Activate, Move, Join, Reboot, RemoveNode],
-            vec![copies, copies, Pin, Reboot, CutPower, FailOver],
-        ];
-        themes.push(vec![Up, Up, Share, AddFolder, Redeploy, Rename, UpdateDatabase]);
-        if is_real {
-            themes.push(vec![Protect(Protection::Backup), BackUp, BackUp, Restore, Restore, AddVolume]);
-            themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
-            themes.push(vec![FormSite, FormSite, copies, Move, Drain, Activate, Reboot]);
-            themes.push(vec![Edit, Edit, Follow, Follow, Sync, Sync, Unfollow, RollBackStack, Rotate]);
-        }
+        let mut themes = themes(managers, is_real);
         // Faults lie between two features, and need several commands of each.
         dice.shuffle(&mut themes);
         let (actions, deployer_percent) = (themes[..2].concat(), dice.below(2) * 40);
-        let step = |number| Step {
-            action: if number == 0 && dice.chance(70) {
-                Deploy
-            } else {
-                actions[dice.below(actions.len() as u64) as usize]
-            },
+        // A single node can neither join again nor be replaced by another one.
+        let needs_others = actions.contains(&Action::Rejoin) || actions.contains(&Action::Outage);
+        let managers = if needs_others && workers == 0 { 3 } else { managers };
+        let (is_compose, store) = (dice.chance(50), Store::ALL[dice.below(Store::ALL.len() as u64) as usize]);
+        let opening = match (dice.chance(35), is_compose) {
+            (true, true) => vec![Action::Mount(store), Action::Up],
+            (true, false) => vec![Action::Mount(store)],
+            (false, true) => vec![Action::Up],
+            (false, false) => Vec::from_iter(dice.chance(70).then_some(Action::Deploy)),
+        };
+        let step = |number: usize| Step {
+            action: opening.get(number).or(dice.pick(&actions)).copied().unwrap_or(Action::Deploy),
             is_deployer: dice.chance(deployer_percent),
             waits: dice.chance(55),
+            accepts: dice.chance(70),
         };
         Self { managers, workers, steps: (0..STEPS).map(step).collect() }
     }
 
-    /// Removes steps for as long as the script `still_fails` without them.
+    /// Removes steps for as long as the script `still_fails` without them, and then makes the others ordinary.
     #[must_use]
     pub fn shrink(mut self, mut still_fails: impl FnMut(&Self) -> bool) -> Self {
         loop {
-            let before = self.steps.len();
-            for at in (0..before).rev() {
-                let mut shorter = self.clone();
-                shorter.steps.remove(at);
+            let before = self.clone();
+            for at in (0..self.steps.len()).rev() {
+                let (mut shorter, mut plainer) = (self.clone(), self.clone());
+                plainer.steps[at] = shorter.steps.remove(at).action.into();
                 if still_fails(&shorter) {
                     self = shorter;
+                } else if plainer != self && still_fails(&plainer) {
+                    self = plainer;
                 }
             }
-            if self.steps.len() == before {
+            if self == before {
                 return self;
             }
         }
     }
+}
+
+/// Writes the numbers of managers and workers, and the steps: `1+2 Up Drain/nowait Rename/deployer/declines`.
+impl fmt::Display for Script {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}+{}", self.managers, self.workers)?;
+        for step in &self.steps {
+            write!(f, " {:?}", step.action)?;
+            for (is_set, mark) in [(step.is_deployer, "deployer"), (!step.waits, "nowait"), (!step.accepts, "declines")]
+            {
+                if is_set {
+                    write!(f, "/{mark}")?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for Script {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut words = text.split_whitespace();
+        let size = words.next().and_then(|size| size.split_once('+'));
+        let Some((Ok(managers @ 1..), Ok(workers))) = size.map(|(one, other)| (one.parse::<u8>(), other.parse()))
+        else {
+            return Err("a script starts with its numbers of managers and workers, such as 1+2".into());
+        };
+        Ok(Self { managers, workers, steps: words.map(parse_step).collect::<Result<_, _>>()? })
+    }
+}
+
+fn parse_step(word: &str) -> Result<Step, String> {
+    let mut parts = word.split('/');
+    let name = parts.next().unwrap_or_default();
+    let mut known = [themes(1, true), themes(3, false)].concat().into_iter().flatten();
+    let action = known.find(|action| format!("{action:?}") == name);
+    let mut step = Step::from(action.ok_or_else(|| format!("no theme has the action {name:?}"))?);
+    for mark in parts {
+        match mark {
+            "deployer" => step.is_deployer = true,
+            "nowait" => step.waits = false,
+            "declines" => step.accepts = false,
+            _ => return Err(format!("unknown mark {mark:?}; allowed: deployer, nowait, declines")),
+        }
+    }
+    Ok(step)
 }
 
 #[cfg(test)]
@@ -135,9 +251,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_printed_script_can_be_read_again() {
+        for script in (0..50).map(|seed| Script::of(seed, seed < 25)) {
+            assert_eq!(script.to_string().parse(), Ok(script));
+        }
+    }
+
+    #[test]
     fn a_script_shrinks_to_the_steps_that_matter() {
         let mut script = Script::of(1, false);
-        (script.steps[2].action, script.steps[7].action) = (Action::BackUp, Action::Restore);
+        (script.steps[2].action, script.steps[7].action) = (Action::Follow, Action::Sync);
         let needed = [script.steps[2], script.steps[7]];
         assert_eq!(script.shrink(|shorter| needed.iter().all(|step| shorter.steps.contains(step))).steps, needed);
     }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 use rswarm_api::identity::Identity;
+use rswarm_manager::cluster_backup::Source;
 use rswarm_manager::recover::Saved;
 use rswarm_manager::{Environment, WrapKey};
 use rswarm_node::life::{Event as LifeEvent, Failure, State};
@@ -68,6 +69,8 @@ pub struct Disk {
     pub lock: Option<Lock>,
     pub managers: Vec<SocketAddr>,
     pub boots: u64,
+    /// The host's earlier nodes, whose volumes it still has.
+    pub former: Vec<NodeId>,
     /// Orders that the next worker gets first, as from a manager that is far behind.
     pub old_orders: Option<Assignments>,
 }
@@ -91,6 +94,7 @@ impl Disk {
             lock: None,
             managers,
             boots: 1,
+            former: Vec::new(),
             old_orders: None,
         }
     }
@@ -99,7 +103,7 @@ impl Disk {
     /// join again.
     pub fn forget(&mut self) {
         let managers = (0..HOSTS).map(|host| HostId(host).address()).collect();
-        *self = Self { boots: self.boots, ..Self::new(managers) };
+        *self = Self { boots: self.boots, former: std::mem::take(&mut self.former), ..Self::new(managers) };
     }
 }
 
@@ -107,10 +111,14 @@ impl Disk {
 pub enum Order {
     Init,
     Join,
-    Leave { force: bool },
+    Leave {
+        force: bool,
+    },
     Unlock(UnlockKey),
     Force,
     Restore(Box<Saved>),
+    /// Restores the cluster from a backup target, without its nodes.
+    Revive(Box<(Saved, Source)>),
 }
 
 /// A message to the task that owns a node's membership.
@@ -185,6 +193,7 @@ impl Host {
             feature_range: (1, rswarm_types::limits::FEATURE_LEVEL),
             data_path_address: Some(self.id.ip()),
             control_address: Some(self.id.address()),
+            former: self.disk().former.clone(),
             ..NodeDescription::default()
         }
     }

@@ -14,7 +14,7 @@ use rswarm_types::cluster::GossipKeys;
 use rswarm_types::examination::{Examination, ExamineRequest};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{LogBatch, StreamRequest};
-use rswarm_types::spec::{PortConfig, Protocol, PublishMode};
+use rswarm_types::spec::{Mount, PortConfig, Protocol, PublishMode};
 use rswarm_types::units::TimestampMs;
 use rswarm_types::volume::HeldVolume;
 use rswarm_types::{NetworkId, NodeId, TaskId};
@@ -27,6 +27,7 @@ use tokio_stream::wrappers::WatchStream;
 use tokio_util::task::TaskTracker;
 
 use super::dice::Dice;
+use super::mounts;
 use super::network::{Network, Process};
 use super::trace::{Event, Trace};
 use super::volumes::Storage;
@@ -81,6 +82,7 @@ struct Unit {
     was_shut_down: bool,
     /// Content of the first secret or config.
     secret: Vec<u8>,
+    mounts: Vec<Mount>,
 }
 
 /// Returns the current wall time of the simulation.
@@ -115,7 +117,7 @@ impl Kernel {
 
     /// Returns the running containers that mount a volume.
     pub fn users(&self, volume: &str) -> Vec<TaskId> {
-        let mounts = |unit: &Unit| unit.task.spec.task.container.mounts.iter().any(|mount| mount.source == volume);
+        let mounts = |unit: &Unit| unit.mounts.iter().any(|mount| mount.source == volume);
         let state = self.lock();
         state
             .containers
@@ -125,11 +127,23 @@ impl Kernel {
             .collect()
     }
 
-    /// Returns the tasks whose containers run, each with its secret.
-    pub fn running(&self) -> Vec<(AssignedTask, Vec<u8>)> {
+    /// Returns the tasks whose containers run, each with its secret and its mounts.
+    pub fn running(&self) -> Vec<(AssignedTask, Vec<u8>, Vec<Mount>)> {
         let state = self.lock();
         let running = state.containers.values().filter(|unit| unit.container.is_running());
-        running.map(|unit| (unit.task.clone(), unit.secret.clone())).collect()
+        running.map(|unit| (unit.task.clone(), unit.secret.clone(), unit.mounts.clone())).collect()
+    }
+
+    /// Lets running containers follow a folder that was renamed, as mounts do.
+    pub fn rename_folder(&self, from: &str, to: &str) {
+        for mount in self.lock().containers.values_mut().flat_map(|unit| &mut unit.mounts) {
+            mount.source = mounts::renamed(&mount.source, from, to);
+        }
+    }
+
+    /// Forgets all containers, as a host with a new disk does. The host must be off.
+    pub fn wipe(&self) {
+        self.lock().containers.clear();
     }
 
     /// Lets containers run for this much longer after their stop signal.
@@ -141,7 +155,8 @@ impl Kernel {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(&self) {
+    /// Wakes the daemon after a change.
+    pub fn tell(&self) {
         self.inner.changed.send_modify(|count| *count += 1);
     }
 
@@ -230,7 +245,7 @@ impl Kernel {
         });
     }
 
-    fn begin(&self, task: &AssignedTask, secret: Vec<u8>) {
+    fn begin(&self, task: &AssignedTask, secret: Vec<u8>, mounts: Vec<Mount>) {
         let ports: Vec<(u16, Protocol)> = task
             .ports
             .iter()
@@ -247,9 +262,10 @@ impl Kernel {
         let second_writer = i21_one_writer::check(&self.inner.name, task, running);
         state.next_pid += 1;
         let container = Container::Running { pid: state.next_pid, started_at_ms };
-        state
-            .containers
-            .insert(task.id, Unit { task: task.clone(), container, ports, is_deaf, was_shut_down: false, secret });
+        state.containers.insert(
+            task.id,
+            Unit { task: task.clone(), container, ports, is_deaf, was_shut_down: false, secret, mounts },
+        );
         let all = state.containers.iter().flat_map(|(id, unit)| unit.ports.iter().map(|(port, p)| (*port, *p, *id)));
         let all: Vec<_> = all.collect();
         drop(state);
@@ -312,12 +328,14 @@ impl Host for Handle {
         if self.kernel.goes_wrong(3) {
             return Err(StartFailure { text: "the shim did not come up".to_owned(), exit_code: None });
         }
+        let mounts = mounts::of_task(task);
         if let Some(storage) = self.kernel.inner.storage.get() {
-            let volumes = task.spec.volume_names(task.service, task.slot);
-            storage.mount(self.process.host, &volumes).map_err(|text| StartFailure { text, exit_code: None })?;
+            storage
+                .mount_all(self.process.host, task, &mounts)
+                .map_err(|text| StartFailure { text, exit_code: None })?;
         }
         let file = task.spec.task.container.files.first().and_then(|file| orders.payloads.get((file.id, file.version)));
-        self.kernel.begin(task, file.map(|file| file.content.bytes.to_vec()).unwrap_or_default());
+        self.kernel.begin(task, file.map(|file| file.content.bytes.to_vec()).unwrap_or_default(), mounts);
         // The daemon may die after the container has started but before it reports this.
         self.take_time(1, 30).await;
         Ok(())
@@ -363,16 +381,11 @@ impl Host for Handle {
     }
 
     fn named_volumes(&self) -> Option<Vec<HeldVolume>> {
-        Some(
-            self.kernel
-                .inner
-                .storage
-                .get()?
-                .names(self.process.host)
-                .into_iter()
-                .map(|name| HeldVolume { name, ..HeldVolume::default() })
-                .collect(),
-        )
+        Some(self.kernel.inner.storage.get()?.held(self.process.host))
+    }
+
+    fn image_volumes(&self, image: &str) -> Vec<String> {
+        mounts::image_volumes(image)
     }
 
     fn containers(&self) -> Containers {

@@ -22,6 +22,7 @@ mod host;
 mod kernel;
 mod link;
 mod manager;
+mod mounts;
 mod moves;
 mod network;
 mod owner;

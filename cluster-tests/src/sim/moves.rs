@@ -33,11 +33,11 @@ impl Cluster {
     }
 
     /// Returns the leader's record of a node.
-    fn record(&self, node: NodeId) -> Option<Arc<Node>> {
+    pub fn record(&self, node: NodeId) -> Option<Arc<Node>> {
         self.leader()?.core.consensus.local().state.node(node).cloned()
     }
 
-    async fn set_role(&self, node: &Node, role: Role) -> bool {
+    pub async fn set_role(&self, node: &Node, role: Role) -> bool {
         let spec = NodeSpec { role, ..node.spec.clone() };
         self.order(Body::UpdateNode { node: node.id, version: node.meta.version, spec }).await
     }

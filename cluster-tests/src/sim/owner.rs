@@ -1,5 +1,6 @@
 //! Carries out the steps of the real core ([`rswarm_node::life`]) on a simulated host.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rswarm_api::identity::Identity;
 use rswarm_manager::WrapKey;
+use rswarm_manager::cluster_backup::Source;
 use rswarm_manager::recover::{Heir, Saved};
 use rswarm_manager::trust::admission::identify;
 use rswarm_manager::trust::token;
@@ -145,7 +147,7 @@ impl Owner {
             Order::Join => Request::Enter(Way::Join),
             Order::Unlock(_) => Request::Enter(Way::Unlock),
             Order::Force => Request::Enter(Way::Force),
-            Order::Restore(_) => Request::Enter(Way::Restore),
+            Order::Restore(_) | Order::Revive(_) => Request::Enter(Way::Restore),
             Order::Leave { force } => Request::Leave { force: *force, asked_ms: self.now_ms(), attached: Vec::new() },
         };
         self.last_ticket += 1;
@@ -205,7 +207,8 @@ impl Owner {
                 self.count(Counted::Unlocked);
                 return Ok(());
             }
-            Some(Order::Restore(saved)) => Some(Saved::clone(saved)),
+            Some(Order::Restore(saved)) => Some((Saved::clone(saved), None)),
+            Some(Order::Revive(backup)) => Some((backup.0.clone(), Some(backup.1.clone()))),
             Some(Order::Init) => return self.init().await,
             Some(Order::Join) => {
                 let admitted = lock(&self.admitted).ok_or_else(|| failed("nobody has admitted this node"))?;
@@ -218,7 +221,7 @@ impl Owner {
             _ => None,
         };
         match order {
-            Some(saved) => self.restore(saved).await,
+            Some((saved, source)) => self.restore(saved, source).await,
             None => self.force().await,
         }
     }
@@ -264,12 +267,20 @@ impl Owner {
     }
 
     /// Restores the cluster from a backup.
-    async fn restore(&mut self, saved: Saved) -> Result<(), MembershipError> {
+    async fn restore(&mut self, saved: Saved, source: Option<Source>) -> Result<(), MembershipError> {
         let (node, member) = (NodeId(self.host.dice.wide()), MemberId(self.host.dice.number().max(1)));
         let mut key_hash = [0; 32];
         key_hash[..16].copy_from_slice(&node.to_bytes());
         let heir = self.heir(node, member, Some(key_hash));
-        let saved = saved.led_by(&heir, wall(self.host.network.trace()))?;
+        let now = wall(self.host.network.trace());
+        let saved = match source {
+            Some(source) => {
+                // The first random number becomes the cluster's id, which is fixed in a simulation.
+                let first = Cell::new(Some(CLUSTER.0));
+                saved.revived(&source, &heir, now, &|| first.take().unwrap_or_else(|| self.host.dice.wide()))?
+            }
+            None => saved.led_by(&heir, now)?,
+        };
         let (raft, identity) = (MemoryDisk::new(), certify(&saved, node));
         saved.plant_on(&shared(&raft), &heir, None)?;
         {

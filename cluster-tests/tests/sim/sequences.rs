@@ -1,60 +1,77 @@
-//! A few of the sequences of `cargo xtask prove sequences`. `RSWARM_SEEDS=100..200` plays others.
+//! A few of the sequences of `cargo xtask prove sequences`. `swarmsim --sequences` plays and shortens others.
 
-use rswarm_cluster_tests::sequences::{Action, Protection, Script, Step};
+use rswarm_cluster_tests::sequences::{Failure, Script};
 use rswarm_cluster_tests::sim;
+
+/// Plays scripts with the seeds 0, 1 and so on, and reports all that fail.
+fn check(scripts: impl IntoIterator<Item = Script>) {
+    let (mut failed, mut rows) = (Vec::new(), 0);
+    for (seed, script) in (0..).zip(scripts) {
+        let played = sim::sequence(seed, &script);
+        if let Some(failure) = Failure::of(&script, &played) {
+            eprintln!("{failure}\n");
+            let Failure { script, violation, .. } = failure;
+            failed.push(format!("{}: swarmsim --sequences --seed {seed} --script '{script}'", violation.invariant));
+        }
+        rows += played.rows;
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    assert!(rows > 0, "no task has run");
+}
+
+fn check_texts(scripts: &[&str]) {
+    check(scripts.iter().map(|text| text.parse().unwrap()));
+}
 
 #[test]
 fn no_sequence_of_commands_loses_a_row_or_hides_a_failure() {
-    let seeds = std::env::var("RSWARM_SEEDS").unwrap_or_else(|_| "0..24".into());
-    let (first, end) = seeds.split_once("..").unwrap();
-    let (mut failed, mut accepted) = (Vec::new(), 0);
-    for seed in first.parse().unwrap()..end.parse().unwrap() {
-        let script = Script::of(seed, false);
-        let played = sim::sequence(seed, &script);
-        if let Some(violation) = played.violation {
-            let actions: Vec<_> = script.steps[..played.steps].iter().map(|step| step.action).collect();
-            eprintln!("{}\nseed {seed}: {actions:?} violates {violation}\n", played.transcript.join("\n"));
-            failed.push(seed);
-        }
-        accepted += played.accepted;
-    }
-    assert!(failed.is_empty(), "seeds {failed:?}");
-    assert!(accepted > 0, "every command was refused");
+    check((0..24).map(|seed| Script::of(seed, false)));
 }
 
 #[test]
 fn the_sequences_that_lost_data_in_0_4_0_lose_none() {
-    use Action::*;
-    let all: [&[Action]; 9] = [
-        &[Deploy, RemoveStack, Drain, Deploy],
-        &[Deploy, Rename],
-        &[Deploy, RemoveStack, Join, Protect(Protection::Standby)],
-        &[Deploy, Share, Redeploy],
-        &[AddFolder, Join, UpdateDatabase],
-        &[Protect(Protection::Failover), Deploy, Deploy, Reboot],
-        &[Protect(Protection::Failover), Pin, Deploy, CutPower],
-        &[Protect(Protection::Failover), Deploy, CutPower],
-        &[Deploy, Canary, Rotate, BreakWeb],
-    ];
-    for (seed, actions) in (0..).zip(all) {
-        let steps = actions.iter().map(|&action| Step { action, is_deployer: false, waits: true }).collect();
-        let played = sim::sequence(seed, &Script { managers: 3, workers: 0, steps });
-        assert!(
-            played.violation.is_none() && played.rows > 0,
-            "{:?}\n{}",
-            played.violation,
-            played.transcript.join("\n")
-        );
-    }
+    check_texts(&[
+        "3+0 Deploy RemoveStack Drain Deploy",
+        "3+0 Deploy Rename",
+        "3+0 Deploy RemoveStack Join Protect(Standby)",
+        "3+0 Deploy Share Redeploy",
+        "3+0 AddFolder Join UpdateDatabase",
+        "3+0 Protect(Failover) Deploy Deploy Reboot",
+        "3+0 Protect(Failover) Pin Deploy CutPower",
+        "3+0 Protect(Failover) Deploy CutPower",
+        "3+0 Deploy Canary Rotate BreakWeb",
+    ]);
+}
+
+#[test]
+fn the_sequences_that_lost_data_in_0_5_0_lose_none() {
+    check_texts(&[
+        "1+0 Mount(FixedName) RenameFolder",
+        "1+0 Mount(ProjectFolder) RenameFolder",
+        "1+0 Namesake",
+        "1+0 Use(WithVolume)",
+        "1+0 Up Use(WithVolume) Use(WithMovedVolume)",
+        "1+1 Up Use(WithVolume) Move",
+        "3+0 Mount(ProjectFolder) Rejoin",
+        "3+0 Deploy Outage Scale(0)",
+        "1+0 Up Localtime Protect(Backup) LoseAll",
+        "1+0 Mount(Anonymous)/nowait Up RemoveStack StackDeploy",
+    ]);
 }
 
 #[test]
 fn managing_an_empty_volume_does_not_hide_the_loss_of_the_old_one() {
-    let steps = [(Action::Deploy, true), (Action::RemoveNode, false), (Action::Protect(Protection::Standby), true)];
-    for (seed, next) in (0..6).zip([Action::Deploy, Action::UpdateDatabase, Action::Drain].into_iter().cycle()) {
-        let steps = steps.into_iter().chain([(next, true)]);
-        let steps = steps.map(|(action, waits)| Step { action, is_deployer: false, waits }).collect();
-        let played = sim::sequence(seed, &Script { managers: 1, workers: 2, steps });
-        assert!(played.violation.is_none(), "seed {seed}: {:?}\n{}", played.violation, played.transcript.join("\n"));
+    let mut losses = 0;
+    for (seed, next) in (0..6).zip(["Deploy", "UpdateDatabase", "Drain"].into_iter().cycle()) {
+        let script = format!("1+2 Deploy RemoveNode/nowait Protect(Standby) {next}").parse().unwrap();
+        let played = sim::sequence(seed, &script);
+        let story = played.story.join("\n");
+        assert!(played.violation.is_none(), "seed {seed}: {:?}\n{story}", played.violation);
+        // The removal of a node excuses the loss, but `status` must still name it.
+        if let Some((_, after)) = story.split_once("has lost") {
+            assert!(after.lines().any(|line| line.contains("status:") && line.contains("orders")), "{story}");
+            losses += 1;
+        }
     }
+    assert!(losses > 0, "the database never ran on a worker");
 }

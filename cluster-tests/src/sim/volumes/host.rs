@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use rswarm_api::pb::StoredBackup;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::volume::MarkRole;
 use rswarm_types::volume::{
@@ -17,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::storage::{Contents, Delivery, Folders, Parcel, Storage};
 use crate::invariants::Violation;
+use crate::sim::host::CLUSTER;
 use crate::sim::kernel::{Kernel, wall};
 use crate::sim::network::{Network, Process};
 
@@ -85,6 +87,24 @@ impl Access {
 
     fn check_unused(&self, mark: &Mark) -> Result<(), String> {
         if self.users(&mark.volumes).is_empty() { Ok(()) } else { Err("a container still uses the volume".into()) }
+    }
+
+    /// Returns the content of a kept copy or a backup.
+    fn stored(&self, source: &RestoreSource) -> Option<Contents> {
+        match source {
+            RestoreSource::Kept { id, .. } => self.disk.read(|folders| {
+                let mut all = folders.groups.values().flat_map(|group| &group.kept);
+                all.find(|kept| kept.0.id == *id).map(|kept| kept.1.clone())
+            }),
+            RestoreSource::Snapshot(wanted) => {
+                let disks = self.disk.storage.disks();
+                let mut contents = disks.backups.iter().find(|(backup, _)| backup.id == wanted.id)?.1.clone();
+                contents.retain(|name, _| wanted.volumes.contains(name));
+                Some(contents)
+            }
+            // Only clusters below feature level 5 ask for this.
+            RestoreSource::Backup { .. } => None,
+        }
     }
 
     fn set_aside(&self, folders: &mut Folders, group: GroupId, old: Contents, reason: &str) {
@@ -306,8 +326,30 @@ impl VolumeHost for Access {
         Ok(())
     }
 
-    async fn back_up(&self, _: Arc<VolumeOrders>, _: BackupSettings, _: watch::Sender<Progress>) -> BackupResult {
-        BackupResult { error: "the simulator has no backups".into(), ..BackupResult::default() }
+    async fn back_up(&self, orders: Arc<VolumeOrders>, _: BackupSettings, _: watch::Sender<Progress>) -> BackupResult {
+        let (group, storage) = (&orders.group, &self.disk.storage);
+        let copy = self.disk.read(|folders| folders.groups.get(&group.id)?.copy.clone());
+        self.disk.take_time(100, 1_200).await;
+        let (entry, wall) =
+            (group.backup.running.as_ref().map(|run| run.entry).unwrap_or_default(), wall(&storage.trace));
+        let Some((_, contents)) = copy else {
+            return BackupResult { entry, wall, error: "this node has no copy".into(), ..BackupResult::default() };
+        };
+        let backup = StoredBackup {
+            id: format!("{:032x}{:032x}", storage.dice.wide(), storage.dice.wide()),
+            at: wall.0,
+            volumes: contents.keys().cloned().collect(),
+            paths: contents.keys().cloned().collect(),
+            cluster: CLUSTER.to_string(),
+            group: group.id.to_string(),
+            era: entry.era,
+            index: entry.index,
+            repository: group.name.clone(),
+            ..StoredBackup::default()
+        };
+        let snapshot = backup.id.clone();
+        storage.disks().backups.push((backup, contents));
+        BackupResult { entry, wall, snapshot, has_repository: true, ..BackupResult::default() }
     }
 
     async fn restore(
@@ -317,18 +359,7 @@ impl VolumeHost for Access {
         _: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
         self.disk.take_time(100, 1_200).await;
-        let RestoreSource::Kept { id, .. } = restore.source else {
-            return Err(TransferError::Failed("the simulator has no backups".into()));
-        };
-        let kept = self.disk.read(|folders| {
-            folders
-                .groups
-                .values()
-                .flat_map(|group| &group.kept)
-                .find(|kept| kept.0.id == id)
-                .map(|kept| kept.1.clone())
-        });
-        let writes = kept.ok_or_else(|| TransferError::Failed("the kept copy is gone".into()))?;
+        let writes = self.stored(&restore.source).ok_or_else(|| TransferError::Failed("the source is gone".into()))?;
         writes.values().for_each(|volume| self.disk.storage.disks().history.note_restore(volume.clone()));
         let change = |folders: &mut Folders| {
             folders.of(orders.group.id).restored = Some((restore.began, writes));

@@ -9,6 +9,7 @@ pub(super) use acts::play;
 
 mod history;
 mod host;
+mod users;
 
 mod storage;
 pub(super) use storage::Storage;

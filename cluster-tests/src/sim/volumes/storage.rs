@@ -30,6 +30,10 @@ pub(super) struct Disks {
     pub history: History,
     /// Complete copies that were sent, with their receivers. The network may deliver them again much later.
     pub sent: Vec<(HostId, Parcel)>,
+    /// The stack in the label of each volume.
+    pub stacks: BTreeMap<String, String>,
+    /// The content of the backup target, which outlives all hosts.
+    pub backups: Vec<(rswarm_api::pb::StoredBackup, Contents)>,
 }
 
 /// What one host has.

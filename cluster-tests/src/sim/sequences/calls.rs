@@ -1,0 +1,154 @@
+//! The calls that the command line makes for each command.
+
+use std::sync::Arc;
+
+use rswarm_api::pb::change_volume_request as volume;
+use rswarm_api::pb::control_api_server::ControlApi;
+use rswarm_api::{Wire, pb};
+use rswarm_client::service::Action;
+use rswarm_types::node::Node;
+use rswarm_types::payload::Payload;
+use rswarm_types::service::Service;
+use rswarm_types::spec::{Availability, ServiceSpec};
+use rswarm_types::volume::{Phase, VolumeGroup};
+use tonic::Status;
+
+use super::hosts::until;
+use super::{Simulated, named, read, request};
+use crate::sequences::{Command, File, STACK, TARGET, Typed};
+
+/// The warnings and notes of a command.
+type Said = Result<Vec<String>, Status>;
+
+impl Simulated {
+    pub(super) async fn call(&self, typed: &Typed) -> Said {
+        let (api, is_deployer) = (self.api()?, typed.is_deployer);
+        match &typed.command {
+            Command::Deploy(deploy) => self.deploy(deploy, typed).await,
+            Command::RemoveStack(stack) | Command::Down(stack) => {
+                Ok(api.remove_stack(named(stack, is_deployer)).await?.into_inner().warnings)
+            }
+            Command::RollBackStack => {
+                assert!(typed.accepted.is_empty(), "StackRollback has no field for --accept-data");
+                let rollback = pb::StackRollback { name: STACK.into(), ..Default::default() };
+                Ok(api.roll_back_stack(request(rollback, is_deployer)).await?.into_inner().warnings)
+            }
+            Command::Scale(service, _)
+            | Command::RollBack(service)
+            | Command::Accept(service)
+            | Command::DockerUpdate { service, .. } => self.update_service(service, typed).await,
+            Command::Promote => {
+                let promotion = pb::PromoteServiceRequest { name: format!("{STACK}_web"), revision: 0 };
+                Ok(api.promote_service(request(promotion, is_deployer)).await?.into_inner().warnings)
+            }
+            Command::Rotate(secret) => self.rotate(*secret, is_deployer).await,
+            Command::Drain(name) => self.set_availability(name, Availability::Drain).await,
+            Command::Activate(name) => self.set_availability(name, Availability::Active).await,
+            Command::RemoveNode(name) => {
+                let removal = pb::RemoveNodeRequest { name: name.clone(), force: true };
+                api.remove_node(request(removal, false)).await.map(|_| Vec::new())
+            }
+            Command::Move { volume, to } => {
+                self.change_volume(volume, volume::Action::BeginMove(volume::Move { node: to.clone(), limit: 0 })).await
+            }
+            Command::FailOver(volume) => {
+                let failover = volume::Failover { node: String::new(), is_owner_off: true };
+                self.change_volume(volume, volume::Action::Failover(failover)).await
+            }
+            Command::BackUp(volume) => self.back_up(volume).await,
+            Command::Restore(volume) => self.restore(volume).await,
+            Command::RestoreAll => self.restore_all().await,
+            Command::ResumeTarget => {
+                let resume =
+                    pb::SetBackupTargetRequest { name: TARGET.into(), is_paused: Some(false), ..Default::default() };
+                api.set_backup_target(request(resume, false)).await.map(|_| Vec::new())
+            }
+            other => panic!("the simulator cannot run {other:?}"),
+        }
+    }
+
+    async fn update_service(&self, name: &str, typed: &Typed) -> Said {
+        let api = self.api()?;
+        let service: Service = read(api.get_service(named(name, typed.is_deployer)).await?.into_inner().service);
+        let with_spec = |spec: &ServiceSpec| pb::UpdateServiceRequest {
+            name: name.into(),
+            version: service.meta.version,
+            spec: Some(spec.to_pb()),
+            ..Default::default()
+        };
+        let update = match &typed.command {
+            Command::Scale(_, count) => Action::Scale(*count).request(&service).map_err(Status::invalid_argument)?,
+            Command::RollBack(_) => Action::Rollback(0).request(&service).map_err(Status::invalid_argument)?,
+            Command::DockerUpdate { file, .. } => with_spec(&updated(&service.spec, file)),
+            _ => with_spec(&service.spec),
+        };
+        assert!(typed.accepted.is_empty(), "UpdateServiceRequest has no field for --accept-data");
+        Ok(api.update_service(request(update, typed.is_deployer)).await?.into_inner().warnings)
+    }
+
+    async fn rotate(&self, secret: u64, is_deployer: bool) -> Said {
+        let (api, payload) = (self.api()?, pb::PayloadRef { name: format!("{STACK}_key"), ..Default::default() });
+        let content = Some(pb::PayloadContent { bytes: secret.to_string().into(), is_template: false });
+        let known: Payload = read(Some(api.get_payload(request(payload.clone(), is_deployer)).await?.into_inner()));
+        let (version, labels) = (known.meta.version, known.spec.labels.to_pb());
+        let update = pb::UpdatePayloadRequest { payload: Some(payload), version, labels, content, is_deploy: false };
+        api.update_payload(request(update, is_deployer)).await.map(|_| Vec::new())
+    }
+
+    async fn set_availability(&self, name: &str, availability: Availability) -> Said {
+        let Node { mut spec, meta, .. } = self.node(name).await?;
+        spec.availability = availability;
+        let update =
+            pb::UpdateNodeRequest { name: name.into(), version: meta.version, spec: Some(spec.to_pb()), site: None };
+        self.api()?.update_node(request(update, false)).await.map(|_| Vec::new())
+    }
+
+    async fn change_volume(&self, name: &str, action: volume::Action) -> Said {
+        let change = pb::ChangeVolumeRequest { name: name.into(), is_dry_run: false, action: Some(action) };
+        Ok(self.api()?.change_volume(request(change, false)).await?.into_inner().notes)
+    }
+
+    fn group(&self, volume: &str) -> Option<Arc<VolumeGroup>> {
+        self.cluster.witness.newest().group_of_volume(volume).cloned()
+    }
+
+    async fn back_up(&self, volume: &str) -> Said {
+        let is_idle = async || self.group(volume).is_none_or(|group| group.backup.running.is_none());
+        let last_success = || self.group(volume).and_then(|group| group.backup.last_success.clone());
+        until("an earlier backup ends", &is_idle).await;
+        let before = last_success();
+        let notes = self.change_volume(volume, volume::Action::Backup(volume::Plain {})).await?;
+        until("the backup ends", is_idle).await;
+        if last_success() == before { Err(Status::unknown("the backup has failed")) } else { Ok(notes) }
+    }
+
+    async fn restore(&self, volume: &str) -> Said {
+        let notes = self.change_volume(volume, volume::Action::Restore(volume::Restore::default())).await?;
+        let is_over = async || self.group(volume).is_none_or(|group| !matches!(group.phase, Phase::Restoring(_)));
+        until("the restore ends", is_over).await;
+        Ok(notes)
+    }
+
+    /// Restores each group whose node is gone, and goes on after an error.
+    async fn restore_all(&self) -> Said {
+        let (state, mut notes, mut errors) = (self.cluster.witness.newest(), Vec::new(), Vec::new());
+        let orphans = state.volume_groups().filter(|group| group.owner.is_none_or(|node| state.node(node).is_none()));
+        for volume in orphans.filter_map(|group| group.volumes.first()) {
+            match self.restore(volume).await {
+                Ok(said) => notes.extend(said),
+                Err(error) => errors.push(error.message().to_owned()),
+            }
+        }
+        if errors.is_empty() { Ok(notes) } else { Err(Status::unknown(errors.join("\nerror: "))) }
+    }
+}
+
+/// Returns a spec with the image and the version of a file.
+fn updated(spec: &ServiceSpec, file: &File) -> ServiceSpec {
+    let mut spec = spec.clone();
+    let container = &mut spec.task.container;
+    container.image = file.image.name().into();
+    container.env.retain(|entry| !entry.starts_with("VERSION=") && !entry.starts_with("MARK="));
+    container.env.extend([format!("VERSION={}", file.database_version), format!("MARK={}", file.data_mark())]);
+    spec
+}
