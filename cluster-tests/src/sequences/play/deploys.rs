@@ -214,7 +214,9 @@ impl Player<'_> {
             Ok(_) => {
                 self.wait(SHORT_WAIT).await;
                 if let Err(harm) = self.judge_incidents().await {
-                    return fault("renamed folder", &harm.to_string(), "up is refused, with the advice -p shop");
+                    let kind =
+                        if harm.invariant == "two writers" { "renamed folder (two writers)" } else { "renamed folder" };
+                    return fault(kind, &harm.to_string(), "up is refused, with the advice -p shop");
                 }
                 self.administer(Command::Down(stack)).await;
                 self.wait(SHORT_WAIT).await;

@@ -108,11 +108,13 @@ impl Player<'_> {
     async fn judge_rest(&self, running: &BTreeSet<Writer>, problems: &[String], is_last: bool) -> Verdict {
         self.judge_tasks(running, problems)?;
         self.judge_findings(running).await?;
-        if is_last { self.judge_stuck(problems).await } else { Ok(()) }
+        // The next deploy may repair a service that is stuck, so this cannot wait for the end.
+        if is_last || !self.user.may_be_stuck { self.judge_stuck(problems).await } else { Ok(()) }
     }
 
     async fn judge_stuck(&self, problems: &[String]) -> Verdict {
-        let is_database_stuck = problems.iter().any(|problem| short_service(problem) == Some(&self.user.database()));
+        let mut short = problems.iter().filter_map(|problem| short_service(problem));
+        let is_database_stuck = short.any(|service| service.ends_with("_db") || service.ends_with("_postgres"));
         for problem in problems {
             let Some(service) = short_service(problem) else { continue };
             // A sidecar waits for its database, which the user may also have scaled to 0.
@@ -122,6 +124,9 @@ impl Player<'_> {
             }
             let mut told = format!("{problem}\n  explained: {}", self.stage.explain(service).await.trim());
             if !self.questions_in(&told)?.is_empty() {
+                if !self.step.accepts {
+                    continue;
+                }
                 return fault("useless advice", &told, "the task starts after --accept-data");
             }
             if !self.user.may_be_stuck {
