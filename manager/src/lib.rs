@@ -1,5 +1,6 @@
 //! The manager: replicates the cluster's state, reconciles it, and serves the API.
 
+mod admit;
 mod alerts;
 mod aside;
 mod assign;
@@ -33,6 +34,7 @@ pub mod troubles;
 pub mod trust;
 mod volumes;
 
+pub use admit::admit;
 pub use assign::{Catalog, ReaderId, whole_orders};
 pub use consensus::machine::{Machine, Snapshot};
 pub use consensus::peers::NodeCalls;

@@ -21,7 +21,7 @@ pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Resul
     }
     for volume in request.volumes {
         if let Some(node) = other_node_with(state, &volume, asker) {
-            reply.elsewhere.insert(volume, node_name(state, node));
+            reply.elsewhere.insert(volume, state.node_name(node));
         }
     }
     for slot in request.slots {
@@ -72,15 +72,11 @@ fn task_row(state: &State, service: &Service, task: &Task) -> pb::ProjectTask {
         name: task.name(),
         number: if let Slot::Number(number) = task.slot { number } else { 1 },
         image: task.spec.task.container.image.clone(),
-        node_name: task.node.map(|node| node_name(state, node)).unwrap_or_default(),
+        node_name: task.node.map(|node| state.node_name(node)).unwrap_or_default(),
         is_running: matches!(task.status.state, TaskState::Starting | TaskState::Running),
         created_at: task.meta.created_at.0,
         ..service_row(service)
     }
-}
-
-fn node_name(state: &State, id: NodeId) -> String {
-    state.node(id).map_or_else(|| id.to_string(), |node| node.display_name())
 }
 
 /// Returns another node with a volume's data. Volumes that only standalone containers have used belong to their nodes,

@@ -438,7 +438,15 @@ async fn a_repeated_call_gets_the_first_answer_through_any_manager() {
     let change = |version: u64, rollback: bool| {
         let labels = [("a".to_owned(), version.to_string())].into();
         let spec = (!rollback).then(|| ServiceSpec { labels, ..web.clone() }.to_pb());
-        pb::UpdateServiceRequest { name: "web".into(), version, spec, registry_auth: None, rollback, revision: 0 }
+        pb::UpdateServiceRequest {
+            name: "web".into(),
+            version,
+            spec,
+            registry_auth: None,
+            rollback,
+            revision: 0,
+            accept_data: Vec::new(),
+        }
     };
     let changed = twice!(update_service(change(made.version, false)));
     twice!(update_service(change(changed.version, true)));

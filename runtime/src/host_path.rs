@@ -36,6 +36,32 @@ impl Pinned {
     }
 }
 
+/// Lets the daemon itself read and write the sources of bind mounts. The field is the folder of the containers.
+#[derive(Clone, Debug)]
+pub struct HostPaths(pub PathBuf);
+
+/// A path that leads through no link of a deployer.
+pub struct HostPath {
+    /// Works while this value exists, also in the daemon's child processes.
+    pub path: PathBuf,
+    _pinned: Option<Pinned>,
+}
+
+impl HostPaths {
+    /// Resolves a path as a container's start would. Blocks the thread.
+    ///
+    /// # Errors
+    /// Returns an error if the path does not exist, or has a link that a deployer may have made.
+    pub fn open(&self, path: &Path) -> io::Result<HostPath> {
+        let pinned = DeployerFolders::read(&self.0)?.pin(path, false)?;
+        let path = match &pinned {
+            Some(pinned) => fs::canonicalize("/proc/self")?.join(format!("fd/{}", pinned.file.as_raw_fd())),
+            None => fs::canonicalize(path)?,
+        };
+        Ok(HostPath { path, _pinned: pinned })
+    }
+}
+
 impl DeployerFolders {
     /// Adds folders to the list in `containers`.
     pub fn add(containers: &Path, folders: &[String]) -> io::Result<()> {

@@ -35,6 +35,7 @@ pub mod service;
 pub mod service_flags;
 pub mod service_update;
 pub mod stack;
+pub mod stack_data;
 pub mod ui;
 pub mod up;
 pub mod volume;

@@ -162,6 +162,8 @@ pub struct Rollback {
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub to: Option<u64>,
     #[command(flatten)]
+    pub consent: super::stack::DataConsent,
+    #[command(flatten)]
     pub wait: WaitFlags,
     /// Name or ID of the service
     #[arg(value_name = "SERVICE")]

@@ -11,6 +11,8 @@ later!(LaterUpdate { "credential-spec" = VALUE });
 #[derive(Args, Clone, Debug, Default)]
 #[command(after_help = "Example:\n  rswarm service update --image nginx:1.28 --update-parallelism 2 web")]
 pub struct Update {
+    #[command(flatten)]
+    pub consent: super::stack::DataConsent,
     /// Service command args, quoted as one argument, e.g. "ping -c 3 db"
     #[arg(long, value_name = "COMMAND")]
     pub args: Option<String>,

@@ -23,6 +23,10 @@ pub enum Stack {
     Unfollow(Unfollow),
     History(History),
     Rollback(Rollback),
+    Data(super::stack_data::Data),
+    Backup(super::stack_data::Backup),
+    Restore(super::stack_data::Restore),
+    Move(super::stack_data::Move),
     #[command(visible_alias = "list")]
     Ls(Ls),
     Ps(Ps),
@@ -79,7 +83,7 @@ pub struct Deploy {
 #[derive(Args, Debug, Default)]
 pub struct GitFlags {
     /// Deploy each new commit of URL#BRANCH:FOLDER; paths of files then start at that folder
-    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume", "accept_data"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume", "accept_data", "backup"])]
     pub git: Option<String>,
     /// Time between polls of the repository; 0s = only after a webhook [default: 1m]
     #[arg(long, value_name = "DURATION", requires = "git", value_parser = seconds_or_duration)]
@@ -99,7 +103,7 @@ pub struct GitFlags {
 }
 
 /// The consent to start on other data.
-#[derive(Args, Debug, Default, PartialEq)]
+#[derive(Args, Clone, Debug, Default, PartialEq)]
 pub struct DataConsent {
     /// Start although this path in the container gets empty or other data; can be repeated
     #[arg(long, value_name = "[SERVICE:]PATH", value_parser = container_path)]
@@ -227,13 +231,18 @@ pub struct History {
     pub stack: String,
 }
 
-/// Restore the services of an earlier deploy; volumes stay as they are
+/// Restore the services of an earlier deploy; volumes stay as they are, unless you add --with-data
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm stack rollback shop\n  rswarm stack rollback --to 3 shop")]
 pub struct Rollback {
     /// Number of a deploy from `stack history` [default: the one before the last]
     #[arg(long, value_name = "DEPLOY", value_parser = clap::value_parser!(u64).range(1..))]
     pub to: Option<u64>,
+    /// Also restore the backups from before the images of that deploy were replaced
+    #[arg(long)]
+    pub with_data: bool,
+    #[command(flatten)]
+    pub consent: DataConsent,
     #[command(flatten)]
     pub wait: WaitFlags,
     /// Show what would change, without changing anything
@@ -274,6 +283,12 @@ pub struct Wanted {
     pub project: super::up::ProjectFlags,
     #[command(flatten)]
     pub consent: DataConsent,
+    /// Back up all data of the stack to this target, now and later; "none" ends that
+    #[arg(long, value_name = "TARGET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub backup: Option<String>,
+    /// See [`rswarm_client::deploy::Options::has_folder_name`].
+    #[arg(skip)]
+    pub has_folder_name: bool,
     /// Send registry authentication details to the nodes
     #[arg(long)]
     pub with_registry_auth: bool,
@@ -343,6 +358,9 @@ pub struct Rm {
         value_name = "BOOL"
     )]
     pub detach: bool,
+    /// Also forget the stack's meaning, home, backup target and list of data; the data itself stays
+    #[arg(long)]
+    pub forget: bool,
     /// Name of a stack
     #[arg(value_name = "STACK", required = true)]
     pub stacks: Vec<String>,

@@ -64,6 +64,9 @@ pub struct Up {
     pub flags: ProjectFlags,
     #[command(flatten)]
     pub consent: super::stack::DataConsent,
+    /// Back up all data of the stack to this target, now and later; "none" ends that
+    #[arg(long, value_name = "TARGET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub backup: Option<String>,
     /// Build images; this is the default
     #[arg(long, conflicts_with = "no_build")]
     pub build: bool,

@@ -143,7 +143,7 @@ async fn save(client: &Client, names: Vec<String>) -> Result<()> {
 }
 
 /// Starts a backup of the cluster, and waits for its end. The leader ends one that takes too long or loses its node.
-async fn save_to(client: &Client, name: &str) -> Result<()> {
+pub(super) async fn save_to(client: &Client, name: &str) -> Result<()> {
     let request = pb::SetBackupTargetRequest { name: name.to_owned(), saves_cluster: true, ..Default::default() };
     client.change(request, async |mut c, r| c.set_backup_target(r).await).await?;
     note(&format!("saving the cluster to {name}; the backup continues if you stop this command\n"));

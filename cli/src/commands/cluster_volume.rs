@@ -24,7 +24,7 @@ use crate::{logs, specs};
 
 /// Maximum time to ask whether a volume is managed, in commands that also work without managers.
 const ASKED_WITHIN: Duration = Duration::from_millis(1_500);
-const NS_PER_MS: u64 = 1_000_000;
+pub(super) const NS_PER_MS: u64 = 1_000_000;
 
 /// Returns a volume if it is managed. Returns `None` if this node cannot ask the managers.
 pub async fn managed(client: &Client, name: &str) -> Option<ClusterVolume> {
@@ -57,7 +57,7 @@ pub async fn ls(client: &Client, args: Ls) -> Result<()> {
 }
 
 /// Returns a volume's record before a change. The record of an unmanaged volume is empty.
-async fn record(client: &Client, name: &str) -> Result<VolumeGroup> {
+pub(super) async fn record(client: &Client, name: &str) -> Result<VolumeGroup> {
     check_nodes(client, VOLUMES_LEVEL).await?;
     Ok(volume_named(client, name).await?.group.unwrap_or_default())
 }
@@ -71,18 +71,27 @@ async fn change(client: &Client, name: &str, action: Action) -> Result<pb::Volum
 }
 
 /// Like [`change`], but asks again if the volume's record has changed at the same moment.
-async fn begin(client: &Client, name: &str, action: Action) -> Result<pb::VolumeAnswer> {
+pub(super) async fn begin(client: &Client, name: &str, action: Action) -> Result<pb::VolumeAnswer> {
     retry_stale(async || change(client, name, action.clone()).await).await
 }
 
 /// Prints what a change would do.
 async fn preview(client: &Client, name: &str, action: Action) -> Result<()> {
-    let question = pb::ChangeVolumeRequest { name: name.to_owned(), is_dry_run: true, action: Some(action) };
-    let answer = client.read(question, async |mut c, r| c.change_volume(r).await).await?;
-    answer.notes.iter().try_for_each(|text| line(text))
+    try_out(client, name, action).await?.iter().try_for_each(|text| line(text))
 }
 
-async fn begin_restore(client: &Client, name: &str, wanted: request::Restore, is_dry_run: bool) -> Result<()> {
+/// Checks a change, and returns the managers' notes about it.
+pub(super) async fn try_out(client: &Client, name: &str, action: Action) -> Result<Vec<String>> {
+    let question = pb::ChangeVolumeRequest { name: name.to_owned(), is_dry_run: true, action: Some(action) };
+    Ok(client.read(question, async |mut c, r| c.change_volume(r).await).await?.notes)
+}
+
+pub(super) async fn begin_restore(
+    client: &Client,
+    name: &str,
+    wanted: request::Restore,
+    is_dry_run: bool,
+) -> Result<()> {
     let (client, action) = (client.waiting_for("looking for the data to restore".into()), Action::Restore(wanted));
     if is_dry_run { preview(&client, name, action).await } else { begin(&client, name, action).await.map(drop) }
 }
@@ -93,6 +102,18 @@ fn continues(what: &str, name: &str) -> String {
 
 /// Waits for the end of some work unless the flags say otherwise. Then prints the result and the volume's name.
 async fn follow(client: &Client, name: &str, goal: Goal, before: &VolumeGroup, flags: &Waiting) -> Result<()> {
+    finish(client, name, goal, before, flags).await?;
+    line(name)
+}
+
+/// Like [`follow`], without the volume's name.
+pub(super) async fn finish(
+    client: &Client,
+    name: &str,
+    goal: Goal,
+    before: &VolumeGroup,
+    flags: &Waiting,
+) -> Result<()> {
     if !flags.detach {
         let continues = match goal {
             Goal::Move => continues("move", name),
@@ -105,7 +126,7 @@ async fn follow(client: &Client, name: &str, goal: Goal, before: &VolumeGroup, f
             note(&format!("{name}: {result}\n"));
         }
     }
-    line(name)
+    Ok(())
 }
 
 pub async fn move_to(client: &Client, args: Move) -> Result<()> {
@@ -185,16 +206,24 @@ async fn check_turned_off(client: &Client, volume: &ClusterVolume, flags: &Setti
 }
 
 pub async fn backup(client: &Client, args: Backup) -> Result<()> {
-    let (name, flags) = (&args.volume, &args.wait);
+    back_up(client, &args.volume, &args.wait).await?;
+    line(&args.volume)
+}
+
+pub(super) async fn back_up(client: &Client, name: &str, flags: &Waiting) -> Result<()> {
     let start = async || {
         // A backup that already runs may lack the latest writes, so another one follows it.
         until(client, name, &Goal::NoBackup, &record(client, name).await?, flags.quiet).await?;
         let before = record(client, name).await?;
-        change(client, name, Action::Backup(Plain {})).await.map(|_| before)
+        match change(client, name, Action::Backup(Plain {})).await {
+            // The leader has just started one, which is new enough.
+            Err(Error::Conflict(_)) if record(client, name).await?.backup.running.is_some() => Ok(before),
+            result => result.map(|_| before),
+        }
     };
     let unknown = "the backup may not have started; look at: rswarm volume ls --cluster";
     let before = patiently(retry_stale(start), flags.timeout, unknown).await?;
-    follow(client, name, Goal::Backup, &before, flags).await
+    finish(client, name, Goal::Backup, &before, flags).await
 }
 
 pub async fn restore(client: &Client, args: Restore) -> Result<()> {

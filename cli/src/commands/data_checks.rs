@@ -5,7 +5,6 @@ use std::io::IsTerminal as _;
 use rswarm_api::pb;
 use rswarm_client::deploy::Question;
 use rswarm_client::human::capital;
-use rswarm_types::message::service_of_problem;
 use rswarm_types::spec::ServiceSpec;
 
 use crate::client::Client;
@@ -51,10 +50,12 @@ pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
     }
     match client.read(pb::Empty {}, async |mut c, r| c.list_troubles(r).await).await {
         Ok(list) => {
-            let covered =
-                list.troubles.iter().filter(|finding| ["volume-covered", "data-left-behind"].contains(&&*finding.code));
-            let is_ours = |problem: &str| service_of_problem(problem).is_some_and(|(name, _)| names.contains(&name));
-            for finding in covered.filter(|finding| is_ours(&finding.problem)) {
+            let covered = list
+                .troubles
+                .iter()
+                .filter(|finding| ["volume-covered", "volume-unnamed", "data-left-behind"].contains(&&*finding.code));
+            let is_ours = |object: &str| names.iter().any(|name| object == format!("service {name}"));
+            for finding in covered.filter(|finding| is_ours(&finding.object)) {
                 note(&format!("warning: {}\n         {}\n", finding.problem, finding.advice));
             }
         }

@@ -33,6 +33,8 @@ pub struct Arrival<'a> {
     pub present: &'a [ServiceView],
     /// The values of `--accept-data`.
     pub accepted: &'a [String],
+    /// The folders that the stack has written before.
+    pub written: &'a [String],
 }
 
 /// A path in a service's container that gets a volume for the first time.
@@ -82,7 +84,7 @@ pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<St
         }
         if arrival.deployed(spec).is_none() {
             for mount in data_folders(spec).filter(|mount| may_have_data(Path::new(&mount.source))) {
-                if !arrival.accepts(spec, Path::new(&mount.target)) {
+                if !arrival.written.contains(&mount.source) && !arrival.accepts(spec, Path::new(&mount.target)) {
                     unchecked.push(arrival.consent(spec, Path::new(&mount.target)));
                 }
             }
@@ -125,7 +127,13 @@ impl Arrival<'_> {
         // One folder can have the files of several projects, so the service must match too.
         let has_folder = folders.is_some_and(|(own, other)| is_same_file(own, Path::new(other)))
             && self.services.iter().any(|spec| self.is_of_service(container, spec));
-        has_name || has_folder || self.services.iter().flat_map(data_folders).any(|mount| has_mount(container, mount))
+        // Another program may share a folder on purpose, so a deployed service and a consent both end this suspicion.
+        let shares_folder = |spec: &ServiceSpec| {
+            self.deployed(spec).is_none()
+                && data_folders(spec)
+                    .any(|mount| has_mount(container, mount) && !self.accepts(spec, Path::new(&mount.target)))
+        };
+        has_name || has_folder || self.services.iter().any(shares_folder)
     }
 
     fn new_volumes<'a>(&self, spec: &'a ServiceSpec, containers: &'a [Container]) -> Vec<NewVolume<'a>> {
@@ -173,12 +181,7 @@ impl Arrival<'_> {
     }
 
     fn names_path(&self, spec: &ServiceSpec, target: &Path) -> bool {
-        self.accepted.iter().any(|text| match text.split_once(':') {
-            Some((service, path)) if !text.starts_with('/') => {
-                (service == spec.name || service == self.key(spec)) && Path::new(path) == target
-            }
-            _ => Path::new(text) == target,
-        })
+        rswarm_types::service_data::accepted_paths(self.accepted, spec).iter().any(|path| Path::new(path) == target)
     }
 
     fn consent(&self, spec: &ServiceSpec, target: &Path) -> String {
@@ -251,7 +254,9 @@ fn data_folders(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 
 /// Returns whether a container has the same folder at the same path. A running one follows a renamed folder.
 fn has_mount(container: &Container, mount: &Mount) -> bool {
-    let Some(other) = container.mounts.iter().find(|other| other.target == Path::new(&mount.target)) else {
+    let Some(other) =
+        container.mounts.iter().find(|other| other.is_writable && other.target == Path::new(&mount.target))
+    else {
         return false;
     };
     let folder = Path::new(&mount.source);

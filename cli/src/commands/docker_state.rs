@@ -53,6 +53,7 @@ pub struct Mounted {
     pub volume: String,
     pub source: PathBuf,
     pub target: PathBuf,
+    pub is_writable: bool,
 }
 
 pub enum Origin {
@@ -148,8 +149,10 @@ impl Container {
     fn of(config: &Value, host_config: &Value, origin: Origin) -> Self {
         let pid = config["State"]["Pid"].as_u64().unwrap_or(0);
         let was_running = config["State"]["Running"] == true;
-        // After a crash, the files still say that the container runs.
-        let is_alive = matches!(origin, Origin::Socket(_)) || Path::new(&format!("/proc/{pid}")).exists();
+        // After a crash, the files still say that the container runs, and another process may have its pid.
+        let is_alive = matches!(origin, Origin::Socket(_))
+            || std::fs::read_to_string(format!("/proc/{pid}/cgroup"))
+                .is_ok_and(|groups| groups.contains(text(&config["ID"])));
         // Only the files have this field. A daemon that answers has already restarted such containers.
         let was_interrupted = config["HasBeenManuallyStopped"] == false;
         let state = match text(&host_config["RestartPolicy"]["Name"]) {
@@ -164,6 +167,7 @@ impl Container {
             volume: text(&mount["Name"]).into(),
             source: text(&mount["Source"]).into(),
             target: text(&mount["Destination"]).into(),
+            is_writable: mount["RW"] != false,
         });
         let labels = config["Config"]["Labels"].as_object().into_iter().flatten();
         Self {

@@ -99,8 +99,12 @@ async fn left_data(client: &Client, name: &str, plan: &pb::DrainPlan) -> Result<
             list => list?,
         };
         let mut tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
+        let is_bound = |task: &Task| {
+            let mut volumes = task.data_on(&node).into_iter().chain(task.spec.volume_names(task.service, task.slot));
+            volumes.any(|volume| bound.contains(&volume))
+        };
         // The plan describes the volumes of these tasks, but not their folders.
-        for task in tasks.iter_mut().filter(|task| task.data_on(&node).iter().any(|volume| bound.contains(volume))) {
+        for task in tasks.iter_mut().filter(|task| is_bound(task)) {
             std::sync::Arc::make_mut(&mut task.spec).task.container.mounts.clear();
         }
         warnings.extend(rswarm_client::left_data::warnings(&node, &all, &view.service, &tasks));

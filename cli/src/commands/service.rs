@@ -24,7 +24,9 @@ pub async fn run(client: &Client, command: Service) -> Result<()> {
         Service::Ps(args) => ps(client, args).await,
         Service::Update(args) => service_change::update(client, *args).await,
         Service::Promote(args) => service_change::promote(client, &args.service, &args.wait).await,
-        Service::Rollback(args) => service_change::rollback(client, &args.service, args.to, &args.wait).await,
+        Service::Rollback(args) => {
+            service_change::rollback(client, &args.service, args.to, &args.consent.accept_data, &args.wait).await
+        }
         Service::Scale(args) => service_change::scale(client, args).await,
         Service::Rebalance(args) => placement::rebalance(client, args).await,
         Service::Rm(args) => rm(client, args).await,

@@ -146,10 +146,17 @@ async fn with_unknown_networks(client: &Client, error: Error, networks: &[String
 }
 
 /// Sends a spec that replaces the version in `view`. Returns the new version of the service.
-pub(super) async fn send(client: &Client, view: &ServiceView, spec: &ServiceSpec, auth: Option<String>) -> Result<u64> {
+async fn send(
+    client: &Client,
+    view: &ServiceView,
+    spec: &ServiceSpec,
+    auth: Option<String>,
+    accept_data: &[String],
+) -> Result<u64> {
     check_level(client, std::iter::once(spec)).await?;
     confirm_writers(client, std::slice::from_ref(spec)).await?;
     let request = pb::UpdateServiceRequest {
+        accept_data: accept_data.to_vec(),
         name: view.service.id.to_string(),
         version: view.service.meta.version,
         spec: Some(spec.to_pb()),
@@ -167,6 +174,7 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         // A rollback would ignore all other changes, so reject them.
         let plain = Update {
             rollback: true,
+            consent: args.consent.clone(),
             service: args.service.clone(),
             flags: crate::args::service_flags::SpecFlags { wait: args.flags.wait.clone(), ..Default::default() },
             ..Default::default()
@@ -174,7 +182,7 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         if format!("{args:?}") != format!("{plain:?}") {
             return Err(Error::Usage("--rollback goes with no other change: leave the other flags out".into()));
         }
-        return rollback(client, &args.service, None, &args.flags.wait).await;
+        return rollback(client, &args.service, None, &args.consent.accept_data, &args.flags.wait).await;
     }
     let changes_networks = !args.network_add.is_empty() || !args.network_rm.is_empty();
     let networks = if changes_networks { networks(client).await? } else { Default::default() };
@@ -197,7 +205,7 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
             true => Some(credentials(&spec.task.container.image)?),
             false => None,
         };
-        let version = send(client, &view, &spec, auth).await?;
+        let version = send(client, &view, &spec, auth, &args.consent.accept_data).await?;
         // A domain that had a problem before must not make other updates fail.
         let has_new_labels = spec.labels != view.service.spec.labels || !args.domain_add.is_empty();
         let known = domain::of_labels(&view.service.spec.labels);
@@ -212,10 +220,11 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
 }
 
 /// Applies an action to the latest version of a service. Returns the service's id and its new version.
-async fn act(client: &Client, service: &str, action: Action) -> Result<(ServiceId, u64)> {
+async fn act(client: &Client, service: &str, action: Action, accept_data: &[String]) -> Result<(ServiceId, u64)> {
     retry_stale(async || {
         let view = service_named(client, service).await?;
         let request = action.request(&view.service).map_err(Error::Usage)?;
+        let request = pb::UpdateServiceRequest { accept_data: accept_data.to_vec(), ..request };
         confirm_writers(client, Option::<ServiceSpec>::from_pb(request.spec.clone())?.as_slice()).await?;
         let answer = client.change(request, async |mut c, r| c.update_service(r).await).await?;
         warn(&answer.warnings);
@@ -233,8 +242,14 @@ pub async fn promote(client: &Client, service: &str, flags: &WaitFlags) -> Resul
     wait(client, &[awaited], &[], flags).await
 }
 
-pub async fn rollback(client: &Client, service: &str, to: Option<u64>, flags: &WaitFlags) -> Result<()> {
-    let (id, version) = act(client, service, Action::Rollback(to.unwrap_or_default())).await?;
+pub async fn rollback(
+    client: &Client,
+    service: &str,
+    to: Option<u64>,
+    accept_data: &[String],
+    flags: &WaitFlags,
+) -> Result<()> {
+    let (id, version) = act(client, service, Action::Rollback(to.unwrap_or_default()), accept_data).await?;
     line(service)?;
     wait(client, &[Awaited { id: id.to_string(), name: service.to_owned(), version: Some(version) }], &[], flags).await
 }
@@ -269,7 +284,7 @@ pub async fn scale(client: &Client, args: Scale) -> Result<()> {
     Error::gather(failed)?;
     let (mut awaited, mut failed) = (Vec::new(), Vec::new());
     for (name, replicas) in all {
-        match act(client, &name, Action::Scale(replicas)).await {
+        match act(client, &name, Action::Scale(replicas), &[]).await {
             Ok((id, version)) => {
                 line(&format!("{name} scaled to {replicas}"))?;
                 awaited.push(Awaited { id: id.to_string(), name, version: Some(version) });

@@ -23,8 +23,8 @@ use tonic::Status;
 use super::data_checks::{ask, can_ask, warn_of_covered};
 use super::image::credentials;
 use super::stack_build::Building;
+use super::stack_data;
 use super::stack_history::{self, Watch};
-use super::stack_home::{self, ToVolume};
 use super::{
     access, edge, list_tasks, names_for, names_of, placement, services, services_of_stack, some_nodes, stack_diff,
     stack_git, stack_prepare, stack_source,
@@ -74,7 +74,7 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
             let building = Building { style: Style::of(&args.wanted.progress, false)?, is_trial: true };
             let files = compose_files(&args.wanted.files.compose_file)?;
             let options = stack_prepare::options(&args.wanted);
-            let (prepared, _) = stack_prepare::folder(client, &args.wanted, &files, &options, building).await?;
+            let prepared = stack_prepare::folder(client, &args.wanted, &files, &options, building).await?;
             match stack_diff::show(client, prepared.change, &prepared.hidden).await? {
                 true => Err(Error::Differs),
                 false => Ok(()),
@@ -84,6 +84,10 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         Stack::Config(args) => config(&args),
         Stack::History(args) => stack_history::history(client, args).await,
         Stack::Rollback(args) => stack_history::rollback(client, args).await,
+        Stack::Data(args) => stack_data::list(client, &args).await,
+        Stack::Backup(args) => stack_data::backup(client, &args).await,
+        Stack::Restore(args) => super::stack_restore::restore(client, &args).await,
+        Stack::Move(args) => stack_data::move_to(client, &args).await,
         Stack::Allow(args) => access::allow(client, &args).await,
         Stack::Ls(args) => ls(client, args).await,
         Stack::Ps(args) => ps(client, args).await,
@@ -187,15 +191,20 @@ pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Re
         can_ask: !args.dry_run && can_ask(),
         ..stack_prepare::options(&args.wanted)
     };
-    let (prepared, moves) = stack_prepare::folder(client, &args.wanted, files, &options, building).await?;
+    let prepared = stack_prepare::folder(client, &args.wanted, files, &options, building).await?;
+    let folders = &args.wanted.project.to_volume;
     if args.dry_run {
+        folders.iter().for_each(|path| note(&format!("{} would become a volume\n", path.display())));
         return stack_diff::show(client, prepared.change, &prepared.hidden).await.map(drop);
     }
-    send(client, prepared, &moves, &args.wait).await
+    let project = files.first().map_or(Path::new("/"), |file| &file.dir);
+    let folders: Vec<PathBuf> =
+        folders.iter().map(|path| Path::new(".").join(path.strip_prefix(project).unwrap_or(path))).collect();
+    send(client, prepared, &folders, &args.wait).await
 }
 
-/// Asks the questions of a deploy, sends it, and waits for its services.
-pub async fn send(client: &Client, prepared: Prepared, moves: &[ToVolume], wait: &WaitFlags) -> Result<()> {
+/// Asks the questions of a deploy, turns these folders into volumes, sends it, and waits for its services.
+pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait: &WaitFlags) -> Result<()> {
     ask(&prepared.questions)?;
     let change = prepared.change;
     let watch = match change.rolls_back_on_failure {
@@ -204,14 +213,20 @@ pub async fn send(client: &Client, prepared: Prepared, moves: &[ToVolume], wait:
     };
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
     let specs: Vec<ServiceSpec> = Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?;
-    stack_home::move_folders(client, moves, &change, &specs).await?;
+    let (name, protects) =
+        (change.name.clone(), !["", rswarm_types::stack::NO_BACKUP].contains(&change.backup.as_str()));
+    for folder in folders {
+        // Nothing is copied for a deploy that would be refused.
+        client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
+        stack_data::convert(client, &name, folder, wait.quiet).await?;
+    }
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let awaited = tell(&answer)?;
     if !answer.unprotected.is_empty() {
         note(&format!(
             "note: these volumes have no backup: {}\n      \
-             create a target with rswarm backup-target create, and add x-rswarm: {{backup: TARGET}} to each volume\n",
+             create a target with rswarm backup-target create, and deploy with --backup TARGET\n",
             answer.unprotected.join(", ")
         ));
     }
@@ -223,7 +238,8 @@ pub async fn send(client: &Client, prepared: Prepared, moves: &[ToVolume], wait:
         None => edge::converge(client, &awaited, &specs, wait).await,
     };
     warn_of_covered(client, &specs).await;
-    converged
+    converged?;
+    if protects { stack_data::first_backups(client, &name, wait).await } else { Ok(()) }
 }
 
 fn id_of(named: &Named) -> Result<String> {
@@ -328,8 +344,12 @@ pub async fn rm(client: &Client, args: Rm) -> Result<()> {
                     gone(client, &answer.outcomes).await?;
                 }
             }
+            Err(Error::NotFound(_)) if args.forget => {}
             Err(Error::NotFound(_)) => note_nothing(stack),
             Err(error) => failed.push(error),
+        }
+        if args.forget {
+            failed.extend(stack_data::forget(client, stack).await.err());
         }
     }
     Error::gather(failed)

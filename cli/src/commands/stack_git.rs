@@ -160,7 +160,8 @@ pub async fn enter(client: &Client, root: &Path, folder: &Path) -> Result<()> {
 /// Chooses the compose files of a checkout for which the user has named none.
 pub async fn find_files(client: &Client, args: &Deploy) -> Result<Vec<PathBuf>> {
     let mut of_up = Vec::new();
-    if meaning(&stack_prepare::options(&args.wanted), &services(client).await?) == Meaning::Compose {
+    let meaning = meaning(client.daemon(), &stack_prepare::options(&args.wanted), &services(client).await?).await;
+    if meaning.map_err(|status| client.explain(status))? == Meaning::Compose {
         of_up = up::files_in(Path::new(""), &args.wanted.files)?;
     }
     if args.git.files_of_up && !of_up.is_empty() {

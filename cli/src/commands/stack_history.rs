@@ -9,6 +9,7 @@ use rswarm_types::spec::ServiceSpec;
 use tokio::time::Instant;
 
 use super::stack::tell;
+use super::stack_restore::Restores;
 use super::{edge, services_of_stack, stack_diff};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{History, Rollback};
@@ -37,22 +38,48 @@ pub async fn history(client: &Client, args: History) -> Result<()> {
 }
 
 pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
-    let request = StackRollback { name: args.stack.clone(), to: args.to.unwrap_or(0), basis: String::new() };
+    let restores = if args.with_data { Some(Restores::of_deploy(client, &args.stack, args.to).await?) } else { None };
+    let to = restores.as_ref().map_or(args.to.unwrap_or(0), |restores| restores.deploy);
+    let accept_data = args.consent.accept_data.clone();
+    let request = StackRollback { name: args.stack.clone(), to, basis: String::new(), accept_data };
+    if let Some(restores) = &restores {
+        client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
+        restores.check(client, args.dry_run).await?;
+    }
     if args.dry_run {
         let plan = client.daemon().plan_stack_rollback(&request).await.map_err(|status| client.explain(status))?;
         note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
         return stack_diff::print(client, plan).await.map(drop);
     }
-    let answer = client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
+    // Neither version may start on the data of the other one, so all tasks wait from before the rollback.
+    if let Some(restores) = &restores {
+        restores.hold_tasks(client).await?;
+    }
+    let answer = client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await;
+    let answer = match &restores {
+        Some(restores) => restores.with_advice(client, answer).await?,
+        None => answer?,
+    };
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     if answer.restores > 0 {
         line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;
     }
     let awaited = tell(&answer)?;
+    let WaitFlags { detach, quiet, timeout } = args.wait;
+    let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
+    if let Some(restores) = &restores {
+        restores.run(client, &wait).await?;
+    }
     if args.wait.detach {
         return Ok(());
     }
-    edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &args.wait).await
+    edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &args.wait).await?;
+    // The latest backups may have the rejected data.
+    if restores.is_some_and(|restores| restores.has_target()) {
+        super::stack_data::back_up_all(client, &args.stack, &wait).await
+    } else {
+        Ok(())
+    }
 }
 
 async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {

@@ -1,37 +1,24 @@
-//! The node and the data of a stack with Compose's meaning: asks where they are, and turns folders into volumes.
+//! The node and the data of a stack with Compose's meaning: finds out whether they are on this machine.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rswarm_api::{Wire, pb};
-use rswarm_client::deploy::{MOVED, members};
+use rswarm_client::deploy::members;
 use rswarm_stack::Home;
-use rswarm_types::spec::{STACK_LABEL, ServiceMode, ServiceSpec, folder_volume};
-use rswarm_types::task::Task;
+use rswarm_types::spec::folder_volume;
+use rswarm_types::stack::ProjectOrigin;
 
-use super::{cluster_volume, services_of_stack, stack};
-use crate::args::cluster_volume::{SettingFlags, Update};
 use crate::args::stack::Wanted;
-use crate::client::{Client, reference};
+use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::host::Host;
 use crate::local_daemon;
 use crate::output::note;
-use crate::patience::waits_for;
 use crate::view::ServiceView;
 
 /// Label of the containers of `docker compose`.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
-/// Label of a volume that is a copy of this folder.
-const COPY_LABEL: &str = "rswarm.stack.copy-of";
-
-const LOOK_PERIOD: std::time::Duration = std::time::Duration::from_millis(200);
-
-/// One `--to-volume`.
-pub struct ToVolume {
-    volume: String,
-    /// `None` if the folder is a volume already.
-    folder: Option<String>,
-}
 
 /// Returns the node whose folders this process sees, if the user is an admin there.
 pub async fn local_node(client: &Client) -> Result<Option<pb::NodeInfo>> {
@@ -51,7 +38,7 @@ async fn check_standalone(client: &Client, stack: &String) -> Result<()> {
     if !matches!(client.host(), Host::Socket(_)) || client.daemon().is_limited() {
         return Ok(());
     }
-    match running(client)
+    match all_containers(client)
         .await?
         .iter()
         .find(|one| one.service.is_empty() && one.labels.get(PROJECT_LABEL) == Some(stack))
@@ -71,15 +58,15 @@ pub async fn locate(
     project: &Path,
     home: Option<&mut Home>,
     present: &[ServiceView],
-) -> Result<Vec<ToVolume>> {
+) -> Result<()> {
     let (stack, flags) = (&args.stack, &args.project);
     let Some(home) = home else {
         let wrong = || Error::Usage("--force-recreate, --here, --pull and --to-volume need --compose".into());
-        return (*flags == Default::default()).then(Vec::new).ok_or_else(wrong);
+        return (*flags == Default::default()).then_some(()).ok_or_else(wrong);
     };
     check_standalone(client, stack).await?;
     let local = local_node(client).await?;
-    home.is_here = local.as_ref().is_some_and(|info| info.node == home.node.to_pb());
+    home.is_here = !args.files.is_checkout && local.as_ref().is_some_and(|info| info.node == home.node.to_pb());
     match local {
         _ if !flags.here => {}
         None if !local_daemon::IS_INCLUDED => {
@@ -97,6 +84,7 @@ pub async fn locate(
                 node: Wire::from_pb(info.node)?,
                 node_name: info.hostname,
                 is_here: true,
+                is_relocated: true,
                 folders: Default::default(),
                 written: Default::default(),
                 ..home.clone()
@@ -111,9 +99,10 @@ pub async fn locate(
             && own.canonicalize().is_ok_and(|own| Path::new(old).canonicalize().is_ok_and(|old| old == own))
         {
             *old = own.display().to_string();
+            home.is_relocated = true;
         }
     }
-    flags.to_volume.iter().map(|path| planned(stack, project, path, home)).collect()
+    Ok(())
 }
 
 /// For `--here`: refuses a copy of the project that lacks a folder with data, and says where the newest data is.
@@ -140,144 +129,24 @@ async fn is_served_by_rswarm(socket: &Path) -> bool {
     pid.is_some_and(|pid| std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with(b"rswarm")))
 }
 
-fn planned(stack: &str, project: &Path, path: &Path, home: &mut Home) -> Result<ToVolume> {
-    let path: PathBuf = Path::new(".").join(path.strip_prefix(project).unwrap_or(path)).components().collect();
-    // A deploy without `--compose` records the absolute path.
-    let full = project.join(&path).components().collect::<PathBuf>().display().to_string();
-    let (volume, shown) = (folder_volume(stack, &path), path.display().to_string());
-    let wrong = |problem: String| Err(Error::Usage(format!("invalid --to-volume \"{shown}\": {problem}")));
-    let outer = home.folders.keys().find(|outer| path.starts_with(outer) && **outer != shown);
-    match (home.folders.get(&shown).or(home.folders.get(&full)), outer) {
-        _ if !home.volumes.insert(volume.clone()) => Ok(ToVolume { volume, folder: None }),
-        (_, Some(outer)) => wrong(format!("it is inside {outer}; name that folder")),
-        (None, _) => wrong("no deploy of this stack has used such a folder; name it as the file does".into()),
-        (Some(_), _) if !home.is_here => {
-            wrong(format!("run this command as root on {}, which has the folder", home.node_name))
-        }
-        (Some(folder), _) if !Path::new(folder).is_dir() => wrong(format!("{folder} is not a folder")),
-        (Some(_), _) if !rustix::process::geteuid().is_root() => wrong("only root can copy the folder".into()),
-        (folder, _) => Ok(ToVolume { volume, folder: folder.cloned() }),
-    }
+/// A stopped container counts too, because its restart policy may start it at the next boot.
+async fn all_containers(client: &Client) -> Result<Vec<pb::Container>> {
+    Ok(client
+        .node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await)
+        .await?
+        .containers)
 }
 
-async fn running(client: &Client) -> Result<Vec<pb::Container>> {
-    Ok(client.node(pb::ContainersRequest::default(), async |mut c, r| c.containers(r).await).await?.containers)
-}
-
-/// Carries out `--to-volume`. A volume replaces its folder at the moment when it becomes managed, so after an
-/// interruption, the next deploy finds all data in one of them.
-pub async fn move_folders(
-    client: &Client,
-    moves: &[ToVolume],
-    change: &pb::StackChange,
-    specs: &[ServiceSpec],
-) -> Result<()> {
-    for ToVolume { volume, folder } in moves {
-        if let Some(folder) = folder {
-            // Nothing stops for a deploy that would be refused.
-            client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
-            make_room(client, folder, volume).await?;
-            stop_users(client, &change.name, folder, specs).await?;
-            let again = |error| {
-                Error::Failed(format!("{error}\n       {folder} is unchanged; to start its services again: rswarm up"))
-            };
-            copy(client, &change.name, folder, volume).await.map_err(again)?;
-        }
-        if cluster_volume::managed(client, volume).await.is_none() {
-            let settings = SettingFlags { drain_policy: Some("move".into()), ..SettingFlags::default() };
-            cluster_volume::update(client, Update { settings, unmanage: false, confirm: None, volume: volume.clone() })
-                .await?;
-        }
-        if let Some(folder) = folder {
-            if !cluster_volume::managed(client, volume).await.is_some_and(|found| found.view.is_here) {
-                return Err(Error::Failed(format!(
-                    "the managers have not confirmed volume {volume}; repeat this command"
-                )));
-            }
-            if let Err(error) = std::fs::File::create_new(Path::new(folder).join(MOVED)) {
-                note(&format!("warning: cannot mark {folder} as outdated: {error}\n"));
-            }
-            note(&format!("volume {volume} has the data now; you can delete {folder}\n"));
-        }
-    }
-    Ok(())
-}
-
-/// Stops the stack's services that mount a folder, and waits for their tasks.
-async fn stop_users(client: &Client, stack: &str, folder: &str, specs: &[ServiceSpec]) -> Result<()> {
-    let mut users = services_of_stack(client, stack).await?;
-    users.retain(|view| {
-        view.service.spec.task.container.mounts.iter().any(|mount| Path::new(&mount.source).starts_with(folder))
+/// Describes a project's folder. A file system gives the number of a deleted folder to a new one, so that number tells a
+/// renamed folder only together with the time of its creation.
+pub fn origin(folder: &Path) -> ProjectOrigin {
+    let identity = folder.metadata().ok().and_then(|found| {
+        let created = found.created().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+        Some(format!("{} {}", found.ino(), created.as_nanos()))
     });
-    if let Some(other) =
-        users.iter().map(|view| &view.service.spec.name).find(|name| specs.iter().all(|spec| spec.name != **name))
-    {
-        return Err(Error::Conflict(format!(
-            "service {other} uses {folder}, but is not in this deploy; enable its profile, or remove it"
-        )));
+    ProjectOrigin {
+        host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        folder: folder.components().collect::<PathBuf>().display().to_string(),
+        identity: identity.unwrap_or_default(),
     }
-    check_writers(client, folder, &users).await?;
-    for view in &users {
-        let (spec, name) = (&*view.service.spec, &view.service.spec.name);
-        note(&format!("Stopping service {name}\n"));
-        if matches!(spec.mode, ServiceMode::Replicated { .. }) {
-            let stopped =
-                ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, autoscale: None, ..spec.clone() };
-            super::service_change::send(client, view, &stopped, None).await?;
-        } else if !spec.mode.is_job() || spec.schedule.is_some() {
-            // Global services and scheduled jobs have no number that stops them.
-            client.change(reference(name), async |mut c, r| c.remove_service(r).await).await?;
-        }
-    }
-    waits_for(format!("the tasks that use {folder} stop"));
-    let uses_it = |task: &Task| {
-        task.node.is_some()
-            && !task.status.state.is_terminal()
-            && users.iter().any(|view| view.service.id == task.service)
-    };
-    while stack::tasks_of(client, stack).await?.iter().any(uses_it) {
-        tokio::time::sleep(LOOK_PERIOD).await;
-    }
-    Ok(())
-}
-
-/// Refuses a folder that a container writes, unless that container belongs to one of `stopping`.
-async fn check_writers(client: &Client, folder: &str, stopping: &[ServiceView]) -> Result<()> {
-    let stays = |one: &&pb::Container| stopping.iter().all(|view| view.service.spec.name != one.service);
-    let overlaps =
-        |path: &Path| path.starts_with(folder) || path.parent().is_some() && Path::new(folder).starts_with(path);
-    let writes =
-        |one: &&pb::Container| one.mounts.iter().any(|mount| !mount.read_only && overlaps(Path::new(&mount.source)));
-    if let Some(other) = running(client).await?.iter().filter(stays).find(writes) {
-        return Err(Error::Conflict(format!("container {} still writes {folder}; stop it first", other.name)));
-    }
-    Ok(())
-}
-
-/// Makes sure that no volume has this name.
-async fn make_room(client: &Client, folder: &str, name: &str) -> Result<()> {
-    match client.node(reference(name), async |mut c, r| c.get_volume(r).await).await {
-        Err(Error::NotFound(_)) => {}
-        // An interrupted attempt has left this volume.
-        Ok(old) if old.labels.get(COPY_LABEL).is_some_and(|of| of == folder) => {
-            let request = pb::RemoveVolumeRequest { name: name.to_owned(), force: false };
-            client.node(request, async |mut c, r| c.remove_volume(r).await).await?;
-        }
-        found => return found.and(Err(Error::Conflict(format!("volume {name} exists already; remove it first")))),
-    }
-    Ok(())
-}
-
-async fn copy(client: &Client, stack: &str, folder: &str, name: &str) -> Result<()> {
-    check_writers(client, folder, &[]).await?;
-    let labels =
-        [(STACK_LABEL, stack), (COPY_LABEL, folder)].map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    let volume = client
-        .node(pb::Volume { name: name.to_owned(), labels, ..Default::default() }, async |mut c, r| {
-            c.create_volume(r).await
-        })
-        .await?;
-    note(&format!("Copying {folder} to volume {name}\n"));
-    waits_for(format!("{folder} is being copied"));
-    local_daemon::copy_folder(folder, &volume.mountpoint).await
 }

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::docker_project::{self, Arrival};
 use super::stack_build::{self, Building};
-use super::stack_home::{self, ToVolume};
+use super::stack_home;
 use super::{services, stack};
 use crate::args::stack::Wanted;
 use crate::client::{Client, NO_ANSWER};
@@ -39,35 +39,42 @@ pub fn options(args: &Wanted) -> Options {
         replaces_home: args.project.here,
         sends_logins: args.with_registry_auth,
         accept_data: args.consent.accept_data.clone(),
+        backup: args.backup.clone(),
+        has_folder_name: args.has_folder_name,
         ..Options::default()
     }
 }
 
-/// Prepares the deploy of compose files, and prints its notes. Also returns the folders to copy before it.
+/// Prepares the deploy of compose files, and prints its notes.
 pub async fn folder(
     client: &Client,
     args: &Wanted,
     files: &[ComposeFile],
     options: &Options,
     building: Building,
-) -> Result<(Prepared, Vec<ToVolume>)> {
+) -> Result<Prepared> {
     let path = files.first().map_or(Path::new("/"), |file| &file.dir);
-    let mut caller =
-        CommandLine { client, options, folder: Some(LocalFolder { path, args, building }), moves: Vec::new() };
-    let prepared = caller.prepare(&Project::Folder(stack::folder(&args.files, files))).await?;
-    Ok((prepared, caller.moves))
+    let mut caller = CommandLine {
+        client,
+        options,
+        folder: Some(LocalFolder { path, args, building }),
+        meaning: Meaning::Swarm,
+        written: Vec::new(),
+    };
+    caller.prepare(&Project::Folder(stack::folder(&args.files, files))).await
 }
 
 /// Prepares the deploy of a stored source, and prints its notes.
 pub async fn stored(client: &Client, project: &Project, options: &Options) -> Result<Prepared> {
-    CommandLine { client, options, folder: None, moves: Vec::new() }.prepare(project).await
+    CommandLine { client, options, folder: None, meaning: Meaning::Swarm, written: Vec::new() }.prepare(project).await
 }
 
 struct CommandLine<'a> {
     client: &'a Client,
     options: &'a Options,
     folder: Option<LocalFolder<'a>>,
-    moves: Vec<ToVolume>,
+    meaning: Meaning,
+    written: Vec<String>,
 }
 
 struct LocalFolder<'a> {
@@ -111,6 +118,10 @@ impl Caller for CommandLine<'_> {
         project_files::pack(path, folders)
     }
 
+    fn origin(&self, folder: &Path) -> rswarm_types::stack::ProjectOrigin {
+        stack_home::origin(folder)
+    }
+
     fn login(image: &str) -> std::result::Result<String, Status> {
         stack::login(image)
     }
@@ -121,7 +132,9 @@ impl Caller for CommandLine<'_> {
 
     async fn locate(&mut self, home: Option<&mut Home>, present: &[ServiceView]) -> Result<()> {
         if let Some(folder) = &self.folder {
-            self.moves = stack_home::locate(self.client, folder.args, folder.path, home, present).await?;
+            self.meaning = if home.is_some() { Meaning::Compose } else { Meaning::Swarm };
+            self.written = home.iter().flat_map(|home| home.written.iter().cloned()).collect();
+            stack_home::locate(self.client, folder.args, folder.path, home, present).await?;
         }
         Ok(())
     }
@@ -136,10 +149,11 @@ impl Caller for CommandLine<'_> {
             services: &stack.services,
             present,
             accepted: &self.options.accept_data,
+            written: &self.written,
         };
         let objections = docker_project::objections(self.client, &arrival).await?;
         // Users want to see the plan before they stop the project under Docker.
-        if folder.building.is_trial || deploy::meaning(self.options, present) == Meaning::Swarm {
+        if folder.building.is_trial || self.meaning == Meaning::Swarm {
             docker_project::warn(&objections);
             return Ok(());
         }

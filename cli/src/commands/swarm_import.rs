@@ -152,7 +152,8 @@ pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
     if !known.is_empty() {
         note(&format!("Here already, and left as it is: {}\n", known.join(", ")));
     }
-    let import = Arrival { stack: "", folder: None, services: &plan.services, present: &[], accepted: &[] };
+    let import =
+        Arrival { stack: "", folder: None, services: &plan.services, present: &[], accepted: &[], written: &[] };
     docker_project::warn(&docker_project::objections(client, &import).await?);
     let is_whole = plan.problems.is_empty() && !missing.iter().any(|secret| is_needed(&plan, secret));
     if is_dry {

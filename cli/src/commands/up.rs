@@ -32,6 +32,7 @@ pub async fn up(client: &Client, args: Up) -> Result<()> {
         ));
     }
     let (stack, files, read) = open(&args.project)?;
+    let has_folder_name = args.project.project_name.is_none() && !is_named_in_files(&files, &read)?;
     let Up {
         no_build, progress, resolve_image, with_registry_auth, dry_run, rollback_on_failure, flags: project, ..
     } = args;
@@ -43,6 +44,8 @@ pub async fn up(client: &Client, args: Up) -> Result<()> {
         resolve_image,
         project,
         consent: args.consent,
+        backup: args.backup,
+        has_folder_name,
         with_registry_auth,
         stack,
     };
@@ -65,7 +68,7 @@ pub async fn down(client: &Client, args: Down) -> Result<()> {
         Some(name) => name.clone(),
         None => open(&args.project)?.0,
     };
-    stack::rm(client, Rm { detach: false, stacks: vec![name] }).await
+    stack::rm(client, Rm { detach: false, forget: false, stacks: vec![name] }).await
 }
 
 /// Returns the project's name, the flags for reading its files, and those files.
@@ -129,6 +132,11 @@ pub fn first(dir: &Path, names: &[&str]) -> Option<PathBuf> {
     let name = found.next()?;
     found.for_each(|other| note(&format!("warning: {other} is ignored, because {name} exists\n")));
     Some(dir.join(name))
+}
+
+/// Returns whether `name:` or a variable names the project.
+fn is_named_in_files(flags: &Files, files: &[ComposeFile]) -> Result<bool> {
+    stack::with_files("stack", flags, files, None, |input| Ok(rswarm_stack::names_project(input)))
 }
 
 /// Prints the nodes and the addresses of each service that runs.

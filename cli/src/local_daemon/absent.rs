@@ -38,7 +38,3 @@ pub fn run(_options: Options) -> ExitCode {
 pub fn import_settings(_host: &Host, _from: &Path, _args: &Import) -> Result<()> {
     Err(refusal("\"import --from FILE\"", "run the command on the node whose settings it should change"))
 }
-
-pub async fn copy_folder(folder: &str, _mountpoint: &str) -> Result<()> {
-    Err(refusal("--to-volume", &format!("run the command on the node that has {folder}")))
-}

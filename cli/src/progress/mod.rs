@@ -288,7 +288,8 @@ impl Tracker {
         now: TimestampMs,
     ) -> Verdict {
         let tasks: Vec<&Task> = self.ended.iter().chain(&self.present.tasks).collect();
-        let verdict = trouble::of(view, slots, &tasks, now)
+        let verdict = trouble::gated(&tasks, since)
+            .or_else(|| trouble::of(view, slots, &tasks, now))
             .or_else(|| trouble::blocked(view, &tasks, since))
             .or_else(|| trouble::held(slots, &tasks, since))
             .or_else(|| trouble::idle(view, slots, &tasks, since, now));

@@ -66,6 +66,17 @@ pub(super) fn held(slots: &BTreeMap<Slot, SlotView<'_>>, tasks: &[&Task], since:
     is_all.then_some(Verdict::Struggles { since, why })
 }
 
+/// Returns a verdict if a task waits at the managers' gate. A backup may take long, and is no problem.
+pub(super) fn gated(tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
+    tasks.iter().filter(|task| task.is_live()).find_map(|task| match task.stop_reason() {
+        StopReason::WaitsForBackup => Some(Verdict::Wait(None)),
+        StopReason::Held => {
+            Some(Verdict::Struggles { since, why: format!("task {} {}", task.short_name(), task.desired_reason) })
+        }
+        _ => None,
+    })
+}
+
 /// Returns a problem if the service's tasks wait for its dependencies.
 pub(super) fn blocked(view: &ServiceView, tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
     let others = tasks.iter().filter(|task| task.is_live()).find_map(|task| match task.stop_reason() {

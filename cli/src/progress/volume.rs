@@ -54,7 +54,7 @@ pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Stand
     };
     let settles = |text: &str| Standing::Settles { text: with_obstacle(volume, text.into()), is_required: false };
     let (what, is_expected) = match goal {
-        Goal::Move => ("move", matches!(group.origin, Origin::Moved { .. })),
+        Goal::Move => ("move", matches!(group.origin, Origin::Moved { .. } | Origin::Converted { .. })),
         Goal::Restore => ("restore", matches!(group.origin, Origin::Restored { .. })),
         Goal::Failover => ("failover", matches!(group.origin, Origin::Moved { .. } | Origin::Promoted { .. })),
         Goal::Backup => return backup(before, group, volume),

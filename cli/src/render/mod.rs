@@ -22,6 +22,7 @@ pub mod pretty_service;
 pub mod search;
 pub mod service;
 pub mod stack;
+pub mod stack_data;
 pub mod stack_diff;
 pub mod stack_history;
 pub mod stats;

@@ -20,7 +20,7 @@ const CODES: &[&str] = &[
     "secret-outdated", "socket-not-read-only", "standby-missing", "standby-outdated", "subnet-clash",
     "task-given-up", "task-not-replaced", "task-unplaced", "tasks-failing", "tasks-missing", "tunnel-blocked",
     "unseen", "update-incomplete", "update-paused", "update-rolled-back", "update-stalled", "version-skew",
-    "volume-covered", "volume-error", "volume-options",
+    "data-replaced", "task-held", "volume-covered", "volume-error", "volume-options", "volume-unnamed",
     "volume-releasing", "volume-split", "volume-unavailable", "volume-unmanageable",
     "volume-writers", "vxlan-blocked", "vxlan-one-way", "vxlan-port-taken",
 ];

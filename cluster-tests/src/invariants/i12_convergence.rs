@@ -310,7 +310,15 @@ mod tests {
                 cluster.request(
                     NODE,
                     RequestId(0),
-                    Body::UpdateService { id, version, spec, auth: None, rollback: false, revision: 0 },
+                    Body::UpdateService {
+                        id,
+                        version,
+                        spec,
+                        auth: None,
+                        rollback: false,
+                        revision: 0,
+                        accept_data: Vec::new(),
+                    },
                 );
                 let now = cluster.state.service(id).unwrap().spec_version;
                 cluster.task_as(TaskId(501), 10, 1, |task| {

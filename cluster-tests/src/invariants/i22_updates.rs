@@ -75,7 +75,15 @@ mod tests {
         spec.task.force_update = 1;
         spec.depends_on = vec![Dependency { service: dependency.into(), condition: DependencyCondition::Completed }];
         let (id, spec) = (ServiceId(10), spec.into());
-        let body = Body::UpdateService { id, version: 0, spec, auth: None, rollback: false, revision: 0 };
+        let body = Body::UpdateService {
+            id,
+            version: 0,
+            spec,
+            auth: None,
+            rollback: false,
+            revision: 0,
+            accept_data: Vec::new(),
+        };
         cluster.request(NODE, RequestId(0), body);
         cluster
     }

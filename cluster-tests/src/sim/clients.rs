@@ -217,7 +217,15 @@ pub async fn read(host: &Host) -> Option<State> {
 
 fn update(service: &Service, spec: ServiceSpec, rollback: bool) -> WantedState {
     let (id, version) = (service.id, service.meta.version);
-    let body = Body::UpdateService { id, version, spec: Arc::new(spec), auth: None, rollback, revision: 0 };
+    let body = Body::UpdateService {
+        id,
+        version,
+        spec: Arc::new(spec),
+        auth: None,
+        rollback,
+        revision: 0,
+        accept_data: Vec::new(),
+    };
     WantedState { body, promises: service_written }
 }
 

@@ -17,6 +17,9 @@ pub fn image_volumes(image: &str) -> Vec<String> {
 pub fn of_task(task: &AssignedTask) -> Vec<Mount> {
     let spec = &task.spec;
     let mut mounts = spec.task.container.mounts.clone();
+    for mount in mounts.iter_mut().filter(|mount| mount.is_named_volume()) {
+        mount.source = spec.volume_name(mount, task.service, task.slot).unwrap_or_else(|| mount.source.clone());
+    }
     for target in image_volumes(&spec.task.container.image) {
         if mounts.iter().all(|mount| mount.target != target) {
             mounts.push(Mount { target, ..Mount::default() });

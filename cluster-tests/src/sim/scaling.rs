@@ -95,7 +95,15 @@ async fn set_load(cluster: &Cluster, cpus: &str) {
             Some(service) if service.spec.labels == spec.labels => return,
             Some(service) => {
                 let (version, spec) = (service.meta.version, Arc::clone(&spec));
-                Body::UpdateService { id, version, spec, auth: None, rollback: false, revision: 0 }
+                Body::UpdateService {
+                    id,
+                    version,
+                    spec,
+                    auth: None,
+                    rollback: false,
+                    revision: 0,
+                    accept_data: Vec::new(),
+                }
             }
             None => Body::CreateService { id, spec: Arc::clone(&spec), auth: RegistryAuth::default() },
         };

@@ -20,7 +20,7 @@ fn check(scripts: impl IntoIterator<Item = Script>) {
 }
 
 fn check_texts(scripts: &[&str]) {
-    check(scripts.iter().map(|text| text.parse().unwrap()));
+    check(scripts.iter().map(|text| text.parse().unwrap_or_else(|why| panic!("{text}: {why}"))));
 }
 
 #[test]
@@ -74,4 +74,14 @@ fn managing_an_empty_volume_does_not_hide_the_loss_of_the_old_one() {
         }
     }
     assert!(losses > 0, "the database never ran on a worker");
+}
+
+#[test]
+fn a_second_replica_on_a_projects_folder_gets_a_warning() {
+    check_texts(&["1+1 Mount(ProjectFolder) Scale(2)"]);
+}
+
+#[test]
+fn the_time_zone_ties_no_service_to_its_node() {
+    check_texts(&["3+0 Localtime Mount(ProjectFolder)"]);
 }

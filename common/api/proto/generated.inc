@@ -1214,7 +1214,7 @@ pub struct FormerGroups {
 pub struct Plain {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {
-    #[prost(oneof = "origin::Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "origin::Kind", tags = "1, 2, 3, 4, 5, 60")]
     pub kind: ::core::option::Option<origin::Kind>,
 }
 /// Nested message and enum types in `Origin`.
@@ -1231,6 +1231,8 @@ pub mod origin {
         Restored(super::EntryId),
         #[prost(message, tag = "5")]
         Confirmed(super::Plain),
+        #[prost(message, tag = "60")]
+        Converted(super::EntryId),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1275,7 +1277,7 @@ pub mod phase {
         Releasing(Releasing),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MarkAnswer {
     #[prost(bytes = "bytes", tag = "1")]
     pub node: ::prost::bytes::Bytes,
@@ -1314,7 +1316,7 @@ pub struct Restore {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreSource {
-    #[prost(oneof = "restore_source::Kind", tags = "1, 2, 50")]
+    #[prost(oneof = "restore_source::Kind", tags = "1, 2, 50, 60")]
     pub kind: ::core::option::Option<restore_source::Kind>,
 }
 /// Nested message and enum types in `RestoreSource`.
@@ -1345,6 +1347,8 @@ pub mod restore_source {
         Kept(Kept),
         #[prost(message, tag = "50")]
         Snapshot(super::SnapshotSource),
+        #[prost(string, tag = "60")]
+        Folder(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1736,6 +1740,11 @@ pub struct VolumeOrders {
     pub images: ::prost::alloc::vec::Vec<volume_orders::Image>,
     #[prost(string, repeated, tag = "4")]
     pub exclusive: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since level 6.
+    #[prost(message, repeated, tag = "60")]
+    pub in_place: ::prost::alloc::vec::Vec<FolderInPlace>,
+    #[prost(string, repeated, tag = "61")]
+    pub pinned: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `VolumeOrders`.
 pub mod volume_orders {
@@ -1748,6 +1757,15 @@ pub mod volume_orders {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FolderInPlace {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_file: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mark {
     #[prost(bytes = "bytes", tag = "1")]
     pub group: ::prost::bytes::Bytes,
@@ -1763,6 +1781,9 @@ pub struct Mark {
     pub sent: ::core::option::Option<CopyId>,
     #[prost(bool, tag = "7")]
     pub needs_lease: bool,
+    /// Since level 6.
+    #[prost(message, repeated, tag = "60")]
+    pub in_place: ::prost::alloc::vec::Vec<FolderInPlace>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeReport {
@@ -2205,6 +2226,8 @@ pub struct BindOptions {
     pub writable_below: bool,
     #[prost(string, tag = "2600")]
     pub project_path: ::prost::alloc::string::String,
+    #[prost(string, tag = "6000")]
+    pub volume: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeOptions {
@@ -3206,6 +3229,8 @@ pub struct TaskStatus {
     pub lacks_space: bool,
     #[prost(uint32, tag = "1000")]
     pub image_port: u32,
+    #[prost(string, repeated, tag = "6000")]
+    pub image_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attachment {
@@ -3336,6 +3361,14 @@ pub struct StackChange {
     pub rolls_back_on_failure: bool,
     #[prost(message, optional, tag = "4700")]
     pub source: ::core::option::Option<StackSource>,
+    #[prost(message, optional, tag = "6000")]
+    pub project: ::core::option::Option<ProjectFacts>,
+    #[prost(string, repeated, tag = "6001")]
+    pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "6002")]
+    pub backup: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6003")]
+    pub without_backup: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// to: number of a deploy; 0 = the one before the last. basis: as in `StackChange`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3346,6 +3379,375 @@ pub struct StackRollback {
     pub to: u64,
     #[prost(string, tag = "3")]
     pub basis: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6000")]
+    pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The records of stacks and of the data of services, since 0.6.0. `common/types/src/` explains their fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "stack_record::Meaning", tag = "2")]
+    pub meaning: i32,
+    #[prost(message, optional, tag = "3")]
+    pub origin: ::core::option::Option<ProjectOrigin>,
+    #[prost(message, repeated, tag = "4")]
+    pub services: ::prost::alloc::vec::Vec<ListedService>,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub home: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "6")]
+    pub uses_home: bool,
+    #[prost(message, repeated, tag = "7")]
+    pub folders: ::prost::alloc::vec::Vec<ProjectFolder>,
+    #[prost(string, tag = "8")]
+    pub backup: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "9")]
+    pub without_backup: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "10")]
+    pub save_points: ::prost::alloc::vec::Vec<SavePoint>,
+    #[prost(string, repeated, tag = "11")]
+    pub restoring: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `StackRecord`.
+pub mod stack_record {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Meaning {
+        Swarm = 0,
+        Compose = 1,
+    }
+    impl Meaning {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Swarm => "MEANING_SWARM",
+                Self::Compose => "MEANING_COMPOSE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "MEANING_SWARM" => Some(Self::Swarm),
+                "MEANING_COMPOSE" => Some(Self::Compose),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectOrigin {
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub folder: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub identity: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedService {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub image_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectFolder {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_file: bool,
+    #[prost(bool, tag = "4")]
+    pub is_written: bool,
+    #[prost(enumeration = "project_folder::State", tag = "5")]
+    pub state: i32,
+}
+/// Nested message and enum types in `ProjectFolder`.
+pub mod project_folder {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Plain = 0,
+        InPlace = 1,
+        Volume = 2,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Plain => "STATE_PLAIN",
+                Self::InPlace => "STATE_IN_PLACE",
+                Self::Volume => "STATE_VOLUME",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STATE_PLAIN" => Some(Self::Plain),
+                "STATE_IN_PLACE" => Some(Self::InPlace),
+                "STATE_VOLUME" => Some(Self::Volume),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SavePoint {
+    #[prost(uint64, tag = "1")]
+    pub deploy: u64,
+    #[prost(uint64, tag = "2")]
+    pub holds_from: u64,
+    #[prost(uint64, tag = "3")]
+    pub asked: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub backups: ::prost::alloc::vec::Vec<SavedGroup>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SavedGroup {
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub snapshot: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub wall: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectFacts {
+    #[prost(message, optional, tag = "1")]
+    pub origin: ::core::option::Option<ProjectOrigin>,
+    #[prost(bool, tag = "2")]
+    pub is_named: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub vanished: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub relocates: bool,
+    #[prost(string, repeated, tag = "5")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackEdit {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(enumeration = "stack_edit::Verb", tag = "2")]
+    pub verb: i32,
+    #[prost(string, repeated, tag = "3")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub node: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// Nested message and enum types in `StackEdit`.
+pub mod stack_edit {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Verb {
+        ManageFolders = 0,
+        SetHome = 1,
+        AwaitRestores = 2,
+        SkipSavePoint = 3,
+        Forget = 4,
+    }
+    impl Verb {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::ManageFolders => "VERB_MANAGE_FOLDERS",
+                Self::SetHome => "VERB_SET_HOME",
+                Self::AwaitRestores => "VERB_AWAIT_RESTORES",
+                Self::SkipSavePoint => "VERB_SKIP_SAVE_POINT",
+                Self::Forget => "VERB_FORGET",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "VERB_MANAGE_FOLDERS" => Some(Self::ManageFolders),
+                "VERB_SET_HOME" => Some(Self::SetHome),
+                "VERB_AWAIT_RESTORES" => Some(Self::AwaitRestores),
+                "VERB_SKIP_SAVE_POINT" => Some(Self::SkipSavePoint),
+                "VERB_FORGET" => Some(Self::Forget),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceData {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub program: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "5")]
+    pub paths: ::prost::alloc::vec::Vec<DataPath>,
+    #[prost(message, repeated, tag = "6")]
+    pub left: ::prost::alloc::vec::Vec<DataPath>,
+    #[prost(message, repeated, tag = "7")]
+    pub consents: ::prost::alloc::vec::Vec<Consent>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DataPath {
+    #[prost(enumeration = "data_path::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(message, optional, tag = "2")]
+    pub mount: ::core::option::Option<Mount>,
+    #[prost(bool, tag = "3")]
+    pub is_declared: bool,
+}
+/// Nested message and enum types in `DataPath`.
+pub mod data_path {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Named = 0,
+        Unnamed = 1,
+        Project = 2,
+        Host = 3,
+        Foreign = 4,
+        Temporary = 5,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Named => "KIND_NAMED",
+                Self::Unnamed => "KIND_UNNAMED",
+                Self::Project => "KIND_PROJECT",
+                Self::Host => "KIND_HOST",
+                Self::Foreign => "KIND_FOREIGN",
+                Self::Temporary => "KIND_TEMPORARY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_NAMED" => Some(Self::Named),
+                "KIND_UNNAMED" => Some(Self::Unnamed),
+                "KIND_PROJECT" => Some(Self::Project),
+                "KIND_HOST" => Some(Self::Host),
+                "KIND_FOREIGN" => Some(Self::Foreign),
+                "KIND_TEMPORARY" => Some(Self::Temporary),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Consent {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(enumeration = "consent::Risk", tag = "2")]
+    pub risk: i32,
+    #[prost(string, tag = "3")]
+    pub subject: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `Consent`.
+pub mod consent {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Risk {
+        OtherData = 0,
+        OtherNode = 1,
+        OtherImage = 2,
+        SecondWriter = 3,
+        OldSecondWriter = 4,
+        Temporary = 5,
+    }
+    impl Risk {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::OtherData => "RISK_OTHER_DATA",
+                Self::OtherNode => "RISK_OTHER_NODE",
+                Self::OtherImage => "RISK_OTHER_IMAGE",
+                Self::SecondWriter => "RISK_SECOND_WRITER",
+                Self::OldSecondWriter => "RISK_OLD_SECOND_WRITER",
+                Self::Temporary => "RISK_TEMPORARY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RISK_OTHER_DATA" => Some(Self::OtherData),
+                "RISK_OTHER_NODE" => Some(Self::OtherNode),
+                "RISK_OTHER_IMAGE" => Some(Self::OtherImage),
+                "RISK_SECOND_WRITER" => Some(Self::SecondWriter),
+                "RISK_OLD_SECOND_WRITER" => Some(Self::OldSecondWriter),
+                "RISK_TEMPORARY" => Some(Self::Temporary),
+                _ => None,
+            }
+        }
+    }
 }
 /// An entry of a stack's history.
 /// restores: the entry that a rollback has restored, or that a failure of a watched deploy restores.
@@ -3502,6 +3904,8 @@ pub struct StackSource {
     pub packed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "9")]
     pub is_at_home: bool,
+    #[prost(string, repeated, tag = "6000")]
+    pub edited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GitSpec {
@@ -3740,7 +4144,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 6000, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -3913,6 +4317,8 @@ pub mod body {
         pub rollback: bool,
         #[prost(uint64, tag = "70")]
         pub revision: u64,
+        #[prost(string, repeated, tag = "6000")]
+        pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct PromoteService {
@@ -4021,6 +4427,8 @@ pub mod body {
         ReportFollow(super::FollowReport),
         #[prost(message, tag = "4702")]
         ReportImage(super::ImageReport),
+        #[prost(message, tag = "6000")]
+        EditStack(super::StackEdit),
         #[prost(message, tag = "10")]
         SetNodeState(SetNodeState),
         #[prost(message, tag = "11")]
@@ -4546,7 +4954,7 @@ pub struct Record {
     pub shared_spec: ::core::option::Option<u32>,
     #[prost(
         oneof = "record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 4700, 1750, 1000, 1001, 60, 4200, 4201, 4202, 4203, 1600, 1601, 1602, 1603"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 4700, 6000, 6001, 1750, 1000, 1001, 60, 4200, 4201, 4202, 4203, 1600, 1601, 1602, 1603"
     )]
     pub record: ::core::option::Option<record::Record>,
 }
@@ -4578,6 +4986,10 @@ pub mod record {
         Deploy(super::Deploy),
         #[prost(message, tag = "4700")]
         Follow(super::Follow),
+        #[prost(message, tag = "6000")]
+        Stack(super::StackRecord),
+        #[prost(message, tag = "6001")]
+        ServiceData(super::ServiceData),
         #[prost(message, tag = "1750")]
         Alerts(super::Alerts),
         #[prost(message, tag = "1000")]
@@ -5988,7 +6400,7 @@ pub mod repository_order {
     }
 }
 /// existing: the volumes that have had a folder under this mark. If one of them is missing, the disk has lost it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredMark {
     #[prost(message, optional, tag = "1")]
     pub mark: ::core::option::Option<Mark>,
@@ -5997,7 +6409,7 @@ pub struct StoredMark {
 }
 /// A change of several folders. After a crash, the node completes it.
 /// kept: the copy that gets the folders which are set aside.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredChange {
     #[prost(message, optional, tag = "1")]
     pub mark: ::core::option::Option<Mark>,
@@ -9488,7 +9900,7 @@ pub struct ChangeVolumeRequest {
     pub is_dry_run: bool,
     #[prost(
         oneof = "change_volume_request::Action",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 60"
     )]
     pub action: ::core::option::Option<change_volume_request::Action>,
 }
@@ -9574,6 +9986,9 @@ pub mod change_volume_request {
         Remove(Remove),
         #[prost(message, tag = "12")]
         RemoveKept(Plain),
+        /// Since level 6: turns a project's folder or data file into a real volume on its node.
+        #[prost(message, tag = "60")]
+        Convert(Plain),
     }
 }
 /// notes: consequences that the user should know.
@@ -10101,6 +10516,8 @@ pub struct UpdateServiceRequest {
     pub rollback: bool,
     #[prost(uint64, tag = "70")]
     pub revision: u64,
+    #[prost(string, repeated, tag = "6000")]
+    pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// revision: the one whose canaries the user has tried; 0 = the current one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10577,6 +10994,40 @@ pub struct StackHome {
     pub written: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "12")]
     pub has_deployers: bool,
+    /// Since 0.6.0. others: the other projects that the caller may deploy, with only their names and origins.
+    #[prost(message, optional, tag = "6000")]
+    pub record: ::core::option::Option<StackRecord>,
+    #[prost(message, repeated, tag = "6001")]
+    pub others: ::prost::alloc::vec::Vec<StackRecord>,
+}
+/// home: the name of the stack's home; empty = it has none, or that node was removed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackDataView {
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<StackRecord>,
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<StackDataRow>,
+    #[prost(string, tag = "3")]
+    pub home: ::prost::alloc::string::String,
+}
+/// name: as in the stack's files. volume: empty = the data is no volume. group: empty = it is not managed. node: empty = no node has it.
+/// backed_up: wall time of the last backup; 0 = none. no_backup, no_move: the reasons; empty = it has a target, and can move.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackDataRow {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub backed_up: u64,
+    #[prost(string, tag = "6")]
+    pub no_backup: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub no_move: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {
@@ -12184,6 +12635,31 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.6.0.
+        pub fn get_stack_data(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Ref>,
+        ) -> Reply<'static, super::StackDataView> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::Ref>,
+            ) -> Reply<'static, super::StackDataView> {
+                caller.unary("/rswarm.v1.ControlApi/GetStackData", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        pub fn edit_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StackEdit>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackEdit>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/EditStack", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn send_webhook(
             &mut self,
             request: impl tonic::IntoRequest<super::Webhook>,
@@ -12767,6 +13243,15 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::Ref>,
         ) -> Reply<'_, super::FollowView>;
+        /// Since 0.6.0.
+        fn get_stack_data(
+            &self,
+            request: tonic::Request<super::Ref>,
+        ) -> Reply<'_, super::StackDataView>;
+        fn edit_stack(
+            &self,
+            request: tonic::Request<super::StackEdit>,
+        ) -> Reply<'_, super::Empty>;
         fn send_webhook(
             &self,
             request: tonic::Request<super::Webhook>,
@@ -13108,6 +13593,12 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/GetFollow" => {
                     call.unary(|service, request| service.get_follow(request))
+                }
+                "/rswarm.v1.ControlApi/GetStackData" => {
+                    call.unary(|service, request| service.get_stack_data(request))
+                }
+                "/rswarm.v1.ControlApi/EditStack" => {
+                    call.unary(|service, request| service.edit_stack(request))
                 }
                 "/rswarm.v1.ControlApi/SendWebhook" => {
                     call.unary(|service, request| service.send_webhook(request))
@@ -14674,6 +15165,8 @@ crate::grpc::coded!(SignInOptions);
 crate::grpc::coded!(SignInRequest);
 crate::grpc::coded!(StackAnswer);
 crate::grpc::coded!(StackChange);
+crate::grpc::coded!(StackDataView);
+crate::grpc::coded!(StackEdit);
 crate::grpc::coded!(StackHistory);
 crate::grpc::coded!(StackHome);
 crate::grpc::coded!(StackImage);
@@ -14742,6 +15235,7 @@ crate::encoded::encoded!(RotateTokensRequest);
 crate::encoded::encoded!(SetBackupTargetRequest);
 crate::encoded::encoded!(SignInRequest);
 crate::encoded::encoded!(StackChange);
+crate::encoded::encoded!(StackEdit);
 crate::encoded::encoded!(StackImage);
 crate::encoded::encoded!(StackRollback);
 crate::encoded::encoded!(StackSourceRequest);

@@ -307,7 +307,7 @@ fn file(file: &FileRef) -> String {
 
 fn mount(mount: &Mount) -> String {
     let Mount { kind, source, target, read_only, bind, volume, tmpfs } = mount;
-    let BindOptions { propagation, non_recursive, create_source, writable_below, project_path: _ } = bind;
+    let BindOptions { propagation, non_recursive, create_source, writable_below, project_path: _, volume: _ } = bind;
     let VolumeOptions { no_copy, labels, subpath, driver, options: driver_options } = volume;
     let TmpfsOptions { size, mode, options: tmpfs_options } = tmpfs;
     let options = [

@@ -61,6 +61,7 @@ impl Action {
             registry_auth: None,
             rollback: revision.is_some(),
             revision: revision.unwrap_or_default(),
+            accept_data: Vec::new(),
         })
     }
 

@@ -5,6 +5,7 @@ use rswarm_stack::Home;
 use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitSpec};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::source::StackSource;
+use rswarm_types::stack::StackRecord;
 use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, reference, unreadable};
@@ -65,12 +66,16 @@ impl Daemon {
         if needs_node && known.is_removed {
             return Err(rswarm_api::status::from_refusal(&rswarm_types::Refusal::Conflict(format!(
                 "stack {stack} needs the folders or devices of a node that was removed\n       \
-                 restore its folders on another node, and there: rswarm down, rswarm up --here"
+                 restore its backups: rswarm stack restore {stack}; or copy its folders to another node, and there: rswarm down, rswarm up --here"
             ))));
         }
         let is_limited = self.is_limited()
             && !crate::token::rights(&self.read(pb::Empty {}, |mut c, r| c.get_caller(r)).await?).is_admin();
+        let records: Vec<StackRecord> =
+            Wire::from_pb(known.others.into_iter().chain(known.record).collect()).map_err(unreadable)?;
         Ok(Home {
+            origins: records.into_iter().filter_map(|record| Some((record.name, record.origin?))).collect(),
+            is_relocated: false,
             is_here: false,
             node: if known.is_removed { Default::default() } else { Wire::from_pb(known.node).map_err(unreadable)? },
             node_name: known.node_name,

@@ -50,6 +50,7 @@ impl ClusterVolume {
         let Some(group) = &self.group else { return "unmanaged".into() };
         match &group.phase {
             Phase::Copying(moving) | Phase::Stopping(moving) => format!("moving to {}", self.node(moving.to)),
+            Phase::Restoring(restore) if restore.converts().is_some() => "converting".into(),
             Phase::Restoring(restore) => format!("restoring on {}", self.node(restore.to)),
             Phase::Fencing { to } => format!("failing over to {}", self.node(*to)),
             Phase::Releasing { removes_data: true } => "removing".into(),
@@ -161,6 +162,9 @@ pub fn stage(group: &VolumeGroup, volume: &ClusterVolume) -> Option<Stage> {
             Stage::new(format!("{text}{}", downtime(progress)))
         }
         Phase::Restoring(restore) if restore.is_filled => Stage::new("stopping the tasks"),
+        Phase::Restoring(restore) if restore.converts().is_some() => {
+            Stage::of("copying the folder while the tasks run".to_owned(), progress)
+        }
         Phase::Restoring(restore) => Stage::of(format!("restoring on {}", volume.node(restore.to)), progress),
         Phase::Fencing { .. } => Stage::new(format!("waiting until the lease of {} has expired", volume.view.node)),
         Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return None,

@@ -39,6 +39,10 @@ pub struct Home {
     pub written: BTreeSet<String>,
     /// Deployers may deploy the stack, so an admin's deploy must not lock them out.
     pub has_deployers: bool,
+    /// The folders from which this stack and other projects were last deployed, by stack.
+    pub origins: BTreeMap<String, rswarm_types::stack::ProjectOrigin>,
+    /// The client has found the project's data in another place than the cluster remembers.
+    pub is_relocated: bool,
 }
 
 /// The kind of a path on the client's machine.
@@ -101,4 +105,15 @@ pub fn project_name(input: &Input<'_>) -> Option<String> {
         env.get("COMPOSE_PROJECT_NAME").filter(|text| !text.is_empty()).unwrap_or(&name).to_ascii_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
     (!report.has_errors()).then(|| name.trim_matches(['-', '_']).to_owned())
+}
+
+/// Returns whether [`project_name`] has another source than the name of the project's folder.
+#[must_use]
+pub fn names_project(input: &Input<'_>) -> bool {
+    let has_name = |file: &crate::ComposeFile| {
+        let tree = crate::decode(&file.bytes).ok().and_then(|text| yaml::parse(0, &text).ok());
+        tree.is_some_and(|tree| tree.get("name").is_some())
+    };
+    input.files.iter().any(has_name)
+        || input.files.first().is_some_and(|first| variable(input, &first.dir, "COMPOSE_PROJECT_NAME").is_some())
 }

@@ -33,7 +33,7 @@ mod text;
 mod tree;
 mod yaml;
 
-pub use compose::{Compose, Found, Home, Pull, project_name, variable};
+pub use compose::{Compose, Found, Home, Pull, names_project, project_name, variable};
 pub use convert::build::{Build, SERVICE_CONTEXT};
 pub use text::{NotText, decode};
 pub use yaml::FILE_BYTES_MAX;
@@ -91,6 +91,10 @@ pub struct Stack {
     pub services: Vec<ServiceSpec>,
     /// The settings under `x-rswarm` of its volumes.
     pub volumes: Vec<VolumePolicy>,
+    /// The backup target under the top-level `x-rswarm`; empty = the files name none.
+    pub backup: String,
+    /// The volumes with `backup: none`.
+    pub without_backup: Vec<String>,
     /// The `build:` sections of the services, in the same order.
     pub builds: Vec<Build>,
     /// The images whose `pull_policy` is not the default.

@@ -196,6 +196,8 @@ pub enum Body {
         rollback: bool,
         /// For a rollback: revision to return to; 0 = the spec before the last change.
         revision: u64,
+        /// The values of `--accept-data`.
+        accept_data: Vec<String>,
     },
     /// Continues the update whose canaries have this version of the spec.
     PromoteService {
@@ -214,6 +216,7 @@ pub enum Body {
     },
     /// Restores an entry of a stack's history. If one part is refused, nothing changes.
     RollBackStack(StackRollback),
+    EditStack(crate::stack::StackEdit),
     Follow(Box<FollowChange>),
     ReportFollow(Box<FollowReport>),
     ReportImage(Box<ImageReport>),
@@ -305,6 +308,14 @@ pub struct StackChange {
     pub rolls_back_on_failure: bool,
     /// The files that the history keeps.
     pub source: Option<Arc<crate::source::StackSource>>,
+    /// `None` if the files come from no folder, or from an older client.
+    pub project: Option<crate::stack::ProjectFacts>,
+    /// The values of `--accept-data`.
+    pub accept_data: Vec<String>,
+    /// The stack's backup target, or [`crate::stack::NO_BACKUP`]; empty = it stays as it is.
+    pub backup: String,
+    /// The volumes with `backup: none`.
+    pub without_backup: Vec<String>,
 }
 
 /// Service in a [`StackChange`].
@@ -486,6 +497,8 @@ pub enum Record {
     Token(Box<Token>),
     Allowance(Box<Allowance>),
     Follow(Box<Follow>),
+    Stack(Box<crate::stack::StackRecord>),
+    ServiceData(Box<crate::service_data::ServiceData>),
     Audit(Box<AuditEntry>),
     Cursor(Cursor),
 }

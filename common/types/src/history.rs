@@ -83,6 +83,8 @@ pub struct StackRollback {
     pub to: u64,
     /// See [`crate::command::StackChange::basis`].
     pub basis: String,
+    /// The values of `--accept-data`.
+    pub accept_data: Vec<String>,
 }
 
 impl Deploy {

@@ -38,6 +38,11 @@ const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.
 
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
+/// Level from which stacks and the data of services have records, and tasks pass the gate.
+pub const RECORD_LEVEL: u32 = 6;
+
+/// Level from which a project's folders and data files can belong to a group of volumes.
+pub const IN_PLACE_LEVEL: u32 = 6;
 
 /// Level from which the cluster has users, tokens, roles and the audit log.
 pub const ACCESS_LEVEL: u32 = 4;
@@ -253,6 +258,9 @@ impl Body {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
+            Self::EditStack(_) => RECORD_LEVEL,
+            Self::UpdateService { accept_data, .. } if !accept_data.is_empty() => RECORD_LEVEL,
+            Self::RollBackStack(rollback) if !rollback.accept_data.is_empty() => RECORD_LEVEL,
             Self::SetSite(_) => SITES_LEVEL,
             Self::Follow(change) if change.spec.iter().any(|spec| spec.flags.contains(&GitOption::FilesOfUp)) => {
                 FILES_OF_UP_LEVEL
@@ -310,9 +318,25 @@ impl StackChange {
     /// Returns the lowest feature level that supports this change; see [`Body::needs_level`].
     #[must_use]
     pub fn needs_level(&self) -> u32 {
-        let Self { name: _, networks, payloads, services, prune: _, volumes, basis, rolls_back_on_failure, source } =
-            self;
+        let Self {
+            name: _,
+            networks,
+            payloads,
+            services,
+            prune: _,
+            volumes,
+            basis,
+            rolls_back_on_failure,
+            source,
+            project,
+            accept_data,
+            backup,
+            without_backup,
+        } = self;
         let of_others = match payloads.is_empty() {
+            _ if project.is_some() || !accept_data.is_empty() => RECORD_LEVEL,
+            _ if !backup.is_empty() || !without_backup.is_empty() => RECORD_LEVEL,
+            _ if source.as_ref().is_some_and(|source| !source.edited.is_empty()) => RECORD_LEVEL,
             _ if source.is_some() => SOURCES_LEVEL,
             _ if volumes.iter().any(|policy| policy.settings.needs_level() == DATA_LEVEL) => DATA_LEVEL,
             _ if !basis.is_empty() => BASIS_LEVEL,
@@ -368,8 +392,14 @@ impl ServiceSpec {
             |preference: &SpreadPreference| Spread::parse(&preference.descriptor).is_ok_and(|s| s.is_label());
         let is_new_mount = |mount: &Mount| {
             let Mount { kind: _, source: _, target: _, read_only: _, bind, volume, tmpfs } = mount;
-            let BindOptions { propagation: _, non_recursive: _, create_source: _, writable_below, project_path: _ } =
-                bind;
+            let BindOptions {
+                propagation: _,
+                non_recursive: _,
+                create_source: _,
+                writable_below,
+                project_path: _,
+                volume: _,
+            } = bind;
             let VolumeOptions { no_copy: _, labels: _, subpath: _, driver, options } = volume;
             let TmpfsOptions { size: _, mode: _, options: tmpfs_options } = tmpfs;
             !driver.is_empty() || !options.is_empty() || *writable_below || !tmpfs_options.is_empty()
@@ -411,6 +441,7 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if mounts.iter().any(|mount| !mount.bind.volume.is_empty()) => RECORD_LEVEL,
             _ if self.is_compose() || !host.is_empty() || files.iter().any(|file| file.is_archive) => COMPOSE_LEVEL,
             _ if mounts.iter().any(|mount| !mount.bind.project_path.is_empty()) => COMPOSE_LEVEL,
             _ if *starts_in_parallel => REPLICAS_LEVEL,

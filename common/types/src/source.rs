@@ -26,6 +26,8 @@ pub struct StackSource {
     pub packed: Vec<String>,
     /// `folder` is on the stack's home node.
     pub is_at_home: bool,
+    /// The settings that edits have changed since these files came from their folder. Since feature level 6.
+    pub edited: Vec<String>,
 }
 
 impl fmt::Debug for StackSource {

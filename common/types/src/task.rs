@@ -66,6 +66,8 @@ pub struct TaskStatus {
     pub lacks_space: bool,
     /// The only TCP port that the image exposes; 0 = it exposes none or several. Domains without a port use it.
     pub image_port: u16,
+    /// The paths of the image's `VOLUME`s, from the state Ready on.
+    pub image_volumes: Vec<String>,
 }
 
 /// Whether a task gets new connections.

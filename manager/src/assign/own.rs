@@ -64,7 +64,7 @@ impl Own {
             has_other_networks |= id == edge_of(node) || on(old) != on(new.as_ref());
             for task in old.into_iter().chain(new.as_ref()) {
                 hints.payloads |= has_files(task);
-                has_other_mounts |= task.spec.named_volumes().next().is_some();
+                has_other_mounts |= task.spec.volume_mounts().next().is_some();
             }
             match new {
                 Some(task) => self.rows.tasks.insert(task),

@@ -132,7 +132,15 @@ pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeS
         }
     }
     let exclusive = group.volumes.iter().filter(|name| state.writers(name) == Some(Writers::One)).cloned().collect();
-    Some(VolumeOrders { exclusive, group: group.clone(), settings: state.volume_settings(group), images })
+    let (in_place, pinned) = (state.folders_in_place(group), state.pinned_backups(group));
+    Some(VolumeOrders {
+        in_place,
+        pinned,
+        exclusive,
+        group: group.clone(),
+        settings: state.volume_settings(group),
+        images,
+    })
 }
 
 /// Returns the task's networks. The networks `host` and `none` have no addresses and therefore appear only in the spec,

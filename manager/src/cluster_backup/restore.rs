@@ -8,13 +8,15 @@ use std::io;
 use rswarm_store::State;
 use rswarm_types::cluster::{GossipKeys, JoinTokens, RootCa};
 use rswarm_types::command::{Body, NewPayload, Record};
+use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::stack::{Meaning, StackEdit, StackVerb};
 use rswarm_types::volume::{BackupTarget, VolumeChange};
 use rswarm_types::{ClusterId, NodeId, PayloadId, Refusal, TimestampMs, validate};
 
 use crate::recover::{Heir, RecoverError, Saved};
 use crate::trust::token;
-use crate::volumes::usage;
+use crate::volumes::{stack_list, usage};
 
 /// The place from which a state was restored.
 #[derive(Clone, Debug, Default)]
@@ -74,8 +76,21 @@ impl Saved {
             for node in former {
                 saved.apply(Body::RemoveNode { node, force: true }, wall)?;
             }
+            saved.assign_homes(heir.node, wall)?;
         }
         Ok(saved)
+    }
+
+    /// Makes the only node the home of all projects. A state from an earlier release gets their records first.
+    fn assign_homes(&mut self, node: NodeId, wall: TimestampMs) -> Result<(), Refusal> {
+        let homeless = self.state.with_records();
+        for stack in homeless.stacks().filter(|stack| stack.home.is_some()) {
+            self.apply(Body::RaiseLevel { level: RECORD_LEVEL }, wall)?;
+            let edit =
+                StackEdit { stack: stack.name.clone(), verb: StackVerb::SetHome, node: Some(node), names: Vec::new() };
+            self.apply(Body::EditStack(edit), wall)?;
+        }
+        Ok(())
     }
 
     /// Gives the target the address and credentials that have just worked on `node`.
@@ -112,8 +127,23 @@ pub fn notes(state: &State) -> Vec<String> {
         let labels: Vec<String> = node.spec.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         notes.push(format!("the former node {} had the labels {}", node.display_name(), labels.join(", ")));
     }
-    let unmanaged = usage::named(state).into_iter().filter(|name| state.group_of_volume(name).is_none());
-    notes.extend(unmanaged.map(|name| format!("volume {name} is not managed, so its tasks start with an empty one")));
+    let state = &state.with_records();
+    let mut unmanaged = usage::named(state);
+    for stack in state.stacks().filter(|stack| stack.meaning == Meaning::Compose) {
+        for row in stack_list::rows(state, stack).into_iter().filter(|row| row.group.is_empty() && !row.node.is_empty())
+        {
+            let volume =
+                if unmanaged.remove(&row.volume) { format!(" (volume {})", row.volume) } else { String::new() };
+            notes.push(format!(
+                "{}{volume} of stack {} is in no backup; rswarm status shows the tasks that wait for it",
+                row.name, stack.name
+            ));
+        }
+    }
+    unmanaged.retain(|name| state.group_of_volume(name).is_none());
+    notes.extend(
+        unmanaged.iter().map(|name| format!("volume {name} is not managed, so its tasks start with an empty one")),
+    );
     let groups = state
         .volume_groups()
         .filter(|group| !group.volumes.is_empty() && state.volume_settings(group).backup.is_none());

@@ -118,6 +118,8 @@ pub(super) const CALLS: &[Need] = &[
     write("Enter", "container.enter", Who::LogReader),
     write("DeployStack", "stack.deploy", Who::Deployer),
     read("GetStackHome", "stack.home", Who::Deployer),
+    read("GetStackData", "stack.data", Who::Deployer),
+    write("EditStack", "stack.update", Who::Admin),
     // The files and their errors have values that only those may see who can deploy.
     write("GetStackSource", "stack.source", Who::Deployer),
     write("GetFollow", "stack.inspect-follow", Who::Deployer),

@@ -256,6 +256,12 @@ impl About<'_> {
         }
         let plain = |summary: String| Some((summary, Vec::new(), Vec::new()));
         let service = self.state.service(task.service)?;
+        let is_gated = task.status.error.starts_with(rswarm_types::message::HELD);
+        if let Some(why) =
+            crate::orchestrate::gate::remark(self.state, task).or_else(|| is_gated.then(|| task.status.error.clone()))
+        {
+            return plain(why);
+        }
         // The replacement of an old task does not wait for other services, although the update does.
         let may_wait = task.spec_version == service.spec_version || task.status.state == TaskState::Running;
         if let Some(waits) = depend::remark(self.state, task).filter(|_| may_wait) {

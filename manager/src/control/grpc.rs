@@ -104,6 +104,8 @@ forward! {
     remove_stack(pb::Ref) -> pb::StackAnswer = drop_stack, name;
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
     get_stack_home(pb::Ref) -> pb::StackHome = stack_home, name;
+    get_stack_data(pb::Ref) -> pb::StackDataView = stack_data, name;
+    edit_stack(pb::StackEdit) -> pb::Empty = change_record, stack;
     get_stack_source(pb::StackSourceRequest) -> pb::StackSourceView = stack_source, name;
     follow_stack(pb::FollowChange) -> pb::Empty = change_follow, stack;
     get_follow(pb::Ref) -> pb::FollowView = follow_view, name;

@@ -35,6 +35,7 @@ mod port_capacity;
 mod rebalance;
 mod services;
 mod sign_in;
+mod stack_data;
 mod stack_history;
 mod stack_source;
 mod stack_volumes;
@@ -102,6 +103,11 @@ impl ControlService {
         if local.index() >= index { local } else { self.read().await.map_or(local, |latest| latest.state) }
     }
 
+    /// See [`crate::admit()`]. Changes and their plans both pass here.
+    fn admit_change(&self, state: &State, body: Body) -> Result<Body, Status> {
+        crate::admit(state, body, self.core.consensus.now()).map_err(refuse)
+    }
+
     /// Makes the change that a client requested. `decide` computes the command from the latest state. If the client
     /// repeats a request, it gets the result of the first one.
     async fn change(
@@ -137,6 +143,7 @@ impl ControlService {
                 return answer.map(|answer| (0, answer)).map_err(|refusal| notes::already_noted(refuse(refusal)));
             }
         }
+        let decide = |state: &State| self.admit_change(state, decide(state)?);
         let body = match decide.clone()(&state) {
             // A former leader that has not noticed the new election may lack recent changes. Read the latest state
             // before returning an error.

@@ -20,7 +20,7 @@ impl ControlService {
         self.confine_update(&permit, &mut message).await?;
         let before = self.read().await?.state;
         let id = permit.service(&before, &message.name)?.id;
-        let body = update_body(&permit, &before, message)?;
+        let body = self.admit_change(&before, update_body(&permit, &before, message)?)?;
         let (mut after, wall) = (before.clone(), self.core.consensus.wall());
         try_out(&mut after, body.clone(), wall).result.map_err(refuse)?;
         permit.check_plan(&before, &after, wall, &body)?;

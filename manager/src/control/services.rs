@@ -113,9 +113,7 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
     } else {
         Arc::new(prepare(state, spec_from(message.spec)?, &|_| None, &[])?)
     };
-    if !message.rollback {
-        super::compose::check(state, Some(service), &spec).map_err(refuse)?;
-    }
+
     super::port_capacity::check(state, [&*spec], &|other| other.id == service.id).map_err(refuse)?;
     Ok(Body::UpdateService {
         id: service.id,
@@ -124,6 +122,7 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
         auth: message.registry_auth.map(RegistryAuth),
         rollback: message.rollback,
         revision: message.revision,
+        accept_data: message.accept_data,
     })
 }
 
@@ -214,7 +213,6 @@ impl ControlService {
         let answer = self.change(ask, |state| {
             let spec = Arc::new(prepare(state, spec, &|_| None, &[])?);
             super::port_capacity::check(state, [&*spec], &|_| false).map_err(refuse)?;
-            super::stack_volumes::check_twin(state, id, &spec, self.core.consensus.now()).map_err(refuse)?;
             Ok(Body::CreateService { id, spec, auth })
         });
         self.service_answer(&before, answer.await?).await

@@ -25,10 +25,7 @@ use crate::volumes::requests::try_out;
 impl ControlService {
     pub(super) async fn deploy(&self, request: Request<pb::StackChange>) -> Result<pb::StackAnswer, Status> {
         let ask = self.ask("DeployStack", &request)?;
-        let mut change = read(request.into_inner())?;
-        self.confine_stack(&ask.permit, &mut change).await?;
-        self.check_external_volumes(&change).await?;
-        self.await_removals(subnets(&change)).await;
+        let mut change = self.receive(&ask.permit, request.into_inner()).await?;
         let (before, name) = (self.core.consensus.local().state, change.name.clone());
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
@@ -51,13 +48,22 @@ impl ControlService {
         Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
     }
 
+    /// Reads a deploy, limits it to the caller's rights, and waits for the objects that it needs.
+    async fn receive(&self, permit: &Permit, request: pb::StackChange) -> Result<StackChange, Status> {
+        let mut change = read(request)?;
+        self.confine_stack(permit, &mut change).await?;
+        if let Some(project) = &mut change.project {
+            project.vanished.retain(|stack| permit.sees_values(Some(stack)));
+        }
+        self.check_external_volumes(&change).await?;
+        self.await_removals(subnets(&change)).await;
+        Ok(change)
+    }
+
     /// Deploys the stack to a copy of the state, and returns the differences.
     pub(super) async fn plan_stack_change(&self, request: Request<pb::StackChange>) -> Result<pb::StackPlan, Status> {
         let permit = self.permit(&request, "PlanStack")?;
-        let mut change = read(request.into_inner())?;
-        self.confine_stack(&permit, &mut change).await?;
-        self.check_external_volumes(&change).await?;
-        self.await_removals(subnets(&change)).await;
+        let mut change = self.receive(&permit, request.into_inner()).await?;
         let before = self.read().await?.state;
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
@@ -75,6 +81,7 @@ impl ControlService {
         body: Body,
         mut warnings: Vec<String>,
     ) -> Result<pb::StackPlan, Status> {
+        let body = self.admit_change(before, body)?;
         let (basis, wall) = (before.stack_basis(name), self.core.consensus.wall());
         let mut after = before.clone();
         let mut applied = try_out(&mut after, body.clone(), wall);
@@ -239,8 +246,8 @@ fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -
         let spec = prepare(state, spec, &|name| own.get(name).cloned(), &change.payloads)?;
         service.spec = Arc::new(spec);
     }
-    super::compose::prepare(state, change).map_err(refuse)?;
-    stack_volumes::check_renames(state, change).map_err(refuse)?;
+    let state = &state.with_records();
+    super::compose::restart_ended(state, change);
     stack_volumes::check(state, change).map_err(refuse)
 }
 

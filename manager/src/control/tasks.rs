@@ -238,7 +238,9 @@ pub(super) fn told_without_spec(permit: &Permit, state: &State, task: &Task, now
 
 fn with_remark(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
     let mut told = without_spec(task);
-    let remark = depend::remark(state, task).or_else(|| home::remark(state, task, now));
+    let remark = crate::orchestrate::gate::remark(state, task)
+        .or_else(|| depend::remark(state, task))
+        .or_else(|| home::remark(state, task, now));
     if let Some(remark) = remark.or_else(|| restart::remark(state, task)) {
         told.desired_reason = remark;
     }

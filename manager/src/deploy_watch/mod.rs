@@ -144,6 +144,14 @@ impl Look<'_> {
                 tolerated.extend(status.failures.iter().map(|failure| failure.slot));
             }
         }
+        if let Some(waits) = crate::orchestrate::gate::awaited_backup(state, service) {
+            // A backup has a time limit of its own.
+            if waits == rswarm_types::message::WAITS_FOR_BACKUP {
+                self.advance(self.now);
+            }
+            self.note(Kind::Waits, service, &waits);
+            return;
+        }
         if let Some(waits) = depend::unmet(state, service) {
             self.note(Kind::Waits, service, &waits);
             return;

@@ -162,8 +162,16 @@ impl Lab {
         let service = self.service(id);
         let (version, mut spec) = (service.meta.version, service.spec.as_ref().clone());
         change(&mut spec);
-        self.run(Body::UpdateService { id, version, spec: Arc::new(spec), auth: None, rollback: false, revision: 0 })
-            .unwrap_or_else(|refusal| panic!("{refusal}"));
+        self.run(Body::UpdateService {
+            id,
+            version,
+            spec: Arc::new(spec),
+            auth: None,
+            rollback: false,
+            revision: 0,
+            accept_data: Vec::new(),
+        })
+        .unwrap_or_else(|refusal| panic!("{refusal}"));
     }
 
     pub fn rollback(&mut self, id: ServiceId) {
@@ -175,6 +183,7 @@ impl Lab {
             auth: None,
             rollback: true,
             revision: 0,
+            accept_data: Vec::new(),
         })
         .unwrap_or_else(|refusal| panic!("{refusal}"));
     }

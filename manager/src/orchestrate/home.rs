@@ -4,16 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_store::State;
 use rswarm_store::rules::WORKERS_ONLY;
+use rswarm_store::{HomeReason, State};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::message::WAITS_FOR_DATA;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
+use rswarm_types::service_data::Risk;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::spec::ServiceMode;
-use rswarm_types::spec::{FOREVER, format_wait};
+use rswarm_types::spec::{FOREVER, ServiceSpec, format_wait};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::volume::VolumeLocation;
@@ -37,14 +38,21 @@ pub(crate) enum Bond {
 pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Slot, created: TimestampMs) -> Bond {
     let Some(whole) = state.service(service) else { return Bond::Free };
     let spec = &whole.spec;
-    let Some(home) = state.home(service, slot, spec).and_then(|id| state.node(id)) else {
-        if let Some(VolumeLocation { volume, node, .. }) = state.unnamed_volume(slot, spec) {
-            let why = format!("waits for node {}, where its unnamed volume {volume} is", state.node_name(*node));
-            return Bond::Waits { home: *node, until: TimestampMs(u64::MAX), why };
+    let Some((id, reason)) = state.data_home(service, slot, spec) else { return Bond::Free };
+    let Some(home) = state.node(id) else { return Bond::Free };
+    let may_leave =
+        || state.data_of(spec).is_some_and(|data| data.consents.iter().any(|own| own.risk == Risk::OtherNode));
+    match reason {
+        _ if may_leave() && !spec.allows(home) => return Bond::Free,
+        HomeReason::UnnamedVolume => {
+            let why = format!("waits for node {}, where its unnamed volume is", home.display_name());
+            return Bond::Waits { home: id, until: TimestampMs(u64::MAX), why };
         }
+        HomeReason::SharedFolder if whole.rebalance.is_some() => return Bond::Free,
         // The folder may be on a file server, so it is no reason to wait.
-        return state.folder_home(slot, spec).filter(|_| whole.rebalance.is_none()).map_or(Bond::Free, Bond::Prefers);
-    };
+        HomeReason::SharedFolder => return Bond::Prefers(id),
+        HomeReason::Owner | HomeReason::LastTask | HomeReason::Volume | HomeReason::Folder => {}
+    }
     let located =
         state.data_locations(service, slot, spec).into_iter().find(|one| state.host_of(one.node) == Some(home.id));
     // A task that could not even start has left only an empty folder.
@@ -149,7 +157,7 @@ pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Str
         true => state
             .home(service.id, task.slot, &task.spec)
             .filter(|home| *home != node.id)
-            .or_else(|| Some(recorded_loss(state, task)?.home))
+            .or_else(|| Some(recorded_loss(state, task.service, task.slot, &task.spec)?.home))
             .or_else(|| earlier_home(state, task))?,
         false => state
             .home_of_tasks(service.id, task.slot, &task.spec, task.created)
@@ -179,11 +187,19 @@ pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Optio
     let mut ran: Vec<&Task> =
         state.tasks_of_slot(service.id, slot).map(AsRef::as_ref).filter(|task| task.has_run()).collect();
     ran.order_by_key(|task| task.running_since);
+    // The record outlives the tasks, so the report lasts while the service is scaled to 0.
+    if !ran.iter().any(|task| task.is_live())
+        && let Some(recorded) = recorded_loss(state, service.id, slot, &service.spec)
+    {
+        return Some(recorded);
+    }
     // The last task to start may have been stopped again, because the node of its predecessor came back.
     let present = *ran.iter().rfind(|task| task.is_live()).or(ran.last())?;
     let node = state.node(present.node?)?;
-    let recorded = recorded_loss(state, present);
-    if recorded.is_some() || state.locates_all(service.id, slot, &present.spec) {
+    let recorded = recorded_loss(state, service.id, slot, &present.spec);
+    // Behind the gate, a task leaves its data only with consent.
+    let is_gated = state.is_guarded(&present.spec) && present.spec.asked_wait() == Some(FOREVER);
+    if recorded.is_some() || is_gated || state.locates_all(service.id, slot, &present.spec) {
         return recorded;
     }
     let host = |id: NodeId| state.host_of(id).unwrap_or(id);
@@ -214,12 +230,11 @@ pub(crate) fn left_behind(state: &State, service: &Service, slot: Slot) -> Optio
     })
 }
 
-/// Returns the data that the record of volumes says a task lacks.
-fn recorded_loss(state: &State, task: &Task) -> Option<LeftBehind> {
-    let volumes = task.spec.located_volumes(task.service, task.slot).into_iter();
-    let own = volumes.filter_map(|(name, _)| state.location(&name, &task.spec.name, task.slot));
-    let lacking: Vec<&VolumeLocation> =
-        own.filter(|one| one.left.is_some() && task.desired < DesiredState::Remove).collect();
+/// Returns the data that the record of volumes says a slot lacks.
+fn recorded_loss(state: &State, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<LeftBehind> {
+    let volumes = spec.located_volumes(service, slot).into_iter();
+    let own = volumes.filter_map(|(name, _)| state.location(&name, &spec.name, slot));
+    let lacking: Vec<&VolumeLocation> = own.filter(|one| one.left.is_some()).collect();
     // Managing the new volume does not bring the old data back. A restore changes the record itself.
     let first = lacking.first()?;
     Some(LeftBehind {

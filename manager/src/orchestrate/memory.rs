@@ -284,7 +284,7 @@ impl Memory {
         // An old task may mount a volume that the service's current spec no longer has.
         let nodes = changed.groups.iter().filter_map(|id| state.volume_group(*id)).flat_map(|group| group.nodes());
         let tasks = nodes.flat_map(|node| state.tasks_on_node(node)).filter(|task| task.is_live());
-        let users = tasks.filter(|task| task.spec.named_volumes().next().is_some());
+        let users = tasks.filter(|task| task.spec.volume_mounts().next().is_some());
         users.for_each(|task| self.agenda.add(task.service, None));
     }
 

@@ -33,6 +33,7 @@ pub(crate) mod home;
 mod leaving;
 pub(crate) mod volumes;
 
+pub(crate) mod gate;
 mod global;
 mod job;
 mod replicated;

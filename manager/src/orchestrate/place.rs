@@ -109,6 +109,7 @@ pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> 
         round.decisions.extend(decisions);
     }
     p.work += work + extra;
+    super::gate::check_placements(p, &mut memory.cluster, &mut round.decisions);
     // A task that was only offered the room keeps its explanation, or each offer would write hundreds to the log.
     round
         .decisions
@@ -120,7 +121,9 @@ pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> 
                 memory.is_view_changed = true;
             }
             (Outcome::Unplaced { explanation }, Some((service, slot, until, why))) => {
-                *explanation = format!("{why}: {explanation}").into();
+                if !explanation.starts_with(rswarm_types::message::HELD) {
+                    *explanation = format!("{why}: {explanation}").into();
+                }
                 memory.timers.set((*service, Some(*slot)), *until);
             }
             (Outcome::Unplaced { .. }, None) => {}
@@ -263,7 +266,7 @@ fn empty_group(service: ServiceId, spec: Arc<ServiceSpec>) -> Group {
 /// Returns what a task waits for, if a removed service has a task on its data that was not told to stop yet. From then
 /// on, the node itself delays the start.
 fn awaited_removal(p: &Proposal<'_>, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<String> {
-    let home = p.state.home(service, slot, spec).or_else(|| p.state.folder_home(slot, spec))?;
+    let (home, _) = p.state.data_home(service, slot, spec)?;
     let is_removed = |task: &&Arc<Task>| p.state.service(task.service).is_some_and(|service| service.removing);
     let mut old =
         p.state.tasks_on_node(home).filter(|task| task.is_live() && !p.stopped.contains(&task.id)).filter(is_removed);

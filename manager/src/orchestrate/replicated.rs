@@ -46,7 +46,8 @@ pub(super) fn close(
     let is_replaced = |slot: &SlotView<'_>| has_promoted && slot.version() != Some(service.spec_version);
     let mut order = worth_least_first(slots, selects, &is_replaced);
     // The first slot has the data from the time when the service had one replica, even if its task is down now.
-    if service.spec.writes_data() || p.state.unnamed_volume(Slot::Number(1), &service.spec).is_some() {
+    let home = || p.state.data_home(service.id, Slot::Number(1), &service.spec);
+    if service.spec.writes_data() || matches!(home(), Some((_, rswarm_store::HomeReason::UnnamedVolume))) {
         order.sort_by_key(|at| slots[*at].slot == Slot::Number(1) && !is_replaced(&slots[*at]));
     }
     for at in order.into_iter().take(surplus) {

@@ -295,6 +295,9 @@ fn promote(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
     if p.waits_for.is_some() && !heal::is_proven(p.state, service, view.task) {
         return;
     }
+    if !super::gate::may_start(p.state, view.task) {
+        return;
+    }
     let waited = TimestampMs(view.task.created.0.saturating_add(OLD_TASK_WAIT_MS));
     let due = if is_stopping { view.task.start_after.max(waited) } else { view.task.start_after };
     if due <= p.now {

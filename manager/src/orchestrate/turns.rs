@@ -100,7 +100,7 @@ impl Turns<'_> {
         let due: Vec<Slot> = due.iter().copied().take(memory.budget.work).collect();
         let slots = slots::of_tasks(state, &mut due.iter().flat_map(|slot| state.tasks_of_slot(id, *slot)));
         p.work += due.len() + slots.iter().map(|slot| slot.views.len()).sum::<usize>();
-        if !service::are_independent(service, &due, &slots) || depend::unmet(state, service).is_some() {
+        if !service::are_independent(service, &due, &slots) || awaited(state, service).is_some() {
             return false;
         }
         for view in slots.iter().flat_map(|slot| &slot.views) {
@@ -127,7 +127,7 @@ impl Turns<'_> {
         memory.undecided.remove(&id);
         memory.unplaced.retry_service(id);
         memory.unallocated.retry_service(id);
-        p.waits_for = depend::unmet(state, service);
+        p.waits_for = awaited(state, service);
         p.is_halted = heal::is_halted(p, service);
         if p.waits_for.is_some() {
             let others = service.spec.depends_on.iter().filter_map(|on| state.find_service(&on.service).ok());
@@ -153,4 +153,9 @@ impl Turns<'_> {
     fn clear_timers(&mut self, id: ServiceId) {
         self.memory.timers.clear((id, None)..=(id, Some(Slot::Node(NodeId(u128::MAX)))));
     }
+}
+
+/// Returns what the present version of a service waits for before any of its tasks starts.
+fn awaited(state: &rswarm_store::State, service: &rswarm_types::service::Service) -> Option<String> {
+    super::gate::awaited_backup(state, service).or_else(|| depend::unmet(state, service))
 }

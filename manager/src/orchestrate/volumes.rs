@@ -76,6 +76,9 @@ impl<'a> Tie<'a> {
     pub fn reason(&self, task: &Task) -> Option<String> {
         let node = task.node.filter(|_| task.status.state >= TaskState::Assigned)?;
         let what = match (&self.group.phase, self.group.owner) {
+            (Phase::Restoring(restore), _) if restore.is_filled && restore.converts().is_some() => {
+                "is being converted".to_owned()
+            }
             (Phase::Restoring(restore), _) if restore.is_filled => "is being restored".to_owned(),
             // The record may be wrong, so it is no reason to stop a task.
             (Phase::Unconfirmed { .. }, _) | (_, None) => return None,
@@ -123,6 +126,7 @@ fn waits_for(state: &State, name: &str, group: &VolumeGroup) -> Option<String> {
         Phase::Stopping(moving) => format!("has moved to node {}", state.node_name(moving.to)),
         Phase::Fencing { to } => format!("has failed over to node {}", state.node_name(*to)),
         Phase::Unconfirmed { reason, .. } => format!("has a confirmed owner: {reason}"),
+        Phase::Restoring(restore) if restore.is_filled && restore.converts().is_some() => "is converted".to_owned(),
         Phase::Restoring(_) if !group.may_start() => "is restored".to_owned(),
         Phase::Releasing { removes_data: true } => "has been removed".to_owned(),
         _ => return None,
@@ -145,7 +149,7 @@ pub(super) fn adopt_existing(
     nodes: &BTreeSet<NodeId>,
     ids: &mut dyn FnMut() -> u128,
 ) -> Adoptions {
-    let has_volumes = |spec: &ServiceSpec| spec.named_volumes().next().is_some();
+    let has_volumes = |spec: &ServiceSpec| spec.volume_mounts().next().is_some();
     let is_due = memory.with_data.iter().any(|service| !nodes.is_empty() || memory.agenda.get(*service).is_some());
     // A new service may ask for the volume of a removed one, whose tasks are gone.
     let may_have_data = |node: &NodeId| {
@@ -155,6 +159,7 @@ pub(super) fn adopt_existing(
     };
     let is_needed = || {
         state.volume_policies().next().is_some()
+            || state.stacks().any(|stack| !stack.backup.is_empty())
             || state.volume_groups().next().is_some()
             || memory.drained.iter().any(may_have_data)
     };

@@ -59,7 +59,7 @@ impl Queue {
 
 /// Returns whether a spec mounts a volume or folder that can tie its tasks to a node.
 pub(super) fn has_data(spec: &ServiceSpec) -> bool {
-    spec.named_volumes().chain(spec.data()).next().is_some()
+    spec.volume_mounts().chain(spec.data()).next().is_some()
 }
 
 impl Waitlist {

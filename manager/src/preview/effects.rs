@@ -90,9 +90,7 @@ fn place(before: &State, after: &State, service: &Service) -> Option<String> {
         (Some(need), _) if spec.is_at_home() => format!("it uses {need} there"),
         _ if !leader.is_empty() => format!("it runs beside {leader}"),
         _ if spec.is_at_home() => "its sidecar needs that node".to_owned(),
-        _ if before.home(id, first, spec).is_some() || before.unnamed_volume(first, spec).is_some() => {
-            "its data is there".to_owned()
-        }
+        _ if before.data_home(id, first, spec).is_some() => "its data is there".to_owned(),
         _ if !constraints.is_empty() => format!("of {}", constraints.join(", ")),
         (_, Some((volume, _))) => format!("all users of volume {volume} start together, on any node"),
         _ => "there is room; any node will do".to_owned(),

@@ -40,7 +40,15 @@ fn running(workers: u128, spec: ServiceSpec) -> (Lab, ServiceId) {
 fn update(lab: &Lab, id: ServiceId, change: impl FnOnce(&mut ServiceSpec)) -> Body {
     let (version, mut spec) = (lab.service(id).meta.version, lab.service(id).spec.as_ref().clone());
     change(&mut spec);
-    Body::UpdateService { id, version, spec: spec.into(), auth: None, rollback: false, revision: 0 }
+    Body::UpdateService {
+        id,
+        version,
+        spec: spec.into(),
+        auth: None,
+        rollback: false,
+        revision: 0,
+        accept_data: Vec::new(),
+    }
 }
 
 fn preview(lab: &Lab, body: &Body, work: usize) -> BTreeMap<ServiceId, pb::TaskEffects> {
@@ -129,7 +137,15 @@ fn a_rollback_replaces_only_the_tasks_that_the_update_has_reached() {
     let stuck = check_update(&mut lab, web, |spec| spec.task.resources.reserve_memory = Bytes(9 << 30));
     assert!(stuck.outdated == 3 && stuck.why.contains("insufficient memory"), "{stuck:?}");
     let version = lab.service(web).meta.version;
-    let body = Body::UpdateService { id: web, version, spec: Arc::default(), auth: None, rollback: true, revision: 0 };
+    let body = Body::UpdateService {
+        id: web,
+        version,
+        spec: Arc::default(),
+        auth: None,
+        rollback: true,
+        revision: 0,
+        accept_data: Vec::new(),
+    };
     let effects = &check(&mut lab, body)[&web];
     assert_eq!((effects.replaced, effects.kept, effects.waiting), (1, 3, 0));
 }

@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_store::State;
-use rswarm_types::constraint::Constraint;
 use rswarm_types::level::DATA_LEVEL;
-use rswarm_types::node::Node;
 use rswarm_types::service::{Service, UpdateState};
-use rswarm_types::spec::{Availability, Mount, MountKind, STACK_LABEL, ServiceSpec};
+use rswarm_types::spec::{Availability, Mount, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::volume::{VolumeLocation, storage};
 use rswarm_types::{NodeId, ServiceId};
@@ -61,7 +59,11 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
                 ));
             }
             let covered = reports().flat_map(|one| &one.covered);
-            let is_below = |path: &&String| service.spec.named_volumes().any(|mount| path.starts_with(&mount.target));
+            // A Compose project keeps such a volume, and backs it up.
+            let is_below = |path: &&String| {
+                service.spec.mount_at(path).is_none_or(Mount::is_anonymous)
+                    && service.spec.named_volumes().any(|mount| path.starts_with(&mount.target))
+            };
             for path in covered.filter(is_below).collect::<BTreeSet<_>>() {
                 let problem = format!(
                     "{path} is not in volume {name}: the image puts an anonymous volume there, which every update, move and backup leaves out"
@@ -82,33 +84,19 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
 /// Returns what a command that has changed these services must say about their data and their visitors.
 pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<Item = ServiceId>) -> Vec<String> {
     let (sharing, mut all) = (std::cell::LazyCell::new(|| Sharing::of(after)), BTreeSet::new());
+    let recorded = std::cell::LazyCell::new(|| before.with_records());
     for service in services.filter_map(|id| after.service(id)) {
         all.extend(super::visitors::warnings(before, after, service));
         if service.removing {
             continue;
         }
         let old = before.service(service.id);
-        for mount in &service.spec.task.container.mounts {
-            let volume = service.spec.stack().and_then(|stack| after.volume_of_folder(stack, mount));
-            all.extend(volume.map(|volume| {
-                format!(
-                    "service {}: {} is an old copy; its data is now in volume {volume}",
-                    service.spec.name, mount.source
-                )
-            }));
-        }
-        all.extend(replaced_unnamed(before, old.map(|old| &*old.spec), &service.spec));
-        if let Some(old) = old.filter(|old| old.spec.task != service.spec.task) {
-            all.extend(dropped_volumes(before, old, &service.spec));
-        }
-        if old.is_none()
-            && (service.spec.writes_data()
-                || service.spec.is_compose()
-                || service.spec.written_folders().next().is_some())
-        {
-            all.extend(of_namesake(before, after, service));
-            all.extend(service.spec.stack().into_iter().flat_map(|stack| unused_unnamed(after, stack)));
-            all.extend(of_predecessors(before, after, service));
+        let known = old.map(|old| shared_folders(&old.spec)).unwrap_or_default();
+        all.extend(shared_folders(&service.spec).into_iter().filter(|warning| !known.contains(warning)));
+        let has_data = service.spec.stack().is_some()
+            || [Some(service), old].iter().flatten().any(|own| !own.spec.task.container.mounts.is_empty());
+        if has_data && old.is_none_or(|old| old.spec.task != service.spec.task) {
+            all.extend(super::record::warnings(&recorded, after, service));
         }
         if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
             continue;
@@ -151,7 +139,7 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         }
         let circle = sharing.circle(service);
         if circle.len() > 1
-            && !after.nodes().any(|node| node.is_schedulable() && circle.values().all(|one| allows(&one.spec, node)))
+            && !after.nodes().any(|node| node.is_schedulable() && circle.values().all(|one| one.spec.allows(node)))
         {
             for (name, _) in spec.located_volumes(id, Slot::Number(1)) {
                 if sharing.0.get(&name).is_some_and(|users| users.len() > 1) && after.group_of_volume(&name).is_none() {
@@ -165,6 +153,19 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
     all.into_iter().collect()
 }
 
+/// Returns a warning for each folder of a project that several replicas write.
+fn shared_folders(spec: &ServiceSpec) -> Vec<String> {
+    if spec.tasks_at_most() < 2 {
+        return Vec::new();
+    }
+    let written =
+        spec.task.container.mounts.iter().filter(|mount| !mount.read_only && !mount.bind.project_path.is_empty());
+    let told = |path: &str| {
+        format!("service {}: its replicas write the same files in {path}, which destroys most databases", spec.name)
+    };
+    written.map(|mount| told(&mount.bind.project_path)).collect()
+}
+
 /// Returns whether another node may have the data that a service is about to take over from this location.
 fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bool {
     let is_rival = |other: &VolumeLocation| {
@@ -172,62 +173,6 @@ fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bo
             || other.has_run && other.at > chosen.at && other.service != spec.name && !state.is_in_use(other)
     };
     state.locations_of(&chosen.volume).any(|other| other.node != chosen.node && is_rival(other))
-}
-
-/// Returns whether a service runs the program of another one on the same data, whatever the version of its image.
-pub(crate) fn is_twin(old: &Service, id: ServiceId, new: &ServiceSpec) -> bool {
-    let (was, is) = (&old.spec.task.container, &new.task.container);
-    (&was.command, &was.args) == (&is.command, &is.args) && shares_image_and_data(old, id, new)
-}
-
-fn shares_image_and_data(old: &Service, id: ServiceId, new: &ServiceSpec) -> bool {
-    let first = Slot::Number(1);
-    old.spec.name != new.name
-        && image_name(&old.spec) == image_name(new)
-        && new.writes_with((id, first), &old.spec, (old.id, first))
-}
-
-fn image_name(spec: &ServiceSpec) -> Option<&str> {
-    spec.task.container.image.rsplit('/').next()?.split([':', '@']).next()
-}
-
-/// Returns the warnings for a new service that may be one of its stack under another name.
-fn of_predecessors(before: &State, after: &State, new: &Service) -> Vec<String> {
-    let (names, mut all) = (new.spec.volume_names(new.id, Slot::Number(1)), Vec::new());
-    let is_undecided = names.is_empty() || names.iter().any(|name| after.writers(name).is_none());
-    let is_mounted = |old: &Mount| new.spec.task.container.mounts.iter().any(|mount| mount.target == old.target);
-    for old in before.services().filter(|old| old.spec.stack().is_some() && old.spec.stack() == new.spec.stack()) {
-        if !old.spec.task.container.mounts.iter().any(is_mounted) {
-            continue;
-        }
-        if after.service(old.id).is_none_or(|old| old.removing) {
-            all.extend(dropped_volumes(before, old, &new.spec));
-        } else if is_undecided && shares_image_and_data(old, new.id, &new.spec) {
-            let (new, old) = (&new.spec.name, &old.spec.name);
-            all.push(format!(
-                "service {new}: {old} runs the same image on its data; if this is a rename: rswarm service rm {old}"
-            ));
-        }
-    }
-    all
-}
-
-/// Returns a warning for each volume or folder that a removed service of this name has written, if the new service has
-/// an unused one instead.
-fn of_namesake(before: &State, after: &State, new: &Service) -> Vec<String> {
-    let (spec, first) = (&new.spec, Slot::Number(1));
-    let mut own = spec.volume_names(new.id, first).into_iter().chain(spec.written_folders().map(str::to_owned));
-    let Some(unused) = own.find(|name| before.locations_of(name).next().is_none()) else { return Vec::new() };
-    let former = before.volume_locations().filter(|one| one.service == spec.name && one.slot == first);
-    let told = |one: &VolumeLocation| {
-        let (name, node) = (&spec.name, before.node_name(one.node));
-        format!("service {name}: {unused} is new; its earlier data stays in {} on node {node}", one.volume)
-    };
-    former
-        .filter(|one| one.volume != "/")
-        .filter(|one| one.has_run && !one.is_guest && !after.is_in_use(one))
-        .map(told)
-        .collect()
 }
 
 /// Reports a task that has left the node on which it wrote to a folder.
@@ -243,102 +188,6 @@ pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
         "add a constraint for the node with the data; if both nodes share the folder: rswarm service update --force {name}"
     );
     Some(finding("folder-left-behind", false, service, &problem, advice))
-}
-
-/// Reports a task that has started without its unnamed volume, because that volume's node was removed.
-pub(super) fn left_unnamed(state: &State, service: &Service) -> Option<Finding> {
-    let (spec, name) = (&service.spec, &service.spec.name);
-    state.unnamed_volume(Slot::Number(1), spec)?;
-    let moved = state.locations_with_prefix(format!("{name}.")).find(|one| one.is_unnamed() && one.left.is_some())?;
-    let (volume, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
-    let problem = format!("it started on {here} with an empty volume: its data ({volume}) was on node {there}");
-    let advice = format!(
-        "if that host is back, add a constraint for it; to accept the present data: rswarm service update --force {name}"
-    );
-    Some(finding("data-left-behind", false, service, &problem, advice))
-}
-
-/// Returns a warning for each unnamed volume that a new service may have had under another name or in another mode.
-fn unused_unnamed(state: &State, stack: &str) -> Vec<String> {
-    let is_own = |one: &VolumeLocation| {
-        state.location(&one.volume, "", Slot::Node(one.node)).is_some_and(|report| report.stack == stack)
-    };
-    let all = state.locations_with_prefix(format!("{stack}_")).filter(|one| one.is_unnamed() && is_own(one));
-    let told = |one: &VolumeLocation| {
-        format!(
-            "no service of this deploy gets the data in volume {} on node {}",
-            one.volume,
-            state.node_name(one.node)
-        )
-    };
-    all.filter(|one| !state.is_in_use(one)).map(told).collect()
-}
-
-fn unnamed_at<'a>(state: &'a State, spec: &ServiceSpec, target: &str) -> Option<&'a VolumeLocation> {
-    let name = spec.unnamed_prefix(Slot::Number(1))? + &rswarm_types::spec::path_name(target.as_ref());
-    state.locations_of(&name).last()
-}
-
-/// Returns a warning for each new mount in the place of an unnamed volume, such as one that the image declares.
-fn replaced_unnamed(state: &State, old: Option<&ServiceSpec>, new: &ServiceSpec) -> Vec<String> {
-    let is_new = |mount: &&Mount| match old {
-        Some(old) => old.task.container.mounts.iter().all(|known| known.target != mount.target),
-        None => !state.has_data_in(&mount.source),
-    };
-    let told = |Mount { target, .. }: &Mount| {
-        let VolumeLocation { volume, node, .. } = unnamed_at(state, new, target)?;
-        let (service, node) = (&new.name, state.node_name(*node));
-        Some(format!("service {service}: {target} changes; its data stays in volume {volume} on node {node}"))
-    };
-    new.task.container.mounts.iter().filter(|mount| !mount.is_anonymous()).filter(is_new).filter_map(told).collect()
-}
-
-/// Returns a warning for each path at which the new tasks do not find what the old ones have written.
-fn dropped_volumes(state: &State, old: &Service, new: &ServiceSpec) -> Vec<String> {
-    let (id, first) = (old.id, Slot::Number(1));
-    let warning = |mount: &Mount| {
-        let next = new.task.container.mounts.iter().find(|next| next.target == mount.target);
-        let (service, target) = (&new.name, &mount.target);
-        if mount.kind == MountKind::Bind {
-            let path = &mount.source;
-            let node = state.node_name(state.location(path, &old.spec.name, first).filter(|one| one.has_run)?.node);
-            let is_dropped = new.task.container.mounts.iter().all(|next| next.source != *path)
-                && new.stack().and_then(|stack| state.volume_of_folder(stack, mount)).is_none();
-            return is_dropped
-                .then(|| format!("service {service}: {target} changes; its data stays in {path} on node {node}"));
-        }
-        if mount.source.is_empty() {
-            let runs = state.tasks_of_service(id).any(|task| task.is_live() && task.has_run());
-            let is_kept = old.spec.unnamed_prefix(first).is_some_and(|was| new.unnamed_prefix(first) == Some(was))
-                || state.unnamed_volume(first, new).is_some();
-            return (runs && !(is_kept && next.is_some_and(Mount::is_anonymous))).then(|| {
-                match unnamed_at(state, &old.spec, target) {
-                    Some(kept) => format!(
-                        "service {service}: {target} starts empty; its data stays in volume {} on node {}",
-                        kept.volume,
-                        state.node_name(kept.node)
-                    ),
-                    None => format!(
-                        "service {service}: the volume at {target} has no name, so its data ends with the old task"
-                    ),
-                }
-            });
-        }
-        let name = old.spec.volume_name(mount, id, first)?;
-        let is_same = |next: &&Mount| new.volume_name(next, id, first).as_ref() == Some(&name);
-        if let Some(next) = next.filter(is_same) {
-            return (next.volume.subpath != mount.volume.subpath).then(|| {
-                format!("service {service}: {target} gets another subpath of volume {name}; its files do not move")
-            });
-        }
-        let node = state.node_name(state.location(&name, &old.spec.name, first).filter(|one| one.has_run)?.node);
-        let next = next.and_then(|next| new.volume_name(next, id, first)).filter(|name| !name.is_empty());
-        let change = next.map_or("has no named volume any more".into(), |next| format!("changes to {next}"));
-        let settings = if state.volume_policy(&name).is_some() { ", and so do its settings" } else { "" };
-        Some(format!("service {service}: {target} {change}; its data stays in volume {name} on node {node}{settings}"))
-    };
-    let mounts = old.spec.task.container.mounts.iter();
-    mounts.filter(|mount| mount.kind != MountKind::Tmpfs && !mount.read_only).filter_map(warning).collect()
 }
 
 /// Returns a problem and advice for each volume that a service has left because `stateful` changes the volume's name.
@@ -407,10 +256,6 @@ fn second_writers(state: &State, service: &Service) -> Vec<(String, String)> {
         )
     };
     names.filter(|name| state.writers(name).is_none() && state.level() >= DATA_LEVEL).map(told).collect()
-}
-
-pub(crate) fn allows(spec: &ServiceSpec, node: &Node) -> bool {
-    spec.task.placement.constraints.iter().all(|text| Constraint::parse(text).is_ok_and(|rule| rule.matches(node)))
 }
 
 fn writes(service: &Service, volume: &str) -> bool {

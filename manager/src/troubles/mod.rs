@@ -2,6 +2,7 @@
 //! here. Pure.
 
 pub(crate) mod data;
+mod record;
 mod visitors;
 
 use std::cell::LazyCell;
@@ -44,7 +45,6 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service));
         let left = left_data(state, service).or_else(|| data::left_folder(state, service));
-        let left = left.or_else(|| data::left_unnamed(state, service));
         [left, update(state, service, now), old_secret(state, service), ended, crate::follow::of_service(service)]
     };
     let stacks: BTreeSet<&String> =
@@ -52,6 +52,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     let mut found: Vec<Finding> = stacks.into_iter().filter_map(|stack| undone_deploy(state, stack)).collect();
     found.extend(services.iter().copied().flat_map(of_service).flatten());
     found.extend(data::findings(state, &services));
+    found.extend(services.iter().flat_map(|service| record::findings(state, service)));
     found.extend(visitors::findings(state, selects));
     found
 }
@@ -128,6 +129,10 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
         UpdateState::RollbackStarted => service.spec.rollback,
         _ => return None,
     };
+    // A backup that fails has a finding of its own.
+    if crate::orchestrate::gate::awaited_backup(state, service).is_some() {
+        return None;
+    }
     if let Some(waits) = depend::unmet(state, service) {
         return Some(format!("it {waits}"));
     }
@@ -297,7 +302,9 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
     service.spec.data().next()?;
     let name = &service.spec.name;
     let left = |slot: Slot| Some((slot, home::left_behind(state, service, slot)?));
-    let all: Vec<(Slot, LeftBehind)> = runs::slots(state, service).into_iter().filter_map(left).collect();
+    let mut slots: Vec<Slot> = runs::slots(state, service).into_iter().collect();
+    slots.extend(slots.is_empty().then_some(Slot::Number(1)));
+    let all: Vec<(Slot, LeftBehind)> = slots.into_iter().filter_map(left).collect();
     let home = state.node(all.first()?.1.home);
     let told: Vec<String> = all.iter().map(|(slot, left)| format!("{name}.{slot} {}", words(state, left))).collect();
     let back = home.filter(|_| all.len() == 1).map(|home| {

@@ -88,6 +88,12 @@ pub(crate) fn first_used(state: &State, placed: &[(String, NodeId)], ids: &mut d
 /// Returns why [`existing`] would adopt these volumes of a node if they had no record, with advice for users.
 pub(crate) fn cause(state: &State, volumes: &[String], node: Option<NodeId>) -> Option<String> {
     usage::services(state, volumes).first()?;
+    if let Some(stack) = volumes.iter().find_map(|name| state.protector_of(name)) {
+        return Some(format!(
+            "stack {} backs it up; give it x-rswarm: {{backup: none}}, or deploy with --backup none",
+            stack.name
+        ));
+    }
     if let Some(policy) = volumes.iter().filter(|name| has_settings(state, name)).find_map(|n| state.volume_policy(n)) {
         let name = &policy.name;
         return Some(format!("the settings of {name} apply to it; remove x-rswarm from that volume and deploy first"));
@@ -115,6 +121,7 @@ fn must_move(state: &State, volumes: &[String], node: NodeId) -> bool {
 /// Returns whether a volume has settings that need a record. `drain: leave` alone asks for an unmanaged volume.
 fn has_settings(state: &State, name: &str) -> bool {
     state.volume_policy(name).is_some_and(|policy| policy.settings.needs_management())
+        || state.protector_of(name).is_some()
 }
 
 /// Returns whether these settings ask for backups or standby copies.

@@ -10,7 +10,9 @@ use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Schedule;
+use rswarm_types::stack::StackRecord;
 use rswarm_types::task::Slot;
+use rswarm_types::volume::{BackupResult, BackupSettings};
 use rswarm_types::volume::{
     BackupRun, BackupStatus, Consistency, EntryId, Phase, Purpose, Step, VolumeChange, VolumeGroup,
 };
@@ -22,6 +24,8 @@ use crate::jobs::schedule;
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);
 /// The same, if the volume has got another owner since the attempt began. Its hooks need the tasks to run there first.
 const RETRY_AFTER_MOVE: Duration = Duration::from_secs(60);
+/// Time from a save point until the next backup.
+const MIGRATED_WITHIN: Duration = Duration::from_secs(600);
 /// Time by which a backup may be late. It may have to wait for a move or for other backups.
 const GRACE: Duration = Duration::from_secs(3_600);
 /// Time between two runs that prune and check a repository. It is a little less than a week, so that a daily backup
@@ -52,7 +56,8 @@ pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
 fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTreeMap<NodeId, usize>) -> Option<Step> {
     let settings = state.volume_settings(group).backup?;
     let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(state, group.owner?);
-    if !is_idle || next_run(&settings.schedule, &group.backup, group.owned_since)? > wall {
+    let is_due = next_run(&settings.schedule, &group.backup, group.owned_since).is_some_and(|at| at <= wall);
+    if !is_idle || !is_due && !is_wanted_by_stack(state, group) && !predates_its_image(state, group, wall) {
         return None;
     }
     let node = runner(state, group)?;
@@ -60,6 +65,52 @@ fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTree
     *running += 1;
     let maintains = wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
     (*running <= TRANSFERS_MAX).then_some(Step::StartBackup { node, maintains })
+}
+
+/// Returns whether a stack needs a backup now: the first one of new data, or one for its save point. Failed attempts
+/// are retried as usual.
+fn is_wanted_by_stack(state: &State, group: &VolumeGroup) -> bool {
+    let tried = group.backup.last.as_ref().map(|last| last.entry).unwrap_or_default();
+    let is_new = |settings: BackupSettings| {
+        tried <= group.extended || !has_failed(&group.backup) && !group.backup.repositories.contains(&settings.target)
+    };
+    let inherited =
+        state.stack_backup(&group.volumes).filter(|own| Some(own) == state.volume_settings(group).backup.as_ref());
+    let is_awaited = |stack: &StackRecord| {
+        stack.open_save_point().is_some_and(|point| tried.index <= point.asked || tried <= group.extended)
+            && state.unsaved_groups(stack).iter().any(|other| other.id == group.id)
+    };
+    inherited.is_some_and(is_new) || state.stacks().any(is_awaited)
+}
+
+/// Returns whether the last backup is a save point whose new images have had the time to migrate their data. Otherwise,
+/// a restore would give these images the old data until the next scheduled backup.
+fn predates_its_image(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
+    let last = group.backup.last.as_ref();
+    last.is_some_and(|last| {
+        wall.since(last.wall) >= MIGRATED_WITHIN && state.pinned_backups(group).contains(&last.snapshot)
+    })
+}
+
+/// Returns the last backup, unless the group has changed its volumes since.
+pub fn last_whole(group: &VolumeGroup) -> Option<&BackupResult> {
+    group.backup.last_success.as_ref().filter(|last| last.entry >= group.extended)
+}
+
+/// Returns why a group gets no backup after this log index, unless somebody helps.
+pub fn failure_since(state: &State, group: &VolumeGroup, index: u64) -> Option<String> {
+    let is_failure =
+        |last: &&BackupResult| last.snapshot.is_empty() && last.entry.index > index && last.entry > group.extended;
+    match group.backup.last.as_ref().filter(is_failure) {
+        _ if group.backup.running.is_some() => None,
+        _ if group.owner.is_none_or(|owner| !is_ready(state, owner)) => Some("its node is not ready".to_owned()),
+        _ if runner(state, group).is_none() => {
+            Some("its target is paused, or the target's node is not ready".to_owned())
+        }
+        _ if matches!(group.phase, Phase::Unconfirmed { .. }) => Some("its owner is unconfirmed".to_owned()),
+        Some(last) => Some(format!("that has failed: {}", last.error)),
+        None => Some(group.problem.clone()).filter(|problem| !problem.is_empty()),
+    }
 }
 
 fn next_run(schedule: &Schedule, status: &BackupStatus, owned_since: EntryId) -> Option<TimestampMs> {

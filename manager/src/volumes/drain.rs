@@ -145,11 +145,20 @@ pub(crate) fn policy(state: &State, volumes: &[String]) -> DrainPolicy {
         ServiceMode::ReplicatedJob { .. } => false,
         ServiceMode::Global | ServiceMode::GlobalJob => true,
     };
+    let has_unused_folder = || {
+        let group = volumes.first().and_then(|name| state.group_of_volume(name));
+        group.is_some_and(|group| !state.folders_in_place(group).is_empty())
+            && usage::services(state, volumes).is_empty()
+    };
     match settings().find_map(|settings| settings.drain) {
         // An empty volume must not take the place of the data in its backups and standby copies.
-        Some(DrainPolicy::Leave) if settings().any(adopt::is_copied) => DrainPolicy::Wait,
+        Some(DrainPolicy::Leave) if settings().any(adopt::is_copied) || state.stack_backup(volumes).is_some() => {
+            DrainPolicy::Wait
+        }
         Some(policy) => policy,
         None if usage::services(state, volumes).iter().any(|service| stays(service)) => DrainPolicy::Wait,
+        // A move would turn the folder into a volume, although no task needs that.
+        None if has_unused_folder() => DrainPolicy::Wait,
         None => DrainPolicy::Move,
     }
 }

@@ -59,6 +59,7 @@ fn happened<const N: usize>(action: &str, attributes: [(&str, String); N]) -> Ha
 fn work(phase: &Phase) -> Option<&'static str> {
     match phase {
         Phase::Copying(_) | Phase::Stopping(_) => Some("move"),
+        Phase::Restoring(restore) if restore.converts().is_some() => Some("move"),
         Phase::Restoring(_) => Some("restore"),
         Phase::Fencing { .. } => Some("failover"),
         Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => None,
@@ -71,7 +72,7 @@ fn changes(state: &State, old: &VolumeGroup, new: &VolumeGroup) -> Vec<Happened>
     if new.owned_since != old.owned_since && new.owner.is_some() {
         let action = match new.origin {
             _ if new.volumes != old.volumes && old.phase == Phase::Ready => "update",
-            Origin::Moved { .. } => "move",
+            Origin::Moved { .. } | Origin::Converted { .. } => "move",
             Origin::Restored { .. } => "restore",
             Origin::Promoted { .. } => "failover",
             Origin::Adopted | Origin::Confirmed => "confirm",

@@ -10,6 +10,7 @@ pub mod repositories;
 pub(crate) mod requests;
 pub(crate) mod snapshots;
 mod split;
+pub(crate) mod stack_list;
 mod standbys;
 pub mod steps;
 pub(crate) mod target;

@@ -52,7 +52,15 @@ pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String>
         let owner = name.split_once('.').map(|(service, _)| service);
         state.services().any(|own| !own.removing && own.spec.is_compose() && Some(&*own.spec.name) == owner)
     };
-    names.retain(|name| mounted.contains(name) || is_unnamed(name) || is_managed(name) || is_left(name));
+    // The data of a service whose profile is off, or that was renamed, stays for as long as its project runs.
+    let running =
+        state.stacks().filter(|stack| state.members(&stack.name).iter().any(|own| state.is_guarded(&own.spec)));
+    let paths = running.flat_map(|stack| state.data_of_stack(&stack.name)).flat_map(|data| &data.paths);
+    let of_stacks: Vec<String> = paths.flat_map(|path| state.volumes_behind(path)).collect();
+    let is_of_stack = |name: &String| of_stacks.contains(name);
+    names.retain(|name| {
+        mounted.contains(name) || is_unnamed(name) || is_managed(name) || is_left(name) || is_of_stack(name)
+    });
     names
 }
 

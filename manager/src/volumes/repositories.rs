@@ -32,6 +32,7 @@ pub fn of_volume(state: &State, name: &str) -> (Option<BackupSettings>, String) 
     }
     let first = usage::unmanaged(state, name).ok().and_then(|(volumes, _)| volumes.into_iter().next());
     let settings = state.volume_policy(name).and_then(|policy| policy.settings.backup.clone());
+    let settings = settings.or_else(|| state.stack_backup(&[name.to_owned()]));
     (settings, first.unwrap_or_else(|| name.to_owned()))
 }
 

@@ -28,9 +28,9 @@ pub(crate) fn services<'a>(state: &'a State, volumes: &[String]) -> Vec<&'a Arc<
     let is_user = |service: &Service| {
         let spec = &service.spec;
         let has = |slot: Slot| spec.volume_names(service.id, slot).iter().any(|name| volumes.contains(name));
-        match spec.named_volumes().any(|mount| mount.source.contains("{{")) {
+        match spec.volume_mounts().any(|mount| mount.source.contains("{{")) {
             true => slots(state, service).into_iter().any(has),
-            false => spec.named_volumes().any(|mount| volumes.contains(&mount.source)),
+            false => spec.volume_mounts().any(|mount| volumes.contains(mount.volume_source())),
         }
     };
     state.services().filter(|service| !service.removing && is_user(service)).collect()
@@ -76,7 +76,7 @@ pub(super) fn mounts(task: &Task, volumes: &[String]) -> bool {
 pub(super) fn foreign(mount: &Mount) -> Option<String> {
     let (name, driver) = (&mount.source, &mount.volume.driver);
     match mount.is_named_volume() {
-        _ if mount.is_plain_volume() => None,
+        _ if mount.is_plain_volume() || !mount.bind.volume.is_empty() || mount.is_time_zone() => None,
         false => Some(format!("{name} is a folder of the host")),
         true if !driver.is_empty() => Some(format!("volume {name} belongs to the plugin {driver}")),
         true => Some(format!("volume {name} mounts a file server, a device or a folder of the host")),
@@ -122,7 +122,7 @@ impl Known {
 impl<'a> Survey<'a> {
     pub fn of(state: &'a State) -> Self {
         let mut survey = Self { state, uses: Vec::new(), volumes: BTreeMap::new() };
-        let has_data = |spec: &ServiceSpec| spec.named_volumes().chain(spec.data()).next().is_some();
+        let has_data = |spec: &ServiceSpec| spec.volume_mounts().chain(spec.data()).next().is_some();
         for service in state.services().filter(|service| !service.removing && has_data(&service.spec)) {
             let covered = covered(state, service);
             for slot in slots(state, service).into_iter().chain(covered.iter().copied()).collect_tree::<BTreeSet<_>>() {
@@ -154,10 +154,13 @@ impl<'a> Survey<'a> {
             Slot::Number(_) => tasks().any(|task| task.desired < DesiredState::Remove),
         };
         if nodes.is_empty() {
-            nodes.extend(state.home(service.id, slot, spec));
+            let is_folder = |mount: &Mount| !mount.bind.volume.is_empty();
+            let of_folder =
+                || state.host_of(state.stack_of(spec)?.home?).filter(|_| spec.volume_mounts().any(is_folder));
+            nodes.extend(state.home(service.id, slot, spec).or_else(of_folder));
         }
         let (mut linked, located) = (Vec::new(), state.data_locations(service.id, slot, spec));
-        for mount in spec.named_volumes() {
+        for mount in spec.volume_mounts() {
             let Some(name) = spec.volume_name(mount, service.id, slot) else { continue };
             // The replicas of a stateful service share a read-only volume. It must not tie them all to one node.
             if !(spec.is_stateful && mount.read_only) {

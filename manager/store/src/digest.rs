@@ -43,6 +43,8 @@ enum Table {
     Deploys = 24,
     Locations = 30,
     Follows = 31,
+    Stacks = 32,
+    ServiceData = 33,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -106,6 +108,8 @@ impl State {
         sum.add_rows(Table::Tokens, self.tokens.values());
         sum.add_rows(Table::Allowances, self.allowances.values());
         sum.add_rows(Table::Follows, self.follows.values());
+        sum.add_rows(Table::Stacks, self.stacks.values());
+        sum.add_rows(Table::ServiceData, self.service_data.values());
         sum.add_rows(Table::Audit, self.audit_entries.values());
         for (network, last) in &self.address_cursors {
             sum.add(&hash_row(Table::AddressCursors, &(*network, *last)));

@@ -13,6 +13,23 @@ use rswarm_types::{NodeId, ServiceId, TimestampMs};
 use crate::state::State;
 use crate::tags::Tag;
 
+/// The source that says where a slot's data is, in the order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HomeReason {
+    /// The node owns the slot's managed volumes.
+    Owner,
+    /// The slot's last task ran there, with data that no node reports, such as a plugin's volume.
+    LastTask,
+    /// The slot or another service has used its volumes there, or the node reports them.
+    Volume,
+    /// The slot has written a folder there, and waits for it.
+    Folder,
+    /// The node reports an unnamed volume that the service's record does not have yet.
+    UnnamedVolume,
+    /// The slot has written a folder there, which other nodes may share.
+    SharedFolder,
+}
+
 impl State {
     /// Returns the managed volumes that a spec mounts in this slot, each with its group.
     pub fn groups_of(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Vec<(String, &Arc<VolumeGroup>)> {
@@ -23,20 +40,41 @@ impl State {
         names.filter_map(|name| self.group_of_volume(&name).map(|group| (name, group))).collect()
     }
 
-    /// Returns the node that has the data of a slot.
+    /// Returns the node that has the data of a slot, and how the cluster knows that.
     ///
     /// Skips removed nodes, because their data went with them. If the host of a removed node has joined again, returns
     /// its new node.
-    pub fn home(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<NodeId> {
-        spec.data().next()?;
-        if let Some((_, group)) = self.groups_of(service, slot, spec).first() {
-            return group.owner;
+    pub fn data_home(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<(NodeId, HomeReason)> {
+        let has_data = spec.data().next().is_some();
+        if has_data {
+            if let Some((_, group)) = self.groups_of(service, slot, spec).first() {
+                return Some((group.owner?, HomeReason::Owner));
+            }
+            let located = self.data_locations(service, slot, spec).first().copied();
+            let is_enough = self.locates_all(service, slot, spec) || located.is_some_and(|location| location.has_run);
+            if !is_enough && let Some(node) = self.home_of_tasks(service, slot, spec, TimestampMs(u64::MAX)) {
+                return Some((node, HomeReason::LastTask));
+            }
+            if let Some(node) = located.and_then(|location| self.host_of(location.node)) {
+                return Some((node, HomeReason::Volume));
+            }
         }
-        let located = self.data_locations(service, slot, spec).first().copied();
-        let is_enough = self.locates_all(service, slot, spec) || located.is_some_and(|location| location.has_run);
-        let of_tasks = if is_enough { None } else { self.home_of_tasks(service, slot, spec, TimestampMs(u64::MAX)) };
-        let of_folder = || (spec.is_compose() && !spec.is_at_home()).then(|| self.folder_home(slot, spec)).flatten();
-        of_tasks.or_else(|| self.host_of(located?.node)).or_else(of_folder)
+        let folder = self.folder_home(slot, spec);
+        if let Some(node) = folder
+            && has_data
+            && spec.is_compose()
+            && !spec.is_at_home()
+        {
+            return Some((node, HomeReason::Folder));
+        }
+        let unnamed = self.unnamed_volume(slot, spec).map(|volume| (volume.node, HomeReason::UnnamedVolume));
+        unnamed.or(folder.map(|node| (node, HomeReason::SharedFolder)))
+    }
+
+    /// Like [`Self::data_home`], for the data that the spec waits for.
+    pub fn home(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> Option<NodeId> {
+        let (node, reason) = self.data_home(service, slot, spec)?;
+        (!matches!(reason, HomeReason::UnnamedVolume | HomeReason::SharedFolder)).then_some(node)
     }
 
     /// Returns whether the record of volumes covers all data of a slot.
@@ -54,7 +92,7 @@ impl State {
         spec: &ServiceSpec,
         before: TimestampMs,
     ) -> Option<NodeId> {
-        let is_mounted = |source: &str| spec.data().any(|mount| mount.source == source);
+        let is_mounted = |source: &str| spec.data().any(|mount| mount.source == source && !mount.is_time_zone());
         let tasks = self.tasks_of_slot(service, slot).filter_map(|task| {
             let mut mounts = task.spec.task.container.mounts.iter();
             let is_home = task.running_since > TimestampMs(0) && mounts.any(|mount| is_mounted(&mount.source));

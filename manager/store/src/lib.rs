@@ -17,6 +17,14 @@ mod heartbeat;
 
 mod home;
 mod locations;
+pub use home::HomeReason;
+
+mod gate;
+mod settle;
+mod stacks;
+mod twins;
+pub use gate::{Obstacle, Replacement};
+pub use twins::Twin;
 
 mod volumes;
 

@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Returns the node on which a slot, or a removed service before it, has last written to one of its host's folders.
-    pub fn folder_home(&self, slot: Slot, spec: &ServiceSpec) -> Option<NodeId> {
+    pub(crate) fn folder_home(&self, slot: Slot, spec: &ServiceSpec) -> Option<NodeId> {
         let all = spec.written_folders().flat_map(|path| self.candidates(path, spec, slot));
         let own =
             all.filter(|one| one.has_run && one.slot == slot && (one.service == spec.name || !self.is_in_use(one)));
@@ -141,7 +141,7 @@ impl State {
 
     /// Returns a volume that a node has named for a slot; see [`ServiceSpec::unnamed_prefix`].
     #[must_use]
-    pub fn unnamed_volume(&self, slot: Slot, spec: &ServiceSpec) -> Option<&VolumeLocation> {
+    pub(crate) fn unnamed_volume(&self, slot: Slot, spec: &ServiceSpec) -> Option<&VolumeLocation> {
         let waits = spec.task.placement.volume_wait.is_none_or(|wait| wait == rswarm_types::spec::FOREVER);
         let prefix = spec.unnamed_prefix(slot).filter(|_| waits && !spec.mode.is_global() && !spec.mode.is_job())?;
         // Several nodes have such a volume if a removed host has come back. The constraints choose one, or else its use.

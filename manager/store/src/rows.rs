@@ -147,6 +147,14 @@ impl State {
         }
     }
 
+    pub(crate) fn put_stack(&mut self, stack: rswarm_types::stack::StackRecord) {
+        self.stacks.insert(stack.name.clone(), Row::new(stack));
+    }
+
+    pub(crate) fn put_service_data(&mut self, data: rswarm_types::service_data::ServiceData) {
+        self.service_data.insert(data.service.clone(), Row::new(data));
+    }
+
     pub(crate) fn put_follow(&mut self, follow: rswarm_types::follow::Follow) {
         self.follows.insert(follow.stack.clone(), Row::new(follow));
     }

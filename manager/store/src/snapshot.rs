@@ -52,6 +52,8 @@ impl State {
         let subjects = self.subjects().map(|s| Record::Subject(Box::new(s.as_ref().clone())));
         let tokens = self.tokens().map(|t| Record::Token(Box::new(t.as_ref().clone())));
         let allowances = self.allowances().map(|a| Record::Allowance(Box::new(a.as_ref().clone())));
+        let stacks = self.stacks().map(|s| Record::Stack(Box::new(s.clone())));
+        let data = self.all_service_data().map(|d| Record::ServiceData(Box::new(d.clone())));
         let audit = self.audit_log().map(|e| Record::Audit(Box::new(e.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
             .chain(deploys.chain(self.follows().map(|f| Record::Follow(Box::new(f.as_ref().clone())))))
@@ -60,7 +62,7 @@ impl State {
             .chain(retired)
             .chain(certificates)
             .chain(edge_keys.into_iter().chain(alerts))
-            .chain(groups.chain(policies).chain(targets).chain(locations))
+            .chain(groups.chain(policies).chain(targets).chain(locations).chain(stacks).chain(data))
             .chain(subjects.chain(tokens).chain(allowances).chain(audit))
             .chain(std::iter::once(Record::Cursor(cursor)))
     }
@@ -167,6 +169,14 @@ impl State {
                     let stack = &allowance.stack;
                     once(state.allowance(stack).is_none(), || format!("the allowances of stack {stack}"))?;
                     state.put_allowance(*allowance);
+                }
+                Record::Stack(stack) => {
+                    once(state.stack(&stack.name).is_none(), || format!("stack {}", stack.name))?;
+                    state.put_stack(*stack);
+                }
+                Record::ServiceData(data) => {
+                    once(!state.service_data.contains_key(&data.service), || format!("the data of {}", data.service))?;
+                    state.put_service_data(*data);
                 }
                 Record::Follow(follow) => {
                     once(state.follow(&follow.stack).is_none(), || {

@@ -68,6 +68,9 @@ pub struct Tables {
     pub(crate) tokens: OrdMap<TokenId, Row<Token>>,
     pub(crate) allowances: OrdMap<String, Row<Allowance>>,
     pub(crate) follows: OrdMap<String, Row<rswarm_types::follow::Follow>>,
+    pub(crate) stacks: OrdMap<String, Row<rswarm_types::stack::StackRecord>>,
+    /// By the name of the service.
+    pub(crate) service_data: OrdMap<String, Row<rswarm_types::service_data::ServiceData>>,
     /// The audit log, by the log index of each entry.
     pub(crate) audit_entries: OrdMap<u64, Row<AuditEntry>>,
     /// The last address allocated in each network, per address family.

@@ -13,7 +13,7 @@ use rswarm_types::{GroupId, NodeId};
 use crate::state::State;
 
 /// Template in the name of a policy that stands for any number.
-const SLOT: &str = "{{.Task.Slot}}";
+pub(crate) const SLOT: &str = "{{.Task.Slot}}";
 
 impl State {
     /// Returns all groups of managed volumes, ordered by id.
@@ -41,10 +41,10 @@ impl State {
         exact.or_else(|| patterns(name).find_map(|pattern| self.policies.get(&pattern)).map(|row| &row.record))
     }
 
-    /// Returns the settings of a group. For each setting, the first volume that has it decides.
+    /// Returns the settings of a group. For each setting, the first volume that has it decides, or else its stack.
     pub fn volume_settings(&self, group: &VolumeGroup) -> VolumeSettings {
         let policies = group.volumes.iter().filter_map(|name| self.volume_policy(name));
-        policies.fold(VolumeSettings::default(), |first, policy| {
+        let own = policies.fold(VolumeSettings::default(), |first, policy| {
             let next = &policy.settings;
             VolumeSettings {
                 drain: first.drain.or(next.drain),
@@ -54,7 +54,8 @@ impl State {
                 failover: first.failover.or(next.failover),
                 writers: None,
             }
-        })
+        });
+        VolumeSettings { backup: own.backup.or_else(|| self.stack_backup(&group.volumes)), ..own }
     }
 
     /// Returns the setting `writers` of a volume.
@@ -137,4 +138,11 @@ fn patterns(name: &str) -> impl Iterator<Item = String> {
         let rest = name[start..].trim_start_matches(|c: char| c.is_ascii_digit());
         format!("{}{SLOT}{rest}", &name[..start])
     })
+}
+
+/// Returns whether a volume has this name, in which the slot template stands for any number.
+pub(crate) fn is_instance_of(source: &str, volume: &str) -> bool {
+    let Some((start, end)) = source.split_once(SLOT) else { return source == volume };
+    let number = volume.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+    number.is_some_and(|number| number.parse::<u64>().is_ok())
 }

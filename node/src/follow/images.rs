@@ -96,16 +96,21 @@ impl Checker<'_> {
                 ..Author::default()
             })
         });
-        let result = self
-            .consensus
-            .propose_asked(Body::ReportImage(Box::new(report)), Default::default(), Default::default(), None, author)
-            .await;
+        let body = Body::ReportImage(Box::new(report));
+        let result = match rswarm_manager::admit(&self.consensus.local().state, body, self.consensus.now()) {
+            Ok(body) => self
+                .consensus
+                .propose_asked(body, Default::default(), Default::default(), None, author)
+                .await
+                .map_err(|error| error.to_string()),
+            Err(refusal) => Err(refusal.to_string()),
+        };
         let Err(error) = result else { return true };
         // If a user has changed the service meanwhile, the state refuses this report too, and the check repeats.
         let failure = ImageReport {
             service: id,
             version: service.meta.version,
-            error: printable(&error.to_string()),
+            error: printable(&error),
             ..ImageReport::default()
         };
         self.consensus.propose_own(Body::ReportImage(Box::new(failure))).await.is_ok()

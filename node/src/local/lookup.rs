@@ -8,6 +8,7 @@ use rswarm_runtime::volume::VolumeError;
 use rswarm_types::TaskId;
 use rswarm_types::spec::{ContainerSpec, Mount, MountKind};
 use rswarm_worker::Worker;
+use rswarm_worker::local::standing::Phase;
 use tonic::Status;
 
 use super::LocalApi;
@@ -48,6 +49,10 @@ impl LocalApi {
 
     /// Checks a standalone container again, because the cluster may have got its project or volume since its creation.
     pub(super) async fn check_start(&self, worker: &Worker, id: TaskId) -> Result<(), Status> {
+        // The restart of a running container makes no second copy, so it also works without managers.
+        if worker.standing(id).await.is_some_and(|standing| standing.phase == Phase::Running) {
+            return Ok(());
+        }
         let spec = worker.standings().get(&id).map(|standing| standing.record.spec.clone());
         match spec {
             Some(spec) => self.check_container(&spec.task.container).await,
@@ -63,6 +68,16 @@ impl LocalApi {
             return Ok(());
         }
         Err(Status::invalid_argument(refusal(project)))
+    }
+
+    /// Compose creates its volumes by itself, so that is no user's consent to an empty one.
+    pub(super) async fn check_volume_of_compose(&self, volume: &pb::Volume) -> Result<(), Status> {
+        if project_of(&volume.labels).is_none() || !["", "local"].contains(&volume.driver.as_str()) {
+            return Ok(());
+        }
+        let mut mount = Mount { kind: MountKind::Volume, source: volume.name.clone(), ..Mount::default() };
+        mount.volume.options.clone_from(&volume.options);
+        self.check_volumes(&[mount]).await
     }
 
     /// Refuses to create an empty volume if another node has its data.

@@ -47,6 +47,7 @@ fn shown(volume: Volume) -> pb::Volume {
 impl LocalApi {
     pub(super) async fn make_volume(&self, request: pb::Volume) -> Result<pb::Volume, Status> {
         self.check_project(&request.labels).await?;
+        self.check_volume_of_compose(&request).await?;
         let mut wanted_state =
             VolumeWish { driver: driver_name(&request.driver), options: request.options, labels: request.labels };
         let problems = validate::volume_driver(&wanted_state.driver, &wanted_state.options);

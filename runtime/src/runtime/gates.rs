@@ -7,11 +7,12 @@ use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use rswarm_types::limits::MAX_PAUSE_RANGE_MS;
 use rswarm_types::sort::SortExt;
+use rswarm_types::volume::FolderInPlace;
 
 use super::{ContainerState, Inner, Runtime, StartError, gone, lock};
 use crate::state::{HELD, Order};
@@ -31,6 +32,8 @@ const THAW_LOOK: Duration = Duration::from_millis(20);
 pub(super) struct Gates {
     rules: Mutex<Rules>,
     changed: Condvar,
+    /// The folders whose bind mounts count as volumes. Lock this before the rules.
+    pub folders: RwLock<Vec<FolderInPlace>>,
 }
 
 #[derive(Default)]
@@ -148,8 +151,8 @@ impl Runtime {
         let known = leases.all().into_iter().filter(|(_, lease)| lease.volumes.iter().any(|v| volumes.contains(v)));
         let all: BTreeSet<String> = known.map(|(id, _)| id).chain(users.iter().cloned()).collect();
         for id in &all {
-            let own = rules.starting.get(id).cloned().or_else(|| inner.table().get(id).map(|e| e.volumes.clone()));
-            let own = own.unwrap_or_default();
+            let own = rules.starting.get(id).cloned();
+            let own = own.unwrap_or_else(|| inner.table().volumes_of(id).cloned().collect());
             match rules.lease_of(&own).filter(|_| users.contains(id)) {
                 Some(until) => leases.set(id, &Lease { until, cgroup: inner.cgroup(id), volumes: own })?,
                 None => leases.remove(id)?,
@@ -240,11 +243,15 @@ impl Inner {
     /// Waits until a container may start with its volumes, and puts it under their lease.
     pub(super) fn admit<'a>(&'a self, order: &'a Order) -> Result<Admitted<'a>, StartError> {
         let (id, gates) = (&order.plan.id, &self.gates);
-        let volumes: Vec<String> = order.plan.volumes().map(str::to_owned).collect();
+        self.note_binds(&order.plan);
+        // A folder may join a group while the start waits.
+        let volumes = || -> Vec<String> {
+            order.plan.volumes().map(str::to_owned).chain(self.table().folders_of(id).to_vec()).collect()
+        };
         let has_expired = |rules: &Rules, name: &String| rules.leases.get(name).is_some_and(|until| *until <= uptime());
         let closed =
-            |rules: &Rules| volumes.iter().find(|name| rules.closed.contains(*name) || has_expired(rules, name));
-        let is_paused = |rules: &mut Rules| volumes.iter().any(|name| rules.paused.contains(name));
+            |rules: &Rules| volumes().into_iter().find(|name| rules.closed.contains(name) || has_expired(rules, name));
+        let is_paused = |rules: &mut Rules| volumes().iter().any(|name| rules.paused.contains(name));
         let waited = gates.changed.wait_timeout_while(lock(&gates.rules), CLOSED_WAIT, |rules| closed(rules).is_some());
         let (rules, _) = waited.unwrap_or_else(PoisonError::into_inner);
         // A pause ends at the volume's `max_pause`.
@@ -255,6 +262,7 @@ impl Inner {
                  see: rswarm volume ls --cluster"
             )));
         }
+        let volumes = volumes();
         if let Some(until) = rules.lease_of(&volumes) {
             // With its cgroup in place, the watchdog can freeze the container before its first process runs.
             let lease = Lease { until, cgroup: order.cgroup.clone(), volumes: volumes.clone() };
@@ -266,9 +274,17 @@ impl Inner {
         Ok(Admitted(self, id))
     }
 
+    /// Adds their folders in place to the starts in progress.
+    pub(super) fn update_starts(&self) {
+        for (id, volumes) in &mut lock(&self.gates.rules).starting {
+            volumes.extend_from_slice(self.table().folders_of(id));
+        }
+        self.gates.changed.notify_all();
+    }
+
     /// Waits for the end of a pause that rswarm has made itself. Returns whether the container is still frozen.
     pub(super) async fn stays_frozen(&self, id: &str) -> bool {
-        let volumes = self.table().get(id).map(|entry| entry.volumes.clone()).unwrap_or_default();
+        let volumes: Vec<String> = self.table().volumes_of(id).cloned().collect();
         let is_ours = || {
             self.dir(id).join(HELD).exists() || volumes.iter().any(|name| lock(&self.gates.rules).paused.contains(name))
         };
@@ -288,7 +304,7 @@ impl Inner {
 
     fn running_with(&self, volumes: &[String]) -> Vec<String> {
         let table = self.table();
-        let users = table.iter().filter(|(_, entry)| entry.volumes.iter().any(|name| volumes.contains(name)));
+        let users = table.iter().filter(|(id, _)| table.volumes_of(id).any(|name| volumes.contains(name)));
         let running = users.filter(|(id, _)| matches!(table.state(id), Some(ContainerState::Running { .. })));
         running.map(|(id, _)| id.clone()).collect()
     }

@@ -23,9 +23,9 @@ const NS_PER_S: i64 = 1_000_000_000;
 /// A single file that a container may write, as it was at the container's start.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MountedFile {
-    source: PathBuf,
+    pub source: PathBuf,
     /// The path in the container, without links and without the first slash.
-    target: PathBuf,
+    pub target: PathBuf,
     stamp: Stamp,
 }
 

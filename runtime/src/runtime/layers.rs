@@ -74,8 +74,13 @@ impl Runtime {
     pub async fn adopt_layer(&self, id: String, mut slot: LayerSlot, image_layers: Vec<PathBuf>) -> io::Result<()> {
         let inner = Arc::clone(&self.inner);
         let adopt = move || {
-            if list(&inner)?.iter().any(|layer| layer.slot == slot.name) {
-                return Ok(());
+            // An earlier release may have replaced the slot's container since, without a record.
+            let (is_running, mut run) = (matches!(inner.state_of(&id), Some(ContainerState::Running { .. })), 0);
+            for layer in list(&inner)?.iter().filter(|layer| layer.slot == slot.name) {
+                if layer.container == id || !is_running {
+                    return Ok(());
+                }
+                run = run.max(layer.record()?.run + 1);
             }
             let plan = inner.dir(&id).order()?.plan;
             if plan.layers != image_layers {
@@ -85,7 +90,7 @@ impl Runtime {
             let files = journals::mounted_files(&plan)?;
             let _turn = lock(&inner.layers);
             let scratch = new_scratch(&inner)?;
-            Record { run: 0, image_id: slot.image_id, spec: slot.spec, files }.write(&scratch)?;
+            Record { run, image_id: slot.image_id, spec: slot.spec, files }.write(&scratch)?;
             rename(&scratch, &folder_of(&inner, &id, &slot.name))
         };
         crate::blocking(adopt).await?
@@ -279,6 +284,22 @@ fn await_release(dir: &StateDir) -> io::Result<File> {
         }
         std::thread::sleep(RELEASE_POLL);
     }
+}
+
+/// Returns each removed container whose layer its slot will continue with, with that layer and its single files.
+pub(super) fn parked_files(inner: &Inner) -> io::Result<Vec<(String, PathBuf, Vec<MountedFile>)>> {
+    let _turn = lock(&inner.layers);
+    let (all, mut parked) = (list(inner)?, Vec::new());
+    for layer in all.iter().filter(|layer| layer.folder.join(UPPER).exists()) {
+        let (record, mut has_successor) = (layer.record()?, false);
+        for other in all.iter().filter(|other| other.slot == layer.slot) {
+            has_successor |= other.record()?.run > record.run;
+        }
+        if !has_successor {
+            parked.push((layer.container.clone(), layer.folder.join(UPPER), record.files));
+        }
+    }
+    Ok(parked)
 }
 
 fn root(inner: &Inner) -> PathBuf {

@@ -5,6 +5,7 @@ mod cgroups;
 mod enter;
 mod gates;
 mod journals;
+mod in_place;
 mod keep_logs;
 mod layers;
 mod program;

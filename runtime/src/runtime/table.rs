@@ -6,6 +6,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 
 use super::ContainerState;
+use super::in_place::Binds;
 use crate::plan::ContainerPlan;
 use crate::state::{Order, ProcessId};
 
@@ -37,6 +38,8 @@ impl Entry {
 pub(super) struct Table {
     entries: BTreeMap<String, Entry>,
     states: States,
+    /// The writable bind mounts of containers, also of those that are still starting.
+    pub binds: BTreeMap<String, Binds>,
 }
 
 impl Table {
@@ -46,6 +49,16 @@ impl Table {
 
     pub fn iter(&self) -> impl Iterator<Item = (&String, &Entry)> {
         self.entries.iter()
+    }
+
+    /// Returns the volume names of the folders in place that a container can write.
+    pub fn folders_of(&self, id: &str) -> &[String] {
+        self.binds.get(id).map_or(&[], |binds| &binds.volumes)
+    }
+
+    /// Returns a container's volumes, including its folders in place.
+    pub fn volumes_of(&self, id: &str) -> impl Iterator<Item = &String> {
+        self.get(id).into_iter().flat_map(|entry| &entry.volumes).chain(self.folders_of(id))
     }
 
     pub fn state(&self, id: &str) -> Option<&ContainerState> {
@@ -83,5 +96,6 @@ impl Table {
     pub fn remove(&mut self, id: &str) {
         self.entries.remove(id);
         self.states.remove(id);
+        self.binds.remove(id);
     }
 }

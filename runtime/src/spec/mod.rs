@@ -8,6 +8,7 @@ use rswarm_types::disk::DiskLimit;
 use rswarm_types::host_access::{HostAccess, NO_SHARED_MEMORY, joined_container};
 use rswarm_types::log::{self, Labelled};
 use rswarm_types::parse::parse_bytes;
+use rswarm_types::service_data::NO_VOLUMES;
 use rswarm_types::signal;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{
@@ -26,8 +27,6 @@ use rswarm_image::ImageConfig;
 
 /// Value of `PATH` for images that do not set it, as in Docker.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Paths at which an image's volumes are ignored, because they would hide the runtime's own mounts.
-const NO_VOLUMES: [&str; 4] = ["/", "/dev", "/proc", "/sys"];
 /// Minimum size at which a log file is rotated.
 const LOG_FILE_BYTES_MIN: u64 = 4_096;
 /// Maximum number of log files.

@@ -22,12 +22,26 @@ pub struct Applier<'a> {
     open: Vec<(File, Entry)>,
     /// The files to sync, or `None` if there are too many.
     unsynced: Option<Vec<File>>,
+    /// An open folder or file that receives the first entry of its type, instead of a new one in the copy.
+    target: Option<(Type, File)>,
 }
 
 impl Applier<'_> {
     pub fn new(copy: &Copy) -> Result<Applier<'_>> {
         let volumes = File::open(copy.volumes_folder()).cannot("open", copy.volumes_folder().display())?;
-        Ok(Applier { copy, volumes, checker: Checker::default(), open: Vec::new(), unsynced: Some(Vec::new()) })
+        Ok(Applier {
+            copy,
+            volumes,
+            checker: Checker::default(),
+            open: Vec::new(),
+            unsynced: Some(Vec::new()),
+            target: None,
+        })
+    }
+
+    /// Writes the pass's only volume, or its only file, into `target`.
+    pub fn redirect(&mut self, r#type: Type, target: File) {
+        self.target = Some((r#type, target));
     }
 
     /// Returns once all changes are on disk.
@@ -57,6 +71,13 @@ impl Applier<'_> {
     }
 
     fn entry(&mut self, entry: Entry) -> Result<()> {
+        if let Some((r#type, target)) = self.target.take_if(|(r#type, _)| *r#type == entry.r#type()) {
+            if r#type == Type::File {
+                target.set_len(entry.size).cannot("write", show(self.checker.path()))?;
+            }
+            self.open.push((target, entry));
+            return Ok(());
+        }
         if entry.depth == 0 {
             self.metadata(&entry)?;
         }

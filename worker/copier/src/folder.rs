@@ -44,7 +44,7 @@ pub fn remove_folder(path: &Path) -> Result<()> {
     }
 }
 
-/// Returns the bytes that a folder occupies on disk, without other mounts. The names of a file share its size.
+/// Returns the bytes that a folder or file occupies on disk, without other mounts. The names of a file share its size.
 pub fn usage(folder: &Path) -> Result<u64> {
     File::open(folder).and_then(measure).cannot("measure", folder.display())
 }
@@ -52,6 +52,9 @@ pub fn usage(folder: &Path) -> Result<u64> {
 fn measure(root: File) -> io::Result<u64> {
     let bytes = |stat: &Stat| stat.st_blocks as u64 * 512;
     let mut total = bytes(&rustix::fs::fstat(&root)?);
+    if root.metadata()?.is_file() {
+        return Ok(total);
+    }
     let mut open = vec![Dir::new(root)?];
     while let Some(folder) = open.last_mut() {
         let Some(entry) = folder.read().transpose()? else {

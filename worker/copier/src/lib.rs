@@ -28,6 +28,7 @@ mod listing;
 mod process;
 mod receiver;
 mod record;
+mod refill;
 mod scan;
 mod sender;
 mod space;
@@ -48,6 +49,10 @@ pub use copy::{Copy, ReadGuard};
 pub use error::Error;
 /// `create_folder(&Path) -> Result<()>`, `remove_folder(&Path) -> Result<()>` and `usage(&Path) -> Result<u64>`.
 pub use folder::{create_folder, remove_folder, usage};
+pub use refill::{check_refill, clear, refill};
+
+/// The name under which a copy has a single file, as the only entry of its volume.
+pub const FILE_ENTRY: &str = "item";
 
 /// The result of the copier's functions.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -57,7 +62,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub struct Volume {
     /// A file name without a leading dot, which is unique in the group.
     pub name: String,
-    /// The folder with the volume's files.
+    /// The folder with the volume's files, or a single file; see [`FILE_ENTRY`].
     pub folder: PathBuf,
     /// Up to 1 MiB that travel with the volume, and that the copier does not interpret.
     pub metadata: Vec<u8>,

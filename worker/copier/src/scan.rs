@@ -26,7 +26,7 @@ use crate::index::Cursor;
 use crate::limits::{BLOCK_BYTES, CHUNK_BLOCKS, DEPTH_MAX, STAMP_AGE_S};
 use crate::listing::Listing;
 use crate::record::{Entry, Hole, PassId, Sink, Stamp, Time, Type, show};
-use crate::{Error, Result, Volume, folder, sys};
+use crate::{Error, FILE_ENTRY, Result, Volume, folder, sys};
 
 /// The inode number of the empty folder that a snapshot has in place of a subvolume.
 const SUBVOLUME_STUB_INODE: u64 = 2;
@@ -97,8 +97,9 @@ struct Scan<'p, 'a> {
 
 impl Scan<'_, '_> {
     fn volume(&mut self, volume: &Volume) -> Result<()> {
+        let is_file = volume.folder.is_file();
         let examine = || {
-            let root = open(&volume.folder, OFlags::DIRECTORY)?;
+            let root = open(&volume.folder, if is_file { OFlags::NONBLOCK } else { OFlags::DIRECTORY })?;
             let stat = stat(&root, b"")?;
             let current = Current {
                 device: (stat.stx_dev_major, stat.stx_dev_minor),
@@ -114,7 +115,33 @@ impl Scan<'_, '_> {
         let previous = self.pass.previous.and_then(|all| File::open(all.join(&volume.name)).ok());
         let old = self.catch_up(0, Some(volume.name.as_bytes()))?;
         self.path = vec![volume.name.clone().into_bytes()];
+        if is_file {
+            return self.single_file(root, old, volume.metadata.clone());
+        }
         self.folder(&root, previous.as_ref(), old, volume.metadata.clone())
+    }
+
+    /// Describes a file as a folder that contains nothing else.
+    fn single_file(&mut self, file: File, old: Option<Entry>, metadata: Vec<u8>) -> Result<()> {
+        let stat = stat(&file, b"").cannot("examine", show(&self.path))?;
+        let folder = Entry {
+            r#type: Type::Folder.into(),
+            mode: libc::S_IFDIR | 0o755,
+            uid: stat.stx_uid,
+            gid: stat.stx_gid,
+            target: metadata,
+            ..Entry::default()
+        };
+        self.put(folder, old.as_ref())?;
+        let old = self.catch_up(1, Some(FILE_ENTRY.as_bytes()))?;
+        self.path.push(FILE_ENTRY.into());
+        if old.as_ref().is_some_and(|old| self.is_unchanged(old, &stat)) {
+            self.count(stat.stx_blocks * 512);
+        } else {
+            self.file(file, &stat, None, old)?;
+        }
+        self.path.pop();
+        self.catch_up(1, None).map(drop)
     }
 
     fn folder(&mut self, folder: &File, previous: Option<&File>, old: Option<Entry>, metadata: Vec<u8>) -> Result<()> {

@@ -56,7 +56,9 @@ impl Agent {
                 self.preparing.remove(&task);
                 match result {
                     Ok(image_port) => {
+                        let image_volumes = self.image_volumes_of(task);
                         let local = self.local(task);
+                        local.status.image_volumes = image_volumes;
                         (local.prepared, local.status.image_port) = (true, image_port);
                         local.status.error.clear();
                     }

@@ -81,7 +81,9 @@ pub async fn restore(
             (&source.volume, &source.volumes[..], &source.paths[..], Some(&source.id), None)
         }
         RestoreSource::Backup { volume, at, .. } => (volume, volumes, &[][..], None, *at),
-        RestoreSource::Kept { .. } => return Err("the source of the restore is not a backup".to_owned()),
+        RestoreSource::Kept { .. } | RestoreSource::Folder { .. } => {
+            return Err("the source of the restore is not a backup".to_owned());
+        }
     };
     let (sources, renamed) = match (volume.as_deref(), volumes) {
         (None, _) => (volumes.to_vec(), None),

@@ -50,7 +50,7 @@ impl RealHost {
             if !access.cluster.is_empty() {
                 repository.set_origin(&access.cluster, group.id, run.entry);
             }
-            let job = Job { group, run, settings, access: &access, folder, pinned: &[] };
+            let job = Job { group, run, settings, access: &access, folder, pinned: &orders.pinned };
             let done = volumes::back_up(&repository, &job, &mut result, &reporter(&progress)).await;
             repository.close().await;
             done

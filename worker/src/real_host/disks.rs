@@ -22,10 +22,14 @@ impl RealHost {
         let is_booting = uptime() < Duration::from_millis(BOOT_WAIT_MS);
         for mount in &task.spec.task.container.mounts {
             let Some(folder) = self.host_folder(mount).map_err(PrepareError::Failed)? else { continue };
-            let changed = if mount.read_only { Ok(()) } else { self.check_same_disk(folder.clone()).await };
+            let changed = if mount.read_only || !needs_same_disks(task) {
+                Ok(())
+            } else {
+                self.check_same_disk(folder.clone()).await
+            };
             // A task waits for the disk that has its data. Otherwise, another node may suit it, and the client of a
             // standalone container needs an answer.
-            let waits = is_booting || changed.is_err() && !task.is_standalone();
+            let waits = is_booting || changed.is_err();
             // A reader can do without a disk inside its folder, but only once that disk has had its time.
             let listed = check_listed_disks(folder.clone(), mount.read_only && !is_booting).await;
             if let Err(why) = listed.and(changed) {
@@ -43,7 +47,11 @@ impl RealHost {
         }
         for mount in task.spec.task.container.mounts.iter().filter(|mount| !mount.read_only) {
             let Some(folder) = self.host_folder(mount)? else { continue };
-            self.check_same_disk(folder.clone()).await?;
+            match self.check_same_disk(folder.clone()).await {
+                // Other containers may still need the recorded disk.
+                Err(_) if !needs_same_disks(task) => continue,
+                result => result?,
+            }
             let used = self.runtime.used_disks();
             let recorded = blocking(move || used.remember(&folder)).await.map_err(|error| error.to_string())?;
             recorded.map_err(|error| format!("cannot record the disk of {}: {error}", mount.source))?;
@@ -107,6 +115,18 @@ impl RealHost {
             Err(error) => Err(format!("volume {name}: {}", chain(&error))),
         }
     }
+}
+
+/// Returns whether a container comes back to the data in its folders. A job may write to another backup disk each time,
+/// and interchangeable replicas may use a scratch disk that each boot formats.
+fn needs_same_disks(task: &AssignedTask) -> bool {
+    let spec = &task.spec;
+    let is_interchangeable = (spec.mode.is_global() || spec.tasks_at_most() > 1) && spec.asked_wait().is_none();
+    if task.is_standalone() {
+        // A boot restarts such containers by itself. Later, a user who knows the disks starts them.
+        return uptime() < Duration::from_millis(BOOT_WAIT_MS);
+    }
+    !spec.mode.is_job() && !is_interchangeable
 }
 
 /// Returns a source that is a path of this host. The share of a Windows server starts with two slashes.

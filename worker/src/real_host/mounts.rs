@@ -78,8 +78,9 @@ impl RealHost {
             let own = &mut Arc::make_mut(&mut whole.to_mut().spec).task.container;
             for mut mount in all_mounts(&id, &image, &self.local_spec(other, &image).task.container) {
                 let is_at = |target: &str| Path::new(target) == Path::new(&mount.target);
-                let mut named = declared.mounts.iter().filter(|one| !one.is_anonymous()).chain(&own.mounts);
+                let mut named = declared.mounts.iter().filter(|one| !is_unnamed(&other.spec, one)).chain(&own.mounts);
                 if !named.any(|one| is_at(&one.target)) && !own.files.iter().any(|file| is_at(&file.path())) {
+                    mount.source = other.spec.volume_name(&mount, other.service, other.slot).ok_or_else(missing)?;
                     mount.volume.labels.clear();
                     mount.volume.no_copy = true;
                     own.mounts.push(Mount { read_only: is_read_only, ..mount });
@@ -140,4 +141,11 @@ fn check_overlap(task: &AssignedTask, image: &ImageConfig) -> Result<(), String>
         )),
         None => Ok(()),
     }
+}
+
+/// Returns whether a volume has no name, or one that managers have given it, perhaps before its service was renamed.
+fn is_unnamed(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let given = spec.unnamed_volume_at(&mount.target);
+    mount.is_anonymous()
+        || mount.is_plain_volume() && given.strip_prefix(&spec.name).is_some_and(|end| mount.source.ends_with(end))
 }

@@ -104,7 +104,14 @@ impl Group {
                 (Job::Restore { began }, Work::Done(_)) => {
                     report.work = Some((began, Work::Failed("the restored data is gone".into())));
                 }
-                (Job::Draft { .. } | Job::LastPass { .. } | Job::Pull { .. } | Job::Restore { .. }, work) => {
+                (
+                    Job::Draft { .. }
+                    | Job::LastPass { .. }
+                    | Job::Pull { .. }
+                    | Job::Restore { .. }
+                    | Job::SaveFolders { .. },
+                    work,
+                ) => {
                     report.work = group.began().map(|began| (began, work));
                 }
                 (Job::BackupCopy { run: entry, .. } | Job::BackUp { run: entry }, Work::Failed(error)) => {

@@ -30,7 +30,7 @@ pub struct Holding {
     pub stuck: Option<StuckChange>,
 }
 
-/// A stored change of the folders that waits for space, file descriptors or memory.
+/// A stored change of the folders that waits for space, file descriptors, memory or a project's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StuckChange {
     pub volumes: Vec<String>,
@@ -196,6 +196,16 @@ pub trait VolumeHost: Send + Sync + 'static {
         settings: BackupSettings,
         progress: watch::Sender<Progress>,
     ) -> BackupResult;
+
+    /// Completes the copy of the folders in place that a filled restore replaces or converts. No container runs.
+    async fn save_folders(
+        &self,
+        _orders: &VolumeOrders,
+        _restore: &Restore,
+        _progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        Ok(())
+    }
 
     /// Fills a new folder. After that, [`Holding::restored`] names the restore.
     async fn restore(

@@ -198,6 +198,9 @@ impl Start<'_> {
                 (Job::Restore { .. }, Phase::Restoring(restore), _) => {
                     host.restore(Arc::clone(&orders), restore.clone(), progress).await.map(|()| Achieved::Done)
                 }
+                (Job::SaveFolders { .. }, Phase::Restoring(restore), _) => {
+                    host.save_folders(&orders, restore, progress).await.map(|()| Achieved::Done)
+                }
                 (Job::BackUp { .. }, _, Some(settings)) => {
                     Ok(Achieved::BackedUp(host.back_up(Arc::clone(&orders), settings.clone(), progress).await))
                 }

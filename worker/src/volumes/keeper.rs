@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use rswarm_types::limits::{LEASE_MS, LEASE_RENEWAL_MS, TRANSFERS_MAX};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Lease, Mark, Phase, Progress, VolumeGroup, VolumeReport, Work};
-use rswarm_types::{GroupId, NodeId, TaskId};
+use rswarm_types::{GroupId, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -211,9 +211,9 @@ impl Keeper {
         }
         let holding = self.holdings.get(&id).cloned().unwrap_or_default();
         let unreadable = self.unreadable.clone().or_else(|| Some(holding.stuck.as_ref()?.problem.clone()));
-        let plan = match record {
+        let plan = match orders.volumes.get(id) {
             _ if unreadable.is_some() => Plan { lease: state.lease.wish, ..Plan::default() },
-            Some(record) => plan::plan(self.node, record, &holding),
+            Some(volume) => plan::plan_with_folders(self.node, volume, &holding),
             None => plan::plan_unknown(&holding, orders.era, is_replaced(orders, &holding)),
         };
         if state.lease.wish != plan.lease && matches!(plan.lease, LeaseWish::Renew(_)) {
@@ -263,7 +263,7 @@ impl Keeper {
             let report = match record.filter(|_| problem.is_empty()) {
                 Some(record) => {
                     let report = state.report(record, &holding, &plan);
-                    VolumeReport { work: self.blocked_move(orders, record).or(report.work), ..report }
+                    VolumeReport { work: self.blocked_work(orders, record).or(report.work), ..report }
                 }
                 None => VolumeReport { group: id, problem, ..facts(&holding) },
             };
@@ -274,15 +274,30 @@ impl Keeper {
         record.is_some() || self.holdings.contains_key(&id) || state.is_working()
     }
 
-    /// Returns the failure of a move from this node while a standalone container uses the volumes. No manager would stop
-    /// that container, so the tasks would stop in vain.
-    fn blocked_move(&self, orders: &Orders, record: &VolumeGroup) -> Option<(EntryId, Work)> {
-        let Phase::Copying(moving) = &record.phase else { return None };
+    /// Returns the failure of a move or restore while a container that no manager would stop uses the volumes. The tasks
+    /// would stop in vain.
+    fn blocked_work(&self, orders: &Orders, record: &VolumeGroup) -> Option<(EntryId, Work)> {
         record.owner.filter(|owner| *owner == self.node)?;
-        let is_task = |id: &TaskId| orders.tasks.get(*id).is_some_and(|task| !task.is_standalone());
-        let other = self.host.users(&record.volumes).into_iter().find(|id| !is_task(id))?;
-        let why = format!("container {} uses the volume and belongs to no service", other.short());
-        Some((moving.began, Work::Failed(why)))
+        let has_folders = !orders.volumes.get(record.id)?.in_place.is_empty();
+        let began = match &record.phase {
+            Phase::Copying(moving) => moving.began,
+            // Managers have looked for standalone containers with real volumes.
+            Phase::Restoring(restore) if has_folders && !restore.is_filled => restore.began,
+            _ => return None,
+        };
+        for id in self.host.users(&record.volumes) {
+            let Some(task) = orders.tasks.get(id).filter(|task| !task.is_standalone()) else {
+                let why = format!("container {} uses the volume and belongs to no service", id.short());
+                return Some((began, Work::Failed(why)));
+            };
+            let names = task.spec.volume_names(task.service, task.slot);
+            if has_folders && !names.iter().any(|name| record.volumes.contains(name)) {
+                let why =
+                    format!("service {} can write the folder as a path of the host; stop it first", task.spec.name);
+                return Some((began, Work::Failed(why)));
+            }
+        }
+        None
     }
 
     /// Kills containers and changes the disk, as the plan says.

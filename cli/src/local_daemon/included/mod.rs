@@ -8,7 +8,7 @@ use std::process::ExitCode;
 pub use docker_settings::import as import_settings;
 pub use rswarm_node::{DaemonOptions as Options, run_daemon as run};
 
-use crate::errors::{Error, Result};
+use crate::errors::Error;
 
 pub const IS_INCLUDED: bool = true;
 /// The text of `--version`.
@@ -40,19 +40,4 @@ pub fn start_process(line: &[OsString]) -> Option<ExitCode> {
         }
         _ => return None,
     })
-}
-
-/// Copies the content of a folder into a volume of this node, so that it survives a power failure.
-pub async fn copy_folder(folder: &str, mountpoint: &str) -> Result<()> {
-    let copied = async {
-        let target = std::fs::File::open(mountpoint)?;
-        let status =
-            tokio::process::Command::new("cp").args(["-a", &format!("{folder}/."), mountpoint]).status().await?;
-        if status.success() {
-            Ok(rustix::fs::syncfs(target)?)
-        } else {
-            Err(std::io::Error::other(format!("cp ended with {status}")))
-        }
-    };
-    copied.await.map_err(|error| Error::Failed(format!("cannot copy {folder}: {error}")))
 }

@@ -59,17 +59,29 @@ fn a_new_home_needs_the_folders_of_the_lost_one(cluster: &Cluster) {
     let (old, new) = (Project::new(cluster, "wiki", &services, ""), Project::new(cluster, "new/wiki", &services, ""));
     let notes = Project::new(cluster, "notes", &[("db", "volumes: [/data]")], "");
     an_unnamed_volume_survives_a_drain(cluster, &notes);
+    cluster.run("volume move notes_db.1.data w1");
+    cluster.run("volume update --unmanage notes_db.1.data");
     cluster.run("node promote w1");
     assert!(must(cluster.host("w1"), &old.line("up")).contains("wiki_db runs on w1"));
     old.run("down");
     cluster.run("node demote w1");
     cluster.run("node rm --force w1");
-    cluster.until("status names the loss", || rswarm(cluster.manager(), "status").stdout.contains("(notes_db.1.data)"));
+    let consent = "service update --accept-data /data notes_db";
+    cluster.until("the task waits for consent", || rswarm(cluster.manager(), "status").stdout.contains(consent));
+    cluster.run(consent);
     notes.run("down");
     let renamed = Project::new(cluster, "notes", &[("pg", "volumes: [/data]")], "");
-    assert!(rswarm(cluster.manager(), &renamed.line("up")).stderr.contains("data in volume notes_db.1.data"));
-    let named = Project::new(cluster, "notes", &[("db", "volumes: ['rows:/data']")], "volumes: {rows: {}}");
-    assert!(rswarm(cluster.manager(), &named.line("up")).stderr.contains("its data stays in volume notes_db.1.data"));
+    refused(cluster.manager(), &renamed.line("up")).says(4, &["data in volume notes_db.1.data"]);
+    let named = |name: &str| {
+        Project::new(
+            cluster,
+            "notes",
+            &[("db", "volumes: ['rows:/data']")],
+            &format!("volumes: {{rows: {{name: {name}}}}}"),
+        )
+    };
+    refused(cluster.manager(), &named("rows").line("up")).says(4, &["`name: notes_db.1.data`"]);
+    named("notes_db.1.data").run("up");
     refused(cluster.manager(), &new.line("up")).says(4, &["a node that was removed"]);
     refused(cluster.manager(), &new.line("up --here")).says(4, &["./data is missing here"]);
     new.write("data/rows", "copied");
@@ -84,7 +96,7 @@ fn an_unnamed_volume_survives_a_drain(cluster: &Cluster, project: &Project<'_>) 
     cluster.run("exec notes_db touch /data/row");
     cluster.run("service scale -q notes_db=2");
     rswarm(cluster.manager(), "node update --availability drain w1");
-    cluster.until("the task has stopped", || !must(cluster.host("w1"), "ps").contains("notes_db"));
+    cluster.until("the task has moved", || must(cluster.host("m1"), "ps").contains("notes_db.1"));
     cluster.run("service scale -d notes_db=1");
     must(cluster.host("w1"), "container prune -f");
     must(cluster.host("w1"), "volume prune -af");
@@ -125,7 +137,7 @@ fn folders_keep_data(cluster: &Cluster) {
     add(2);
     assert_eq!(fs::read_to_string(project.folder.join("data/rows")).unwrap(), "12");
 
-    refused(cluster.manager(), &project.line("up -p twin")).says(4, &["shop_db already runs this image"]);
+    refused(cluster.manager(), &project.line("up -p twin")).says(4, &["shop_db runs the same program"]);
     let (data, away) = (project.folder.join("data"), project.folder.join("away"));
     fs::rename(&data, &away).unwrap();
     refused(cluster.manager(), &project.line("up")).says(2, &["./data had data, and is gone"]);
@@ -133,11 +145,11 @@ fn folders_keep_data(cluster: &Cluster) {
     fs::rename(&away, &data).unwrap();
 
     cluster.run(&format!("run -d --name writer -v {}:/data {BUSYBOX} sleep 999", data.display()));
-    refused(cluster.manager(), &project.line("up --to-volume ./data")).says(4, &["container writer still writes"]);
+    refused(cluster.manager(), &project.line("up --to-volume ./data")).says(1, &["belongs to no service"]);
     assert_eq!(cluster.run("service inspect --format '{{.Spec.Mode.Replicated.Replicas}}' shop_db"), "1\n");
     cluster.run("rm -f writer");
     project.run("up --to-volume ./data");
-    refused(cluster.manager(), "stack rollback shop").says(4, &["that data is now in shop_folder.data"]);
+    cluster.run("service rollback shop_db");
     assert_eq!(add(3), "123");
     refused(cluster.manager(), &project.line("up -p twin")).says(4, &["data is outdated"]);
     cluster.run("volume move shop_folder.data w1");

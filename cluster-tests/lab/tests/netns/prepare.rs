@@ -8,14 +8,14 @@ use std::time::Duration;
 use rswarm_lab::cluster::{BUSYBOX, Cluster};
 use rswarm_lab::docker;
 
-struct Project<'a> {
+pub struct Project<'a> {
     cluster: &'a Cluster,
     folder: PathBuf,
 }
 
 impl<'a> Project<'a> {
     /// The project has the service `web` with these keys. `rest` continues the file.
-    fn new(cluster: &'a Cluster, name: &str, keys: &str, rest: &str) -> Self {
+    pub fn new(cluster: &'a Cluster, name: &str, keys: &str, rest: &str) -> Self {
         let folder = cluster.manager().log("projects").with_extension("").join(name);
         let base = format!("image: '{BUSYBOX}', command: sleep 999, stop_signal: SIGKILL");
         let text = format!("version: '3.8'\nx-base: &base {{{base}}}\nservices:\n  web: {{<<: *base, {keys}}}\n{rest}");
@@ -24,7 +24,7 @@ impl<'a> Project<'a> {
         Self { cluster, folder }
     }
 
-    fn try_sh(&self, script: &str) -> Result<String, String> {
+    pub fn try_sh(&self, script: &str) -> Result<String, String> {
         let (folder, docker) = (self.folder.display(), docker::cli().unwrap());
         let script = format!("exec 2>&1; cd {folder}; PATH=$(dirname {docker}):$PATH\n{script}");
         let output = self.cluster.manager().exec_within(&["sh", "-ec", &script], Duration::from_secs(180)).unwrap();
@@ -32,7 +32,7 @@ impl<'a> Project<'a> {
     }
 
     #[track_caller]
-    fn says(&self, script: &str, wanted: &str) -> String {
+    pub fn says(&self, script: &str, wanted: &str) -> String {
         let said = self.try_sh(script).unwrap();
         assert!(said.contains(wanted), "{script}: {said}");
         said
@@ -40,7 +40,7 @@ impl<'a> Project<'a> {
 
     /// Returns the commands that the refusal recommends.
     #[track_caller]
-    fn refuses(&self, script: &str, wanted: &str) -> String {
+    pub fn refuses(&self, script: &str, wanted: &str) -> String {
         let said = self.try_sh(script).unwrap_err();
         assert!(said.contains(wanted), "{script}: {said}");
         said.lines().filter(|line| line.starts_with("         ")).collect::<Vec<_>>().join("\n")
@@ -93,6 +93,15 @@ fn dockers_client_keeps_settings(cluster: &Cluster) {
     blog.says(&format!("{docker} service update -d --label-rm rswarm.auto-update blog_web"), "");
     let labels = blog.says("rswarm service inspect --format '{{json .Spec.Labels}}' blog_web", "blog.test");
     assert!(!labels.contains("0 4 1 1"), "{labels}");
+
+    let news = Project::new(cluster, "news", "deploy: {labels: {rswarm.auto-update: '0 4 1 1 *'}}", "");
+    news.says(
+        &format!("{docker} {deploy} news; sed -i s/rswarm.auto-update/other/ compose.yml; {docker} {deploy} news"),
+        "",
+    );
+    assert!(
+        !news.says("rswarm service inspect --format '{{json .Spec.Labels}}' news_web", "other").contains("auto-update")
+    );
 }
 
 fn a_checkout_has_the_files_of_up(cluster: &Cluster) {

@@ -104,7 +104,7 @@ fn a_cluster_of_0_4_0_opens_completely_and_is_upgraded_host_by_host() {
 
 #[test]
 fn a_cluster_of_0_5_0_opens_completely_and_is_upgraded_host_by_host() {
-    let release = Release { level: 5, newer: None };
+    let release = Release { level: 5, newer: Some("stack data todo") };
     let cluster = open(&release);
     let more = " site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1,";
     opens_locked_and_upgrades(&cluster, &release, more);
@@ -113,6 +113,10 @@ fn a_cluster_of_0_5_0_opens_completely_and_is_upgraded_host_by_host() {
         assert!(cluster.run(&format!("cp todo_app.1:{path} -")).contains(text), "{path}");
     }
     assert!(cluster.run("stack source todo").contains("service:app"));
+    assert_eq!(
+        cluster.run("stack data --quiet todo").lines().filter(|name| ["pages", "app:/cache"].contains(name)).count(),
+        2
+    );
     assert!(cluster.run("user ls").contains("guest"));
 }
 

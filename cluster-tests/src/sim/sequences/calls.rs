@@ -29,8 +29,8 @@ impl Simulated {
                 Ok(api.remove_stack(named(stack, is_deployer)).await?.into_inner().warnings)
             }
             Command::RollBackStack => {
-                assert!(typed.accepted.is_empty(), "StackRollback has no field for --accept-data");
-                let rollback = pb::StackRollback { name: STACK.into(), ..Default::default() };
+                let rollback =
+                    pb::StackRollback { name: STACK.into(), accept_data: typed.accepted.clone(), ..Default::default() };
                 Ok(api.roll_back_stack(request(rollback, is_deployer)).await?.into_inner().warnings)
             }
             Command::Scale(service, _)
@@ -82,7 +82,7 @@ impl Simulated {
             Command::DockerUpdate { file, .. } => with_spec(&updated(&service.spec, file)),
             _ => with_spec(&service.spec),
         };
-        assert!(typed.accepted.is_empty(), "UpdateServiceRequest has no field for --accept-data");
+        let update = pb::UpdateServiceRequest { accept_data: typed.accepted.clone(), ..update };
         Ok(api.update_service(request(update, typed.is_deployer)).await?.into_inner().warnings)
     }
 

@@ -31,6 +31,12 @@ impl Caller for CommandLine<'_> {
         Ok(if exists { Found::Folder } else { Found::Nothing })
     }
 
+    /// Each project has a parent folder of its own, in which it stays when it is renamed.
+    fn origin(&self, folder: &Path) -> rswarm_types::stack::ProjectOrigin {
+        let [folder, identity] = [folder, folder.parent().unwrap_or(folder)].map(|path| path.display().to_string());
+        rswarm_types::stack::ProjectOrigin { host: format!("{:?}", self.stage.desk().id), folder, identity }
+    }
+
     fn pack(&self, _: &Path, _: &[PathBuf]) -> io::Result<Vec<u8>> {
         Ok(b"an empty folder".to_vec())
     }
@@ -60,6 +66,7 @@ impl Simulated {
             prune: true,
             lookup: Some(Lookup::Never),
             accept_data: typed.accepted.clone(),
+            has_folder_name: deploy.way == Way::Up,
             ..Options::default()
         };
         let project = self.project(&daemon, deploy).await?;

@@ -102,6 +102,8 @@ impl Access {
                 contents.retain(|name, _| wanted.volumes.contains(name));
                 Some(contents)
             }
+            // Only sequences on real hosts have `--to-volume`.
+            RestoreSource::Folder { .. } => None,
             // Only clusters below feature level 5 ask for this.
             RestoreSource::Backup { .. } => None,
         }

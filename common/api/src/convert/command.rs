@@ -19,7 +19,8 @@ wire_struct!(Command => pb::Command { at, wall, request, needs_level, asked, aut
 wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
 wire_struct!(StackChange => pb::StackChange {
-    name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure, source
+    name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure, source, project, accept_data,
+    backup, without_backup
 });
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause; slot
@@ -114,6 +115,7 @@ impl Wire for Body {
                 Pb::DescribeNode(m::DescribeNode { node: node.to_pb(), description: Some(description.to_pb()) })
             }
             Self::SetSite(change) => Pb::SetSite(change.to_pb()),
+            Self::EditStack(edit) => Pb::EditStack(edit.to_pb()),
             Self::Follow(change) => Pb::Follow(change.to_pb()),
             Self::ReportFollow(change) => Pb::ReportFollow(change.to_pb()),
             Self::ReportImage(change) => Pb::ReportImage(change.to_pb()),
@@ -149,7 +151,7 @@ impl Wire for Body {
             Self::CreateService { id, spec, auth } => {
                 Pb::CreateService(m::CreateService { id: id.to_pb(), spec: Some(spec.to_pb()), auth: auth.to_pb() })
             }
-            Self::UpdateService { id, version, spec, auth, rollback, revision } => {
+            Self::UpdateService { id, version, spec, auth, rollback, revision, accept_data } => {
                 Pb::UpdateService(m::UpdateService {
                     id: id.to_pb(),
                     version: *version,
@@ -157,6 +159,7 @@ impl Wire for Body {
                     auth: auth.to_pb(),
                     rollback: *rollback,
                     revision: *revision,
+                    accept_data: accept_data.clone(),
                 })
             }
             Self::PromoteService { id, spec_version } => {
@@ -238,6 +241,7 @@ impl Wire for Body {
                 description: required(m.description, "DescribeNode.description")?,
             },
             Pb::SetSite(change) => Self::SetSite(Wire::from_pb(change)?),
+            Pb::EditStack(edit) => Self::EditStack(Wire::from_pb(edit)?),
             Pb::Follow(change) => Self::Follow(Wire::from_pb(change)?),
             Pb::ReportFollow(change) => Self::ReportFollow(Wire::from_pb(change)?),
             Pb::ReportImage(change) => Self::ReportImage(Wire::from_pb(change)?),
@@ -280,6 +284,7 @@ impl Wire for Body {
                 auth: Wire::from_pb(m.auth)?,
                 rollback: m.rollback,
                 revision: m.revision,
+                accept_data: m.accept_data,
             },
             Pb::PromoteService(m) => Self::PromoteService { id: Wire::from_pb(m.id)?, spec_version: m.spec_version },
             Pb::RemoveService(m) => Self::RemoveService { id: Wire::from_pb(m.id)? },
@@ -560,6 +565,8 @@ impl Wire for Record {
             Self::Subject(r) => Pb::Subject(r.to_pb()),
             Self::Token(r) => Pb::Token(r.to_pb()),
             Self::Allowance(r) => Pb::Allowance(r.to_pb()),
+            Self::Stack(r) => Pb::Stack(r.to_pb()),
+            Self::ServiceData(r) => Pb::ServiceData(r.to_pb()),
             Self::Follow(r) => Pb::Follow(r.to_pb()),
             Self::Audit(r) => Pb::Audit(r.to_pb()),
             Self::Cursor(r) => Pb::Cursor(r.to_pb()),
@@ -590,6 +597,8 @@ impl Wire for Record {
             Pb::Subject(r) => Self::Subject(Wire::from_pb(r)?),
             Pb::Token(r) => Self::Token(Wire::from_pb(r)?),
             Pb::Allowance(r) => Self::Allowance(Wire::from_pb(r)?),
+            Pb::Stack(r) => Self::Stack(Wire::from_pb(r)?),
+            Pb::ServiceData(r) => Self::ServiceData(Wire::from_pb(r)?),
             Pb::Follow(r) => Self::Follow(Wire::from_pb(r)?),
             Pb::Audit(r) => Self::Audit(Wire::from_pb(r)?),
             Pb::Cursor(r) => Self::Cursor(Wire::from_pb(r)?),

@@ -17,9 +17,9 @@ wire_struct!(Deploy => pb::Deploy {
     stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes,
     source, commit
 });
-wire_struct!(StackRollback => pb::StackRollback { name, to, basis });
+wire_struct!(StackRollback => pb::StackRollback { name, to, basis, accept_data });
 wire_struct!(StackSource => pb::StackSource {
-    folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home
+    folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home, edited
 });
 wire_struct!(GitSpec => pb::GitSpec { url, every, credentials, webhook, files, env_files, profiles, flags });
 wire_struct!(Attempt => pb::FollowAttempt { commit, token });

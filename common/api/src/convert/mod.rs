@@ -10,6 +10,7 @@ mod object;
 mod payload;
 mod session;
 mod spec;
+mod stack;
 mod standalone;
 pub(crate) mod task;
 mod volume;

@@ -98,7 +98,8 @@ wire_struct!(Service => pb::Service {
     meta, spec
 });
 wire_struct!(TaskStatus => pb::TaskStatus {
-    state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port
+    state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port,
+    image_volumes
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 

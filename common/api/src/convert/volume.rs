@@ -45,8 +45,9 @@ wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains; entry,
 wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has_repository, damage; entry });
 
 wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
-wire_struct!(VolumeOrders => pb::VolumeOrders { images, exclusive; group, settings });
-wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease; entry, sent });
+wire_struct!(VolumeOrders => pb::VolumeOrders { images, exclusive, in_place, pinned; group, settings });
+wire_struct!(FolderInPlace => pb::FolderInPlace { volume, path, is_file });
+wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease, in_place; entry, sent });
 wire_struct!(VolumeReport => pb::VolumeReport {
     group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt, pause; seen
 });
@@ -60,6 +61,7 @@ impl Wire for Origin {
             Self::Moved { copy } => Kind::Moved(copy.to_pb()),
             Self::Promoted { copy } => Kind::Promoted(copy.to_pb()),
             Self::Restored { entry } => Kind::Restored(entry.to_pb()),
+            Self::Converted { entry } => Kind::Converted(entry.to_pb()),
             Self::Confirmed => Kind::Confirmed(pb::Plain {}),
         };
         pb::Origin { kind: Some(kind) }
@@ -71,6 +73,7 @@ impl Wire for Origin {
             Kind::Moved(copy) => Self::Moved { copy: Wire::from_pb(copy)? },
             Kind::Promoted(copy) => Self::Promoted { copy: Wire::from_pb(copy)? },
             Kind::Restored(entry) => Self::Restored { entry: Wire::from_pb(entry)? },
+            Kind::Converted(entry) => Self::Converted { entry: Wire::from_pb(entry)? },
             Kind::Confirmed(_) => Self::Confirmed,
         })
     }
@@ -118,6 +121,7 @@ impl Wire for RestoreSource {
                 at: at.to_pb(),
                 volume: volume.clone(),
             }),
+            Self::Folder { volume } => Kind::Folder(volume.clone()),
             Self::Snapshot(source) => Kind::Snapshot(source.to_pb()),
             Self::Kept { id, volume } => Kind::Kept(m::Kept { id: id.to_pb(), volume: volume.clone() }),
         };
@@ -129,6 +133,7 @@ impl Wire for RestoreSource {
             Kind::Backup(m) => {
                 Self::Backup { target: m.target, repository: m.repository, at: Wire::from_pb(m.at)?, volume: m.volume }
             }
+            Kind::Folder(volume) => Self::Folder { volume },
             Kind::Snapshot(m) => Self::Snapshot(Wire::from_pb(m)?),
             Kind::Kept(m) => Self::Kept { id: Wire::from_pb(m.id)?, volume: m.volume },
         })

@@ -83,6 +83,7 @@ fn full_spec() -> ServiceSpec {
                         non_recursive: true,
                         create_source: true,
                         writable_below: true,
+                        volume: Default::default(),
                     },
                     volume: VolumeOptions {
                         no_copy: true,
@@ -404,6 +405,7 @@ fn commands_survive() {
             auth: None,
             rollback: true,
             revision: 0,
+            accept_data: Vec::new(),
         },
         Body::DeployStack(Box::new(StackChange {
             name: "s".into(),
@@ -415,8 +417,14 @@ fn commands_survive() {
             rolls_back_on_failure: true,
             volumes: vec![Default::default()],
             source: None,
+            ..Default::default()
         })),
-        Body::RollBackStack(rswarm_types::history::StackRollback { name: "s".into(), to: 3, basis: "0f".into() }),
+        Body::RollBackStack(rswarm_types::history::StackRollback {
+            name: "s".into(),
+            to: 3,
+            basis: "0f".into(),
+            accept_data: Vec::new(),
+        }),
         Body::EndDeploy { stack: "s".into(), number: 4, index: 9, failure: "why".into() },
         Body::CreatePayload(Box::new(new_payload())),
         Body::UpdatePayload {

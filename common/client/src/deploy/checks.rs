@@ -1,22 +1,17 @@
 //! The refusals, warnings and questions that a client finds before it sends a deploy.
 
-use std::path::Path;
-
 use rswarm_api::{pb, status};
-use rswarm_stack::{Found, Stack, StackNetwork};
+use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::level::{self, PAYLOADS_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::network::DEFAULT_BRIDGE;
-use rswarm_types::spec::{Mount, ServiceSpec};
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::volume::VolumePolicy;
 use rswarm_types::{Refusal, ServiceId};
 use tonic::{Code, Status};
 
-use super::{Caller, Question, members};
+use super::{Question, members};
 use crate::daemon::{Daemon, reference};
 use crate::view::ServiceView;
-
-/// File in a folder whose data has moved to a volume.
-pub const MOVED: &str = ".rswarm-moved";
 
 impl Daemon {
     /// Returns a question for each volume that would get a second writing replica. `policies` arrive with the specs.
@@ -123,60 +118,6 @@ pub(super) fn note_orphans(stack: &Stack, present: &[ServiceView], notes: &mut V
             ));
         }
     }
-}
-
-/// Returns whether a path exists on the caller's machine, if the caller can tell.
-fn exists(path: &str, caller: &impl Caller) -> Option<bool> {
-    caller.look(Path::new("/"), Path::new(path)).ok().map(|found| found != Found::Nothing)
-}
-
-/// Refuses a folder whose data `--to-volume` has moved.
-pub(super) fn check_moved(stack: &Stack, caller: &impl Caller) -> Result<(), Status> {
-    for mount in stack.services.iter().flat_map(|spec| &spec.task.container.mounts) {
-        let (folder, mark) = (&mount.source, format!("{}/{MOVED}", mount.source));
-        if !mount.bind.project_path.is_empty() && exists(&mark, caller) == Some(true) {
-            return Err(conflict(format!(
-                "{folder} is outdated, because --to-volume has moved its data\n       use the project's earlier name with -p, or go back to the old data: rm {mark}"
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Refuses a new stack that may be a running project under another name.
-pub(super) fn check_renamed(stack: &Stack, present: &[ServiceView], caller: &impl Caller) -> Result<(), Status> {
-    if members(&stack.name, present).next().is_some() {
-        return Ok(());
-    }
-    for spec in present.iter().map(|view| &view.service.spec) {
-        let (name, of) = (&spec.name, spec.stack().unwrap_or_default());
-        if let Some(path) = stack.services.iter().find_map(|new| common_folder(spec, new, caller)) {
-            return Err(conflict(format!(
-                "service {name} already runs this image on {path}, perhaps from before the project's folder was renamed\n       update it with -p {of}, or first: rswarm down -p {of}"
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Returns a project's folder that two services with the same image would write. A running task follows a renamed folder.
-fn common_folder<'a>(old: &ServiceSpec, new: &'a ServiceSpec, caller: &impl Caller) -> Option<&'a str> {
-    let [was, is] = [old, new].map(|spec| {
-        (
-            spec.home_constraint(),
-            spec.task.container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next()),
-        )
-    });
-    let is_same = |own: &Mount, other: &Mount| {
-        let has_moved = || exists(&other.source, caller) == Some(false) && exists(&own.source, caller) == Some(true);
-        !other.read_only
-            && own.bind.project_path == other.bind.project_path
-            && (own.source == other.source || has_moved())
-    };
-    let mut own =
-        new.task.container.mounts.iter().filter(|own| was == is && !own.read_only && !own.bind.project_path.is_empty());
-    own.find(|own| old.task.container.mounts.iter().any(|other| is_same(own, other)))
-        .map(|own| own.bind.project_path.as_str())
 }
 
 #[cfg(test)]

@@ -15,10 +15,6 @@ use crate::diff::NetworkNames;
 use crate::plan::{self, Entry};
 use crate::source::Opened;
 
-/// Key in [`StackSource::mounted`] whose value lists the edited settings, one on each line. No path there starts with a
-/// slash, so all releases keep this entry and ignore it.
-const EDITED: &str = "/edited";
-
 /// Records the changes of an edit in its `source`. For other deploys, returns the edits that they undo.
 pub(super) async fn track(
     daemon: &Daemon,
@@ -54,14 +50,14 @@ pub(super) async fn track(
         && is_edit
         && !all.is_empty()
     {
-        source.mounted.insert(EDITED.into(), all.join("\n"));
+        source.edited = all.into_iter().map(str::to_owned).collect();
     }
     let settings: Vec<String> = edited.intersection(&changed).cloned().collect();
     Ok((can_undo && !settings.is_empty()).then(|| Question::UndoesEdit { stack: change.name.clone(), settings }))
 }
 
 fn edited(source: &StackSource) -> BTreeSet<String> {
-    source.mounted.get(EDITED).into_iter().flat_map(|list| list.lines()).map(str::to_owned).collect()
+    source.edited.iter().cloned().collect()
 }
 
 /// Names the settings that a plan changes, without their values.

@@ -4,6 +4,7 @@ mod checks;
 mod edits;
 mod hidden;
 mod images;
+mod origin;
 mod project;
 
 use std::fmt;
@@ -23,10 +24,10 @@ use crate::project_files::pack_uploads;
 use crate::source::Opened;
 use crate::view::ServiceView;
 
-pub use checks::MOVED;
 pub use hidden::Hidden;
 pub use images::{BUILT_LABEL, Images, Lookup, deployed};
 pub use project::{Caller, Folder, Options, Project};
+pub use rswarm_types::stack::Meaning;
 
 /// A deploy that is ready for `PlanStack` and `DeployStack`.
 pub struct Prepared {
@@ -81,19 +82,24 @@ impl<E> From<Status> for Reason<E> {
     }
 }
 
-/// The rules by which a stack's files are read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Meaning {
-    Swarm,
-    Compose,
-}
-
-/// Decides a stack's meaning. `present` are the cluster's services.
-pub fn meaning(options: &Options, present: &[ServiceView]) -> Meaning {
+/// Decides a stack's meaning. A stack that is down has it from its record. `present` are the cluster's services.
+///
+/// # Errors
+/// If the managers do not answer.
+pub async fn meaning(daemon: &Daemon, options: &Options, present: &[ServiceView]) -> Result<Meaning, Status> {
     if options.compose || members(&options.stack, present).any(ServiceSpec::is_compose) {
-        Meaning::Compose
-    } else {
-        Meaning::Swarm
+        return Ok(Meaning::Compose);
+    }
+    if members(&options.stack, present).next().is_some() {
+        return Ok(Meaning::Swarm);
+    }
+    match daemon.read(pb::Ref { name: options.stack.clone() }, |mut c, r| c.get_stack_home(r)).await {
+        Ok(home) => Wire::from_pb(home.record.unwrap_or_default().meaning).map_err(rswarm_api::status::from_wire),
+        // Managers before 0.5.0 know only Swarm's meaning, and a caller without the role cannot deploy at all.
+        Err(error) if matches!(error.code(), tonic::Code::Unimplemented | tonic::Code::PermissionDenied) => {
+            Ok(Meaning::Swarm)
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -161,6 +167,10 @@ pub fn request(
         basis: String::new(),
         rolls_back_on_failure: options.rolls_back_on_failure,
         source: None,
+        project: None,
+        accept_data: options.accept_data.clone(),
+        backup: options.backup.clone().unwrap_or_else(|| stack.backup.clone()),
+        without_backup: stack.without_backup.clone(),
     })
 }
 
@@ -190,6 +200,8 @@ impl<C: Caller> Preparation<'_, C> {
         let Converted { mut stack, mut source, meaning, home, present, kept } = self.read().await?;
         self.notes.append(&mut stack.warnings);
         self.check(&stack, &present, meaning).await?;
+        let facts =
+            self.origin().zip(home.as_ref()).map(|(own, home)| origin::facts(own, &stack, home, options, self.caller));
 
         let unedited = hidden::placeholders(&options.stack, kept.as_ref().map(|kept| &kept.source), home.clone());
         hidden::keep(&mut stack, &unedited, &present)?;
@@ -202,6 +214,7 @@ impl<C: Caller> Preparation<'_, C> {
         daemon.settle_images(&mut stack, &present, self.lookup(meaning), built, C::login, &mut self.notes).await?;
 
         let mut change = request(&stack, options, C::login)?;
+        change.project = facts.to_pb();
         if let Project::Stored { basis, .. } = self.project {
             change.basis.clone_from(basis);
         }
@@ -232,13 +245,16 @@ impl<C: Caller> Preparation<'_, C> {
                 return Err(reason);
             }
         };
-        let meaning = meaning(self.options, &present);
+        let meaning = meaning(self.daemon, self.options, &present).await?;
         let mut home = None;
         if meaning == Meaning::Compose {
             self.daemon.check_levels(&[COMPOSE_LEVEL]).await?;
             home = Some(self.daemon.stack_home(&self.options.stack, !self.options.replaces_home).await?);
         }
         self.caller.locate(home.as_mut(), &present).await.map_err(Reason::Caller)?;
+        if let Some((own, home)) = self.origin().zip(home.as_mut()) {
+            origin::follow_rename(&own, &self.options.stack, home);
+        }
         let kept = self.kept(&present).await?;
         let loaded = match self.project {
             Project::Folder(folder) => self.load_folder(folder, home.clone()),
@@ -296,8 +312,9 @@ impl<C: Caller> Preparation<'_, C> {
         if self.is_checkout() && stack.services.is_empty() {
             return Err(Status::invalid_argument("the files have no service").into());
         }
-        checks::check_moved(stack, self.caller)?;
-        checks::check_renamed(stack, present, self.caller)?;
+        if self.options.backup.is_some() || !stack.backup.is_empty() {
+            self.daemon.check_levels(&[rswarm_types::level::RECORD_LEVEL]).await?;
+        }
         // With Swarm's meaning, users deploy parts of a stack, and choose its profiles anew in each command.
         let is_whole =
             meaning == Meaning::Compose || self.is_checkout() || matches!(self.project, Project::Stored { .. });
@@ -312,6 +329,11 @@ impl<C: Caller> Preparation<'_, C> {
             return Err(Reason::Cluster(missing));
         }
         Ok(self.daemon.check_levels(&checks::levels(stack)).await?)
+    }
+
+    fn origin(&self) -> Option<rswarm_types::stack::ProjectOrigin> {
+        let Project::Folder(Folder { files, is_checkout: false, .. }) = self.project else { return None };
+        Some(self.caller.origin(&files.first()?.dir))
     }
 
     fn is_checkout(&self) -> bool {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rswarm_stack::{Compose, ComposeFile, Found, Home, Input, Pull, Stack};
 use rswarm_types::source::StackSource;
+use rswarm_types::stack::ProjectOrigin;
 use tonic::Status;
 
 use super::{Images, Lookup, Reason};
@@ -68,6 +69,10 @@ pub struct Options {
     pub sends_logins: bool,
     /// The values of `--accept-data`: `[SERVICE:]PATH`.
     pub accept_data: Vec<String>,
+    /// The value of `--backup`, which overrides the files.
+    pub backup: Option<String>,
+    /// Nobody has chosen the stack's name; it is that of the project's folder.
+    pub has_folder_name: bool,
     /// Whether somebody can answer questions. Otherwise, notes or the managers' warnings take their place.
     pub can_ask: bool,
 }
@@ -94,6 +99,11 @@ pub trait Caller {
     /// If the path is unreadable.
     fn look(&self, _project: &Path, _path: &Path) -> io::Result<Found> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Describes a project's folder on the caller's machine.
+    fn origin(&self, folder: &Path) -> ProjectOrigin {
+        ProjectOrigin { folder: folder.display().to_string(), ..ProjectOrigin::default() }
     }
 
     /// See [`Compose::pack`].

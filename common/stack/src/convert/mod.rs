@@ -116,9 +116,23 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     } else {
         report.error(tree.place, "no services; expected a mapping of services at the top level");
     }
+    let backup = volume_settings::stack_backup(tree, report);
+    let without_backup = volume_settings::without_backup(tree, &volumes, &services);
     let volumes = volume_settings::policies(context, tree, &volumes, &services, report);
     let (name, networks) = (context.name.into(), networks.used());
-    Stack { name, networks, payloads, services, volumes, builds, pulls, warnings: Vec::new(), skipped: Vec::new() }
+    Stack {
+        name,
+        networks,
+        payloads,
+        services,
+        volumes,
+        backup,
+        without_backup,
+        builds,
+        pulls,
+        warnings: Vec::new(),
+        skipped: Vec::new(),
+    }
 }
 
 /// Checks the version. The Compose Specification ignores it, but a version that never existed is probably a mistake.

@@ -27,7 +27,10 @@ pub fn policies(
         let (Some(node), Some(volume)) = (entry.value.get(EXTENSION), volumes.get(&entry.key)) else { continue };
         let path = format!("volumes.{}.{EXTENSION}", entry.key);
         let errors = report.error_count();
-        let settings = settings(context, &path, node, services, report);
+        let mut settings = settings(context, &path, node, services, report);
+        if has_no_backup(node) {
+            settings.backup = None;
+        }
         if report.error_count() > errors || settings == VolumeSettings::default() {
             continue;
         }
@@ -51,6 +54,30 @@ pub fn policies(
         }
     }
     policies
+}
+
+/// Returns the stack's backup target. Other keys stay unread, because older files keep YAML anchors there.
+pub fn stack_backup(tree: &Node, report: &mut Report<'_>) -> String {
+    let node = tree.get(EXTENSION).and_then(|settings| settings.get("backup"));
+    let Some(node) = node else { return String::new() };
+    if node.scalar().is_none() {
+        report.warn_at(
+            node.place,
+            "x-rswarm.backup at the top level has no effect, unless it is the name of a backup target",
+        );
+    }
+    node.scalar().unwrap_or_default().to_owned()
+}
+
+/// Returns the volumes that the stack's backup target leaves out.
+pub fn without_backup(tree: &Node, volumes: &Volumes, services: &[ServiceSpec]) -> Vec<String> {
+    let entries = tree.get("volumes").map(Node::entries).unwrap_or_default();
+    let excluded = entries.iter().filter(|entry| entry.value.get(EXTENSION).is_some_and(has_no_backup));
+    excluded.filter_map(|entry| volumes.get(&entry.key)).flat_map(|volume| mounted_as(&volume.name, services)).collect()
+}
+
+fn has_no_backup(settings: &Node) -> bool {
+    settings.get("backup").and_then(Node::scalar) == Some(rswarm_types::stack::NO_BACKUP)
 }
 
 /// Returns the names of a volume in the mounts of services. A stateful service has one volume for each replica.

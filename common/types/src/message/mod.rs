@@ -123,6 +123,10 @@ pub const IS_DRAINED: &str = " is drained";
 pub const WAITS_FOR_DATA: &str = " for it, since its data is there";
 /// The words before a list of unmet dependencies.
 pub const WAITS_FOR_SERVICES: &str = "waits for ";
+/// Start of [`StopReason::Held`], and of the error of a task that the gate keeps from getting a node.
+pub const HELD: &str = "is held: ";
+/// [`StopReason::WaitsForBackup`].
+pub const WAITS_FOR_BACKUP: &str = "its stack is being backed up before the new version starts";
 
 /// The reason why the managers have stopped a task, or why a live task waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +146,9 @@ pub enum StopReason<'a> {
     WaitsForServices(&'a str),
     /// The task's replacement has unmet dependencies.
     UpdateWaitsForServices(&'a str),
+    /// The task or its replacement does not start until the user acts.
+    Held,
+    WaitsForBackup,
     Other,
 }
 
@@ -150,6 +157,8 @@ impl<'a> StopReason<'a> {
     pub fn of(reason: &'a str) -> Self {
         match reason {
             BY_UPDATE | BY_ROLLBACK => Self::Replaced,
+            WAITS_FOR_BACKUP => Self::WaitsForBackup,
+            _ if reason.starts_with(HELD) => Self::Held,
             _ if reason.starts_with(FOR_VOLUME) => Self::Volume { is_drain: reason.contains(IS_DRAINED) },
             _ if reason.ends_with(WAITS_FOR_DATA) => Self::WaitsForData,
             _ if reason.contains(IS_DRAINED) => Self::NodeDrained,

@@ -7,7 +7,7 @@ use crate::network::Addresses;
 use crate::standalone::wanted_addresses;
 use crate::task::Slot;
 
-/// Label of such a service. Its value is the id of the stack's home, the node of the first deploy.
+/// Label of such a service. Its value is the id of the stack's home, which managers copy from the stack's record.
 pub const COMPOSE_LABEL: &str = "rswarm.stack.compose";
 /// Name of the outermost entry in the archive of a project's file or folder.
 pub const ARCHIVE_ROOT: &str = "item";
@@ -36,8 +36,9 @@ impl ServiceSpec {
     #[must_use]
     pub fn host_need(&self, host_network: &str) -> Option<String> {
         let (container, host) = (&self.task.container, &self.task.container.host);
-        let of_project = container.mounts.iter().find(|mount| !mount.bind.project_path.is_empty());
-        let paths = container.mounts.iter().filter_map(|mount| match mount.kind {
+        let fixed = || container.mounts.iter().filter(|mount| !mount.is_time_zone() && mount.bind.volume.is_empty());
+        let of_project = fixed().find(|mount| !mount.bind.project_path.is_empty());
+        let paths = fixed().filter_map(|mount| match mount.kind {
             MountKind::Bind => Some(&mount.source),
             _ if mount.volume.options.get("type").is_some_and(|kind| kind == "tmpfs") => Some(&mount.source),
             _ => mount.volume.options.get("device").filter(|path| path.starts_with('/') && !path.starts_with("//")),
@@ -67,6 +68,38 @@ impl ServiceSpec {
         (self.is_compose() && !self.has_overlapping_tasks()).then(|| format!("{}.{slot}.", self.name))
     }
 
+    /// Returns whether the cluster records the service's unnamed volumes, and treats them like named ones.
+    #[must_use]
+    pub fn keeps_unnamed_volumes(&self) -> bool {
+        self.is_compose() && !self.has_overlapping_tasks() && !self.mode.is_global() && !self.mode.is_job()
+    }
+
+    /// Returns the name of the unnamed volume at a path, as a template for all slots.
+    #[must_use]
+    pub fn unnamed_volume_at(&self, path: &str) -> String {
+        format!("{}.{}.{}", self.name, super::data::SLOT, path_name(Path::new(path)))
+    }
+
+    /// Returns the service's name without that of its stack.
+    #[must_use]
+    pub fn name_in_stack(&self) -> &str {
+        self.stack().and_then(|stack| self.name.strip_prefix(stack)?.strip_prefix('_')).unwrap_or(&self.name)
+    }
+
+    /// Returns the image's name without registry, owner and version, such as `postgres`.
+    #[must_use]
+    pub fn image_name(&self) -> &str {
+        let last = self.task.container.image.rsplit('/').next().unwrap_or_default();
+        last.split([':', '@']).next().unwrap_or_default()
+    }
+
+    /// Returns a text that is equal for services that run the same command of the same image, in any version.
+    #[must_use]
+    pub fn program(&self) -> String {
+        let words = [&self.task.container.command[..], &self.task.container.args].concat();
+        format!("{} {}", self.image_name(), short_hash(&words.join("\0")))
+    }
+
     /// Returns the addresses that the only task must have on a network. Other services ignore that option.
     #[must_use]
     pub fn fixed_addresses(&self, network: &NetworkAttachment) -> Addresses {
@@ -83,6 +116,18 @@ impl ServiceSpec {
 #[must_use]
 pub fn folder_volume(stack: &str, path: &Path) -> String {
     format!("{stack}_folder.{}", path_name(path))
+}
+
+/// Returns the volume that stands for a single file of a project. The file is its entry [`ARCHIVE_ROOT`].
+#[must_use]
+pub fn file_volume(stack: &str, path: &Path) -> String {
+    format!("{stack}_file.{}", path_name(path))
+}
+
+/// Returns whether [`folder_volume`] or [`file_volume`] has made this name.
+#[must_use]
+pub fn is_project_volume(stack: &str, name: &str) -> bool {
+    name.strip_prefix(stack).is_some_and(|rest| rest.starts_with("_folder.") || rest.starts_with("_file."))
 }
 
 /// Turns a path into a part of a name: `./data/db` becomes `data.db`. A hash keeps less regular paths apart.

@@ -235,6 +235,8 @@ pub struct BindOptions {
     pub writable_below: bool,
     /// The source within its compose project, such as `./data`; empty = it belongs to none.
     pub project_path: String,
+    /// The volume under whose name the source has backups and can move; empty = none. Only managers set this.
+    pub volume: String,
 }
 
 /// Options of a volume: `volume-…` in `--mount`.

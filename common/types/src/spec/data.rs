@@ -13,7 +13,7 @@ use crate::template::{self, Subject};
 pub const FOREVER: Duration = Duration::from_nanos(u64::MAX);
 const FOREVER_WORD: &str = "forever";
 /// Template that stands for the slot number of a task.
-const SLOT: &str = "{{.Task.Slot}}";
+pub(super) const SLOT: &str = "{{.Task.Slot}}";
 /// Paths that services often mount for writing, although they store nothing there.
 const WITHOUT_DATA: [&str; 7] = ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
 /// File systems on a server, with the same content on every node.
@@ -44,14 +44,30 @@ impl ServiceSpec {
         self.task.container.mounts.iter().filter(|mount| mount.is_named_volume())
     }
 
+    /// Returns the mounts that can belong to a group of volumes: named volumes, and folders that stand for one.
+    pub fn volume_mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.task.container.mounts.iter().filter(|mount| mount.is_named_volume() || !mount.bind.volume.is_empty())
+    }
+
+    /// Returns the mount at a path in the container.
+    pub fn mount_at(&self, path: &str) -> Option<&Mount> {
+        self.task.container.mounts.iter().find(|mount| mount.is_at(path))
+    }
+
+    /// Returns whether the service's constraints allow a node.
+    pub fn allows(&self, node: &crate::node::Node) -> bool {
+        let matches = |text: &String| crate::constraint::Constraint::parse(text).is_ok_and(|rule| rule.matches(node));
+        self.task.placement.constraints.iter().all(matches)
+    }
+
     /// Returns the names of a slot's volumes, except those that differ from node to node or from task to task.
     pub fn volume_names(&self, service: ServiceId, slot: Slot) -> Vec<String> {
-        self.named_volumes().filter_map(|mount| self.volume_name(mount, service, slot)).collect()
+        self.volume_mounts().filter_map(|mount| self.volume_name(mount, service, slot)).collect()
     }
 
     /// Returns the name of a mount's volume in a slot. `None` if it depends on the node or the task.
     pub fn volume_name(&self, mount: &Mount, service: ServiceId, slot: Slot) -> Option<String> {
-        let source = &mount.source;
+        let source = mount.volume_source();
         if !source.contains("{{") {
             return Some(source.clone());
         }
@@ -169,6 +185,28 @@ impl ServiceSpec {
 }
 
 impl Mount {
+    /// Returns the volume that the mount's data belongs to, or else its source.
+    pub fn volume_source(&self) -> &String {
+        if self.bind.volume.is_empty() { &self.source } else { &self.bind.volume }
+    }
+
+    /// Returns a text that is equal for mounts of the same data; empty = the data has no name.
+    pub fn data_name(&self) -> String {
+        let whole = std::path::Path::new(&self.source).join(&self.volume.subpath);
+        whole.components().collect::<std::path::PathBuf>().display().to_string()
+    }
+
+    pub fn is_at(&self, path: &str) -> bool {
+        std::path::Path::new(&self.target) == std::path::Path::new(path)
+    }
+
+    /// Returns whether this mounts the host's time zone, which every node has.
+    pub fn is_time_zone(&self) -> bool {
+        let is_zone = ["/etc/localtime", "/etc/timezone"].contains(&&*self.source)
+            || self.source.starts_with("/usr/share/zoneinfo");
+        self.kind == MountKind::Bind && is_zone
+    }
+
     /// Returns whether this mounts a volume that is not anonymous.
     pub fn is_named_volume(&self) -> bool {
         self.kind == MountKind::Volume && !self.source.is_empty()

@@ -14,7 +14,9 @@ pub mod service;
 pub use autoscale::{Autoscale, ScheduledMin};
 pub use canary::{Canary, CanaryTasks};
 pub use cluster::ClusterSpec;
-pub use compose::{ARCHIVE_ROOT, COMPOSE_LABEL, DOCKER_SOCKETS, folder_volume, path_name, short_hash};
+pub use compose::{
+    ARCHIVE_ROOT, COMPOSE_LABEL, DOCKER_SOCKETS, file_volume, folder_volume, is_project_volume, path_name, short_hash,
+};
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,
     TmpfsOptions, Ulimit, VolumeOptions, no_entrypoint,

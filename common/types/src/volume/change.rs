@@ -122,6 +122,9 @@ impl VolumeChange {
                 step: Step::Split { .. } | Step::BeginRestore { source: RestoreSource::Snapshot(_), .. },
                 ..
             } => crate::level::DATA_LEVEL,
+            Self::Step { step: Step::BeginRestore { source: RestoreSource::Folder { .. }, .. }, .. } => {
+                crate::level::IN_PLACE_LEVEL
+            }
             _ => crate::level::VOLUMES_LEVEL,
         }
     }

@@ -89,6 +89,8 @@ pub enum Origin {
     Promoted { copy: CopyId },
     /// The folder that the node filled for the restore that began with this entry.
     Restored { entry: EntryId },
+    /// The node's folders, and the new volume of the conversion that began with this entry. Since level 6.
+    Converted { entry: EntryId },
     /// The node's folders, which already had an owner's mark.
     Confirmed,
 }
@@ -151,6 +153,16 @@ pub struct Restore {
     pub problem: String,
 }
 
+impl Restore {
+    /// Returns the volume that this restore converts from a folder in place. A conversion replaces no data.
+    pub fn converts(&self) -> Option<&String> {
+        match &self.source {
+            RestoreSource::Folder { volume } => Some(volume),
+            _ => None,
+        }
+    }
+}
+
 /// Data to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestoreSource {
@@ -167,6 +179,8 @@ pub enum RestoreSource {
     },
     /// A kept copy on the restoring node. With `--as`, `volume` is as above.
     Kept { id: KeptId, volume: Option<String> },
+    /// The present content of a folder in place, which becomes a real volume on the same node. Since level 6.
+    Folder { volume: String },
 }
 
 /// The part of a snapshot that a restore takes.
@@ -241,7 +255,8 @@ pub struct CopyLabel {
     pub seal: Option<EntryId>,
     /// The `StartBackup` entry for which the copy was made.
     pub backup: Option<EntryId>,
-    /// Tasks wrote while the copy was made. It shows no single instant, so no failover may use it.
+    /// Tasks wrote while the copy was made, or it lacks the folders in place. It does not show the whole group at one
+    /// instant, so no failover may use it.
     pub is_unpaused: bool,
 }
 

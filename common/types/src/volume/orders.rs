@@ -15,6 +15,10 @@ pub struct VolumeOrders {
     pub exclusive: Vec<String>,
     /// Images that the target of a move pulls before the tasks stop, with their credentials.
     pub images: Vec<(String, crate::service::RegistryAuth)>,
+    /// The volumes whose data is a project's folder or file on the owner. Since level 6.
+    pub in_place: Vec<FolderInPlace>,
+    /// Ids of the backups that the retention keeps. Since level 6.
+    pub pinned: Vec<String>,
 }
 
 impl Row for VolumeOrders {
@@ -22,6 +26,17 @@ impl Row for VolumeOrders {
     fn id(&self) -> GroupId {
         self.group.id
     }
+}
+
+/// A project's folder or data file that belongs to a group, and stays where it is. Containers bind-mount it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FolderInPlace {
+    /// Its name in the group, in copies and in backups. It becomes a volume of this name when it leaves its host.
+    pub volume: String,
+    /// Absolute path on the owner. It may be a link or a mount point.
+    pub path: String,
+    /// Copies have a single file as the entry [`crate::spec::ARCHIVE_ROOT`] of its volume.
+    pub is_file: bool,
 }
 
 /// A node's role for a group. It is synced to the disk that has the data.
@@ -38,6 +53,15 @@ pub struct Mark {
     pub sent: CopyId,
     /// Containers with these volumes need a lease.
     pub needs_lease: bool,
+    /// The volumes whose data is a project's folder or file on this node. Since level 6.
+    pub in_place: Vec<FolderInPlace>,
+}
+
+impl Mark {
+    /// Returns the project's folder or file that has a volume's data, if any.
+    pub fn folder(&self, volume: &str) -> Option<&FolderInPlace> {
+        self.in_place.iter().find(|folder| folder.volume == volume)
+    }
 }
 
 /// Permission for an owner's tasks to run for [`crate::limits::LEASE_MS`].

@@ -56,7 +56,15 @@ fn canaries_do_not_change_the_default_port_even_after_they_were_replaced() {
 
         std::sync::Arc::make_mut(&mut spec).task.force_update += 1;
         let version = meta.version;
-        fixture.must(Body::UpdateService { id: service, version, spec, auth: None, rollback: false, revision: 0 });
+        fixture.must(Body::UpdateService {
+            id: service,
+            version,
+            spec,
+            auth: None,
+            rollback: false,
+            revision: 0,
+            accept_data: Vec::new(),
+        });
         assert!(fixture.state.service(service).unwrap().canary().is_some());
         assert_eq!(port(&fixture), 3_000);
     }

@@ -303,6 +303,14 @@ fn a_trial_cannot_send_the_old_tasks_requests_to_another_port() {
     };
     let (mut lab, id) = lab(on_port(80));
     let (version, spec) = (lab.service(id).meta.version, on_port(8080).into());
-    let refusal = lab.run(Body::UpdateService { id, version, spec, auth: None, rollback: false, revision: 0 });
+    let refusal = lab.run(Body::UpdateService {
+        id,
+        version,
+        spec,
+        auth: None,
+        rollback: false,
+        revision: 0,
+        accept_data: Vec::new(),
+    });
     assert!(refusal.unwrap_err().to_string().contains("changes the target port of port 80/tcp"));
 }

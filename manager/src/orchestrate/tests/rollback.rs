@@ -154,6 +154,7 @@ fn a_rollback_can_target_any_kept_revision_and_its_references_are_kept() {
         auth: None,
         rollback: true,
         revision,
+        accept_data: Vec::new(),
     };
     let refusal = lab.run(back(2)).expect_err("it is gone").to_string();
     assert!(

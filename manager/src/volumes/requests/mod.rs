@@ -54,6 +54,7 @@ pub(crate) fn plan(state: &State, wish: Wish<'_>) -> Result<Plan, Refusal> {
     let change = match wish.request.action.as_ref() {
         None => return Err(Refusal::Unsupported("this manager does not know the requested change".into())),
         Some(Action::BeginMove(wanted)) => planner.begin_move(wanted)?,
+        Some(Action::Convert(_)) => planner.convert()?,
         Some(Action::Cancel(_)) => planner.cancel()?,
         Some(Action::Update(wanted)) => Some(planner.update(wanted)?),
         Some(Action::Backup(_)) => Some(planner.backup()?),
@@ -83,6 +84,7 @@ pub(crate) fn question(state: &State, request: &pb::ChangeVolumeRequest) -> Opti
     let name = match request.action.as_ref()? {
         Action::Restore(wanted) if !wanted.new_name.is_empty() => &wanted.new_name,
         Action::BeginMove(_) | Action::Restore(_) | Action::Failover(_) | Action::Remove(_) => &request.name,
+        Action::Convert(_) => &request.name,
         Action::Update(_) if group.is_none() => &request.name,
         _ => return None,
     };

@@ -1,7 +1,11 @@
-//! Requests that give a volume another owner: moves and failovers.
+//! Requests that give a volume another place: moves, conversions of folders, and failovers.
+
+use std::path::Path;
+use std::sync::Arc;
 
 use rswarm_api::pb::change_volume_request as asked;
-use rswarm_types::volume::{Phase, Purpose, Step, VolumeChange, VolumeGroup};
+use rswarm_types::level::{self, IN_PLACE_LEVEL};
+use rswarm_types::volume::{Phase, Purpose, RestoreSource, Step, VolumeChange, VolumeGroup};
 use rswarm_types::{Bytes, NodeId, Refusal};
 
 use super::{Planner, age, step, time};
@@ -10,17 +14,46 @@ use crate::volumes::{target, usage};
 impl Planner<'_> {
     pub(super) fn begin_move(&mut self, wanted: &asked::Move) -> Result<Option<VolumeChange>, Refusal> {
         let to = Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
-        let group = match self.state.group_of_volume(self.name).cloned() {
-            Some(group) => group,
-            None => match self.locate_latest("move")? {
-                (_, None) if usage::named(&self.state).contains(self.name) => {
-                    return Err(self.cannot("move", "no task has used it yet, so it has no data"));
-                }
-                (_, None) => return Err(self.unknown()),
-                (volumes, home) => self.adopt(volumes, home)?,
-            },
-        };
+        let group = self.group_with_data("move")?;
         self.move_group(&group, to, Bytes(wanted.limit))
+    }
+
+    /// Turns a folder in place into a real volume on its node.
+    pub(super) fn convert(&mut self) -> Result<Option<VolumeChange>, Refusal> {
+        if let Some(refusal) = level::lacking(IN_PLACE_LEVEL, self.state.nodes().map(|node| &**node)) {
+            return Err(refusal);
+        }
+        let (group, volume) = (self.group_with_data("create")?, self.name.to_owned());
+        if self.state.folders_in_place(&group).iter().all(|folder| folder.volume != volume) {
+            self.note(format!("{volume} is already a volume"));
+            self.plan.adoption = None;
+            self.plan.answer.is_unchanged = true;
+            return Ok(None);
+        }
+        if matches!(&group.phase, Phase::Restoring(restore) if restore.converts() == Some(&volume)) {
+            return Ok(None);
+        }
+        let to = group.owner.ok_or_else(|| self.lacks_data("create"))?;
+        self.check_owner("create", &group)?;
+        Ok(Some(step(&group, Step::BeginRestore { to, source: RestoreSource::Folder { volume } })))
+    }
+
+    /// Returns the volume's group. An unmanaged volume is adopted on the node that has its data.
+    fn group_with_data(&mut self, verb: &str) -> Result<Arc<VolumeGroup>, Refusal> {
+        if let Some(group) = self.state.group_of_volume(self.name) {
+            return Ok(Arc::clone(group));
+        }
+        match self.locate_latest(verb)? {
+            (_, None) if usage::named(&self.state).contains(self.name) => {
+                Err(self.cannot(verb, "no task has used it yet, so it has no data"))
+            }
+            (_, None) => Err(self.unknown()),
+            (volumes, home) => self.adopt(volumes, home),
+        }
+    }
+
+    fn lacks_data(&self, verb: &str) -> Refusal {
+        self.cannot(verb, &format!("no node has its data\n       restore it: rswarm volume restore {}", self.name))
     }
 
     fn move_group(
@@ -41,11 +74,7 @@ impl Planner<'_> {
             self.note(format!("volume {name} is {text}"));
             return Ok(None);
         }
-        let Some(owner) = group.owner else {
-            return Err(
-                self.cannot("move", &format!("no node has its data\n       restore it: rswarm volume restore {name}"))
-            );
-        };
+        let owner = group.owner.ok_or_else(|| self.lacks_data("move"))?;
         if to == Some(owner) && group.phase == Phase::Ready {
             self.note(format!("volume {name} is already on {}", self.state.node_name(owner)));
             self.plan.adoption = None;
@@ -66,7 +95,13 @@ impl Planner<'_> {
             .filter_map(|one| self.state.user_of(one));
         let folders: std::collections::BTreeSet<String> =
             users.flat_map(|user| user.spec.written_folders()).map(str::to_owned).collect();
-        for folder in folders {
+        let in_place = self.state.folders_in_place(group);
+        for folder in &in_place {
+            let (path, volume, node) = (&folder.path, &folder.volume, self.state.node_name(owner));
+            self.note(format!("{path} becomes volume {volume}; the original stays on {node}, and is no longer used"));
+        }
+        let stays = |folder: &String| in_place.iter().all(|moving| !Path::new(folder).starts_with(&moving.path));
+        for folder in folders.into_iter().filter(stays) {
             self.note(format!(
                 "warning: its tasks also write the folder {folder}, which stays on {}",
                 self.state.node_name(owner)

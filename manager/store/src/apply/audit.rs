@@ -36,6 +36,13 @@ pub(super) fn entry(
         _ => &[],
     };
     let mut entry = Compared { before, after }.command(&command.body, outcomes)?;
+    let accepted = match &command.body {
+        Body::DeployStack(change) => &change.accept_data[..],
+        Body::RollBackStack(rollback) => &rollback.accept_data,
+        Body::UpdateService { accept_data, .. } => accept_data,
+        _ => &[],
+    };
+    entry.changes.splice(..0, accepted.iter().map(|path| field("Accepted data", "", path)));
     (entry.index, entry.at, entry.count, entry.author) = (after.index(), command.wall, 1, author.clone());
     let mut token = author.token.and_then(|id| before.token(id)).map(|token| &**token);
     if let Body::Access(change) = &command.body
@@ -104,7 +111,21 @@ impl<'a> Compared<'a> {
                 let [old, new] = [self.before, self.after]
                     .map(|state| state.follow(&stack.name).map_or("", |follow| &follow.commit));
                 entry.changes.splice(..0, (old != new).then(|| field("Commit", "", new)));
+
+                entry.changes.extend((!stack.backup.is_empty()).then(|| field("Backup target", "", &stack.backup)));
                 entry
+            }
+            Body::EditStack(edit) => {
+                use rswarm_types::stack::StackVerb;
+                let action = match edit.verb {
+                    StackVerb::ManageFolders | StackVerb::SetHome => "stack.move",
+                    StackVerb::AwaitRestores => "stack.restore",
+                    StackVerb::SkipSavePoint => "stack.skip-backup",
+                    StackVerb::Forget => "stack.forget",
+                };
+                let home = edit.node.map(|node| field("Home", "", &self.after.node_name(node)));
+                let data = edit.names.iter().map(|name| field("Data", "", name));
+                changed(action, &edit.stack, Some(&edit.stack), data.chain(home).collect())
             }
             Body::Follow(change) => {
                 let FollowChange { stack, verb, spec } = &**change;

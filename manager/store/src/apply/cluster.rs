@@ -111,8 +111,12 @@ impl Draft {
             if (cluster.feature_level + 1..=level).contains(&level::DATA_LEVEL) {
                 self.locate_all();
             }
+            let gets_records = (cluster.feature_level + 1..=level).contains(&level::RECORD_LEVEL);
             cluster.feature_level = level;
             self.put_cluster(cluster);
+            if gets_records {
+                self.write_first_records();
+            }
         }
         Ok(Answer::Done)
     }

@@ -23,8 +23,7 @@ impl State {
     }
 
     /// Returns the volume that has replaced a mounted folder of a stack's project.
-    #[must_use]
-    pub fn volume_of_folder(&self, stack: &str, mount: &Mount) -> Option<String> {
+    fn volume_of_folder(&self, stack: &str, mount: &Mount) -> Option<String> {
         let folders = Path::new(&mount.source).ancestors().filter(|path| path.is_absolute()).filter_map(Path::to_str);
         let recorded = folders.flat_map(|path| self.locations_of(path)).filter(|one| one.stack == stack);
         let paths = recorded.map(|one| &one.storage).chain([&mount.bind.project_path]).filter(|path| !path.is_empty());
@@ -75,8 +74,12 @@ impl Draft {
         Ok(())
     }
 
-    /// Refuses to return to a project's folder whose data has moved since.
+    /// Below feature level 6, refuses to return to a project's folder whose data has moved since. From then on, the
+    /// restored spec follows the data.
     pub(super) fn check_restored_folders(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        if self.state.level() >= rswarm_types::level::RECORD_LEVEL {
+            return Ok(());
+        }
         let stack = spec.stack().unwrap_or_default();
         for mount @ Mount { source, bind, .. } in &spec.task.container.mounts {
             let mut mounts =

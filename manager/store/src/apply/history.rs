@@ -164,6 +164,7 @@ impl Draft {
     pub(super) fn forget_history(&mut self, stack: &str) -> bool {
         let numbers: Vec<u64> = self.state.deploys_of(stack).iter().map(|deploy| deploy.number).collect();
         numbers.iter().for_each(|number| self.state.remove_deploy(stack, *number));
+        self.touch_stack(stack);
         !numbers.is_empty()
     }
 
@@ -175,6 +176,26 @@ impl Draft {
             self.forget_history(&stack);
             self.pause_following(Some(&stack), "its services were removed");
         }
+    }
+
+    /// Returns the number of the newest entry with these services, and adds one if there is none; 0 = no history.
+    pub(super) fn entry_number(&mut self, entry: Deploy) -> u64 {
+        if let Some(known) = self.state.deploys_of(&entry.stack).into_iter().rfind(|known| known.is_like(&entry)) {
+            return known.number;
+        }
+        let Some(latest) = self.latest_entry(&entry.stack) else { return 0 };
+        // Only the latest entry can wait for a verdict.
+        if entry.services.is_empty() || latest.index == self.index || latest.state == DeployState::Watched {
+            return 0;
+        }
+        self.append(Deploy {
+            index: self.index,
+            source: latest.source.clone(),
+            commit: latest.commit.clone(),
+            ..entry
+        });
+        self.trim_history(&latest.stack);
+        latest.number + 1
     }
 
     fn latest_entry(&self, stack: &str) -> Option<Arc<Deploy>> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_types::NodeId;
-use rswarm_types::level::DATA_LEVEL;
+use rswarm_types::level::{DATA_LEVEL, RECORD_LEVEL};
 use rswarm_types::node::NodeDescription;
 use rswarm_types::sort::SortExt;
 use rswarm_types::task::{Slot, Task};
@@ -17,7 +17,7 @@ use super::Draft;
 use crate::locations::{OTHERS_MAX, key, rank};
 
 /// Returns whether a task may have written. It does so before its first health check has passed.
-fn has_started(task: &Task) -> bool {
+pub(super) fn has_started(task: &Task) -> bool {
     task.has_run()
         || task.status.exit_code.is_some()
         || [TaskState::Starting, TaskState::Complete].contains(&task.status.state)
@@ -67,8 +67,10 @@ impl Draft {
             ..new.clone()
         });
         let stack = task.spec.stack().filter(|_| task.spec.is_at_home()).unwrap_or_default();
-        // The root folder stands for devices, ports and read-only paths, so that the stack's home outlives `down`.
-        let root = (!stack.is_empty() && task.spec.written_folders().next().is_none()).then_some("/");
+        // Until stacks have records, the root folder stands for devices and ports, so that the home outlives `down`.
+        let root =
+            (self.state.level() < RECORD_LEVEL && !stack.is_empty() && task.spec.written_folders().next().is_none())
+                .then_some("/");
         let folders =
             task.spec.written_folders().chain(root).filter(|_| !task.spec.mode.is_global() || !stack.is_empty()).map(
                 |path| {
@@ -78,6 +80,16 @@ impl Draft {
                 },
             );
         volumes.chain(folders).collect()
+    }
+
+    /// Records the volumes that a task has used before its spec had their names.
+    pub(super) fn locate_new_volumes(&mut self, task: &Task) {
+        for new in self.new_locations(task, self.at).into_iter().filter(|_| has_started(task)) {
+            if self.state.location(&new.volume, &new.service, new.slot).is_none() {
+                let owner = self.state.group_of_volume(&new.volume).and_then(|group| group.owner);
+                self.state.locations.put(VolumeLocation { has_run: true, node: owner.unwrap_or(new.node), ..new });
+            }
+        }
     }
 
     /// Claims the node of a task for its new volumes, or gives it up if the task has ended without a start.
@@ -161,6 +173,7 @@ impl Draft {
 
     /// Takes the list of volumes from a node's description.
     pub(super) fn locate_reported(&mut self, node: NodeId, description: &NodeDescription) {
+        self.follow_rejoin(node, &description.former);
         let is_usable = |held: &&Vec<_>| held.len() <= HELD_VOLUMES_MAX && self.state.level() >= DATA_LEVEL;
         let Some(held) = description.volumes.as_ref().filter(is_usable) else { return };
         let names: BTreeSet<&String> = held.iter().map(|volume| &volume.name).collect();
@@ -198,10 +211,17 @@ impl Draft {
         );
         // Tasks that wait for this node are free now.
         self.changed.policies |= !gone.is_empty();
+        for user in known.iter().filter(|location| gone.contains(&location.volume)) {
+            self.forget_missing_data(&user.service);
+            self.touch_stack(&user.stack);
+        }
     }
 
-    /// Records that a task uses its unnamed volumes. Only its node's report shows those that the image declares.
+    /// Below feature level 6, records that a task uses its unnamed volumes. From then on, its spec names them.
     fn locate_unnamed(&mut self, task: &Task, node: NodeId) {
+        if self.state.level() >= RECORD_LEVEL {
+            return;
+        }
         let Some(prefix) = task.spec.unnamed_prefix(task.slot) else { return };
         let reports = self.state.locations_with_prefix(prefix).filter(|one| one.service.is_empty() && one.node == node);
         for volume in reports.map(|one| one.volume.clone()).collect::<Vec<_>>() {
@@ -225,7 +245,12 @@ impl Draft {
         let all = group.volumes.iter().flat_map(|name| self.state.locations_of(name));
         let is_restored = matches!(group.origin, Origin::Restored { .. });
         let moved = |one: &VolumeLocation| {
-            let left = one.left.filter(|_| !is_restored);
+            // The backup may be one of the empty volume, so the record lasts while the other node has the data.
+            let is_still_there = |old: NodeId| {
+                let old = self.state.host_of(old).filter(|old| *old != node && self.state.level() >= RECORD_LEVEL);
+                old.is_some_and(|old| self.state.location(&one.volume, "", Slot::Node(old)).is_some())
+            };
+            let left = one.left.filter(|old| !is_restored || is_still_there(*old));
             ((one.node, one.left) != (node, left)).then(|| VolumeLocation { node, left, ..one.clone() })
         };
         let moved: Vec<_> = all.filter(|one| !one.service.is_empty()).filter_map(moved).collect();
@@ -245,7 +270,10 @@ impl Draft {
     fn forget_oldest(&mut self, mut all: Vec<VolumeLocation>) {
         all.retain(|one| self.state.user_of(one).is_none());
         all.order_by_key(|one| std::cmp::Reverse(one.at));
-        all.iter().skip(HELD_VOLUMES_MAX).for_each(|one| self.state.locations.remove(&key(one)));
+        for one in all.iter().skip(HELD_VOLUMES_MAX) {
+            self.state.locations.remove(&key(one));
+            self.forget_missing_data(&one.service);
+        }
     }
 
     /// Fills the record from what level 4 knows, so that every task stays with the data that it has.

@@ -8,6 +8,7 @@ mod compose;
 mod container_networks;
 mod edge;
 mod edge_network;
+mod first_records;
 mod follow;
 mod guards;
 mod history;
@@ -20,8 +21,11 @@ mod reconcile;
 mod replica_addresses;
 mod report;
 mod revisions;
+mod save_points;
 mod service;
+mod service_data;
 mod stack;
+mod stack_record;
 mod stack_rollback;
 mod task;
 mod volume;
@@ -74,6 +78,8 @@ pub(crate) struct Draft {
     pub token: Option<TokenId>,
     /// Fixed addresses of the services in this entry, which must not become the virtual address of an earlier one.
     pub fixed: Vec<std::net::IpAddr>,
+    /// The stacks whose records or specs may be out of step.
+    pub touched_stacks: BTreeSet<String>,
 }
 
 impl State {
@@ -151,11 +157,17 @@ impl State {
             author: name,
             token: author.and_then(|author| author.token),
             fixed: Vec::new(),
+            touched_stacks: BTreeSet::new(),
         };
         if author.is_some() {
             draft.remove_expired_tokens();
         }
         let mut result = draft.run(&command.body);
+        if result.is_ok() {
+            draft.refresh_stacks();
+            draft.open_save_points(self, &command.body);
+            draft.refresh_stacks();
+        }
         if let Some(token) = author.and_then(|author| author.token) {
             result = result.and_then(|answer| draft.check_rights(self, token, &command.body).map(|()| answer));
         }
@@ -208,6 +220,7 @@ impl Draft {
             author,
             token: None,
             fixed: Vec::new(),
+            touched_stacks: BTreeSet::new(),
         }
     }
 
@@ -267,10 +280,23 @@ impl Draft {
                 self.update_payload(*id, *version, labels, content.as_ref(), *is_deploy)
             }
             Body::RemovePayload { id } => self.remove_payload(*id).map(|()| Answer::Done),
-            Body::CreateService { id, spec, auth } => self.create_service(*id, spec, auth),
-            Body::UpdateService { id, version, spec, auth, rollback, revision } => {
+            Body::CreateService { id, spec, auth } => {
+                let answer = self.create_service(*id, spec, auth)?;
+                self.accept_data(&spec.name, &[], true);
+                Ok(answer)
+            }
+            Body::UpdateService { id, version, spec, auth, rollback, revision, accept_data } => {
                 let wanted = if *rollback { Wanted::Former(*revision) } else { Wanted::Spec(spec) };
-                self.update_service(*id, *version, wanted, auth.as_ref())
+                let has_new_mounts = !*rollback
+                    && self
+                        .state
+                        .service(*id)
+                        .is_some_and(|old| old.spec.task.container.mounts != spec.task.container.mounts);
+                let answer = self.update_service(*id, *version, wanted, auth.as_ref())?;
+                if let Some(spec) = self.state.service(*id).map(|service| Arc::clone(&service.spec)) {
+                    self.accept_data(&spec.name, accept_data, has_new_mounts);
+                }
+                Ok(answer)
             }
             Body::RemoveService { id } => {
                 self.remove_service(*id)?;
@@ -279,6 +305,7 @@ impl Draft {
             }
             Body::PromoteService { id, spec_version } => self.promote_service(*id, *spec_version),
             Body::DeployStack(stack) => self.deploy_stack(stack),
+            Body::EditStack(edit) => self.edit_stack(edit),
             Body::Follow(change) => self.change_follow(change),
             Body::ReportFollow(report) => self.report_follow(report),
             Body::ReportImage(report) => self.report_image(report),
@@ -361,6 +388,7 @@ impl Draft {
         self.touch(&mut task.meta);
         self.note_task(&task);
         self.locate_task(&task);
+        self.follow_task_data(&task);
         let old = task.status.sandbox_gone.then(|| self.state.task(task.id).cloned()).flatten();
         self.state.put_task(task);
         if let Some(old) = old {

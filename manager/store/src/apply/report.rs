@@ -1,8 +1,9 @@
 //! Applies the task statuses that agents report. States only move forward, and an agent can only report its own tasks,
 //! in its latest session.
 
-use rswarm_types::level::HEALING_LEVEL;
+use rswarm_types::level::{HEALING_LEVEL, RECORD_LEVEL};
 use rswarm_types::limits::{FAULT_THRESHOLD, FAULT_WINDOW_MS};
+use rswarm_types::service_data::IMAGE_VOLUMES_MAX;
 use rswarm_types::task::{Slot, Task, TaskStatus};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TaskId, TimestampMs};
@@ -28,7 +29,14 @@ impl Draft {
 
     fn take_status(&mut self, node: NodeId, mut task: Task, reported: &TaskStatus) {
         let image_port = if self.state.level() >= 3 { reported.image_port.max(task.status.image_port) } else { 0 };
-        let reported = &TaskStatus { image_port, ..reported.clone() };
+        // A node that has lost its ledger no longer knows the image's volumes.
+        let source = if reported.image_volumes.is_empty() || self.state.level() < RECORD_LEVEL {
+            &task.status
+        } else {
+            reported
+        };
+        let image_volumes = source.image_volumes.iter().take(IMAGE_VOLUMES_MAX).cloned().collect();
+        let reported = &TaskStatus { image_port, image_volumes, ..reported.clone() };
         let known = &task.status;
         if known.state.agent_may_report(reported.state) {
             let mut status = reported.clone();

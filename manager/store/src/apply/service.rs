@@ -89,7 +89,9 @@ impl Draft {
             return Err(Refusal::Conflict(format!("service id {id} is taken")));
         }
         self.check_replicas_names(id, spec)?;
-        let spec = with_uname(self.resolved(spec)?, self.state.level() >= 3);
+        self.inherit_data(spec);
+        self.touch_stack(spec.stack().unwrap_or_default());
+        let spec = with_uname(self.state.settled(&self.resolved(spec)?), self.state.level() >= 3);
         let spec = with_number(spec, None);
         let ports = self.published_ports(id, &spec, &[])?;
         let vips = self.virtual_ips(&spec, &[])?;
@@ -221,7 +223,7 @@ impl Draft {
         }
         self.set_login(id, auth, spec)?;
         let mut service = self.service(id)?;
-        let spec = with_uname(self.resolved(spec)?, service.spec.shows_uname);
+        let spec = with_uname(self.state.settled(&self.resolved(spec)?), service.spec.shows_uname);
         let spec = with_number(spec, Some(&service.spec));
         if *service.spec == *spec {
             return Ok(false);
@@ -378,7 +380,10 @@ impl Draft {
         for slot in slots {
             self.state.remove_restarts(id, slot);
         }
+        let spec = self.state.service(id).map(|service| Arc::clone(&service.spec)).unwrap_or_default();
         self.state.remove_service(id);
+        self.forget_missing_data(&spec.name);
+        self.touch_stack(spec.stack().unwrap_or_default());
     }
 
     pub(super) fn set_update_status(&mut self, id: ServiceId, version: u64, status: &UpdateStatus) {

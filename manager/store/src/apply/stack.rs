@@ -36,7 +36,12 @@ impl Draft {
             self.leave_out_canaries(&mut before);
         }
         let unproven = self.unproven_services(&stack.name);
+        self.record_deploy(stack)?;
         let outcomes = self.change_stack(stack, None)?;
+        for new in &stack.services {
+            self.accept_data(&new.spec.name, &stack.accept_data, true);
+        }
+        self.touch_stack(&stack.name);
         self.abandon_before(&mut before, &unproven);
         self.deploy_policies(stack)?;
         let files = (stack.source.clone(), self.take_commit(&stack.name)?);

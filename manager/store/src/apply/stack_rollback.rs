@@ -20,7 +20,7 @@ use super::{Draft, later_changes};
 
 impl Draft {
     pub(super) fn roll_back_stack(&mut self, rollback: &StackRollback) -> Result<Answer, Refusal> {
-        let StackRollback { name, to, basis } = rollback;
+        let StackRollback { name, to, basis, accept_data } = rollback;
         self.check_basis(name, basis)?;
         let (mut before, unproven) = (self.present_entry(name), self.unproven_services(name));
         if before.services.is_empty() {
@@ -38,6 +38,9 @@ impl Draft {
         let is_rejection = *to == 0 && self.state.deploys_of(name).pop().is_some_and(is_open);
         let target = if is_rejection { self.with_later_changes(target) } else { Deploy::clone(target) };
         let outcomes = self.restore_entry(&target, &format!("rollback of the stack to deploy {}", target.number))?;
+        for spec in target.specs() {
+            self.accept_data(&spec.name, accept_data, false);
+        }
         self.abandon_before(&mut before, &unproven);
         self.record(before, Cause::Rollback(target.number), (target.source, target.commit))?;
         self.pause_following(Some(name), "it was rolled back by hand");
@@ -128,6 +131,13 @@ impl Draft {
                 outcomes.push(StackOutcome::ServiceRemoved { name: spec.name.clone(), id: service.id });
             }
             change.services.push(StackService { id: ServiceId(self.new_id("service", &spec.name)), spec, auth });
+        }
+        if let Some(mut stack) = self.state.stack(&target.stack).cloned() {
+            stack.services = target.specs().map(|spec| super::stack_record::listed(spec)).collect();
+            if target.specs().all(|spec| self.state.has_run_image(spec)) {
+                stack.save_points.retain(|point| !point.backups.is_empty());
+            }
+            self.put_stack(stack);
         }
         outcomes.extend(self.change_stack(&change, Some(reason))?);
         Ok(outcomes)

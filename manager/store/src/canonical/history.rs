@@ -19,7 +19,7 @@ records! {
         stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes;
         source;; commit
     }
-    StackSource { folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home }
+    StackSource { folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home;;; edited }
     GitSpec { url, every, credentials, webhook, files, env_files, profiles, flags }
     Attempt { commit, token }
     Follow {

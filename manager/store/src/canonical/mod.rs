@@ -99,6 +99,7 @@ mod networks;
 mod payloads;
 mod services;
 mod specs;
+mod stacks;
 mod ui;
 mod volumes;
 

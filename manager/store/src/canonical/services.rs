@@ -22,7 +22,10 @@ records! {
     VirtualIp { network, addresses }
     KeptAddresses { slot, network, addresses }
     Attachment { network, addresses, aliases }
-    TaskStatus { state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port }
+    TaskStatus {
+        state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port;;;
+        image_volumes
+    }
     Home { node, at, sources }
     RestartHistory { service, slot, spec_version, attempts, times, failures, full_nodes, home, succeeded_at, failed_at }
 }

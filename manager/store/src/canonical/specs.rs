@@ -33,7 +33,7 @@ records! {
     HostEntry { name, address }
     Healthcheck { test, interval, timeout, start_period, start_interval, retries }
     Ulimit { name, soft, hard }
-    BindOptions { propagation, non_recursive, create_source, writable_below;;; project_path }
+    BindOptions { propagation, non_recursive, create_source, writable_below;;; project_path, volume }
     VolumeOptions { no_copy, labels, subpath, driver, options }
     TmpfsOptions { size, mode, options }
     Mount { kind, source, target, read_only, bind, volume, tmpfs }

@@ -3,9 +3,9 @@
 use rswarm_types::volume::Writers;
 use rswarm_types::volume::{
     BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage,
-    DrainPolicy, EntryId, FailoverSettings, FormerGroups, Hook, KeptCopy, Mark, MarkAnswer, MarkRole, Move, Origin,
-    Outcome, Phase, Progress, Purpose, Replica, Restore, RestoreSource, Retention, SnapshotSource, StandbySettings,
-    VolumeGroup, VolumePolicy, VolumeSettings,
+    DrainPolicy, EntryId, FailoverSettings, FolderInPlace, FormerGroups, Hook, KeptCopy, Mark, MarkAnswer, MarkRole,
+    Move, Origin, Outcome, Phase, Progress, Purpose, Replica, Restore, RestoreSource, Retention, SnapshotSource,
+    StandbySettings, VolumeGroup, VolumePolicy, VolumeSettings,
 };
 use rswarm_types::{GroupId, KeptId};
 
@@ -41,6 +41,7 @@ variants! {
         2: Origin::Promoted { copy } => [copy],
         3: Origin::Restored { entry } => [entry],
         4: Origin::Confirmed => [],
+        5: Origin::Converted { entry } => [entry],
     }
     Phase {
         0: Phase::Ready => [],
@@ -55,6 +56,7 @@ variants! {
         0: RestoreSource::Backup { target, repository, at, volume } => [target, repository, at, volume],
         1: RestoreSource::Kept { id, volume } => [id, volume],
         2: RestoreSource::Snapshot(source) => [source],
+        3: RestoreSource::Folder { volume } => [volume],
     }
     Purpose {
         0: Purpose::Standby => [],
@@ -73,7 +75,8 @@ records! {
     }
     FormerGroups { names }
     MarkAnswer { node, mark }
-    Mark { group, name, volumes, role, entry, sent, needs_lease }
+    Mark { group, name, volumes, role, entry, sent, needs_lease;;; in_place }
+    FolderInPlace { volume, path, is_file }
     Move { to, began, limit, is_drain, is_drafted, has_images }
     Restore { to, began, source, is_filled, is_sealed, problem }
     SnapshotSource { target, repository, id, volumes, volume, paths }

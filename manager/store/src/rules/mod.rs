@@ -142,13 +142,12 @@ impl Deployer<'_> {
                     .into_iter()
                     .for_each(|service| findings.changed_service(before, service, Some(auth)));
             }),
-            Body::UpdateService { id, version: _, spec: _, auth, rollback: _, revision: _ } => {
-                self.change(of_service(before, *id), &|findings| {
+            Body::UpdateService { id, version: _, spec: _, auth, rollback: _, revision: _, accept_data: _ } => self
+                .change(of_service(before, *id), &|findings| {
                     if let Some(service) = after.service(*id) {
                         findings.changed_service(before, service, auth.as_ref());
                     }
-                })
-            }
+                }),
             Body::PromoteService { id, spec_version: _ } | Body::RemoveService { id } => {
                 self.change(of_service(before, *id), &|_| {})
             }
@@ -183,6 +182,7 @@ impl Deployer<'_> {
             | Body::RotateTokens { .. }
             | Body::ChangeRoot { .. }
             | Body::AdoptRoot { .. }
+            | Body::EditStack(_)
             | Body::EndDeploy { .. }
             | Body::SetGossipKeys { .. }
             | Body::SetAlerts(_)
@@ -262,6 +262,18 @@ impl Deployer<'_> {
                 let problem = "it has the stack's label without its prefix, and a rollback would also restore it";
                 findings.refuse(&format!("service {}", service.spec.name), problem, "leave out --rollback-on-failure");
             }
+        }
+        let [old, new] = [before, after].map(|state| state.stack(&change.name).cloned().unwrap_or_default());
+        let object = format!("stack {}", change.name);
+        if old.backup != new.backup || !old.backup.is_empty() && old.without_backup != new.without_backup {
+            findings.refuse(&object, "the deploy changes its backups", "let an admin deploy that change");
+        }
+        // The record also changes the stack's services that are not in this deploy.
+        let is_moved = |folder: &rswarm_types::stack::ProjectFolder| {
+            new.folders.iter().any(|now| now.path == folder.path && now.source != folder.source)
+        };
+        if old.folders.iter().any(is_moved) || old.uses_home && old.home != new.home {
+            findings.refuse(&object, "the deploy moves its home or its folders", "let an admin deploy that change");
         }
         findings.changed_policies(before, &change.volumes);
         self.removals(findings);

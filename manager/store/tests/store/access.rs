@@ -107,7 +107,15 @@ impl Cell {
         let service = self.state.service(WEB).unwrap();
         let (version, mut spec) = (service.meta.version, Arc::clone(&service.spec));
         edit(Arc::make_mut(&mut spec));
-        Body::UpdateService { id: WEB, version, spec, auth: None, rollback: false, revision: 0 }
+        Body::UpdateService {
+            id: WEB,
+            version,
+            spec,
+            auth: None,
+            rollback: false,
+            revision: 0,
+            accept_data: Vec::new(),
+        }
     }
 
     fn last_entry(&self) -> &AuditEntry {

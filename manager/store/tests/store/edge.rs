@@ -107,7 +107,15 @@ fn only_services_that_come_go_or_have_labels_for_the_edge_change_routes() {
     ] {
         let spec = Arc::new(ServiceSpec { labels: [(key.into(), "a.test".into())].into(), ..spec("shop") });
         let version = cell.state.service(id).expect("the service exists").meta.version;
-        let update = Body::UpdateService { id, version, spec, auth: None, rollback: false, revision: 0 };
+        let update = Body::UpdateService {
+            id,
+            version,
+            spec,
+            auth: None,
+            rollback: false,
+            revision: 0,
+            accept_data: Vec::new(),
+        };
         cell.run(update).expect("the version is the latest");
         assert_eq!(cell.changed.concerns_edge(), expected, "{key}");
     }

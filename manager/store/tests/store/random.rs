@@ -172,6 +172,7 @@ fn body(state: &State, step: &Step) -> Body {
                 auth: None,
                 rollback: c % 5 == 0,
                 revision: u64::from(c % 3),
+                accept_data: Vec::new(),
             }
         }
         15 => Body::RemoveService { id: service },
@@ -191,6 +192,7 @@ fn body(state: &State, step: &Step) -> Body {
                 .to_vec(),
             prune: c % 2 == 0,
             source: None,
+            ..Default::default()
         })),
         17 => Body::RemoveStack { name: "st".into() },
         18..=20 => {

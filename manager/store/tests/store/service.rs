@@ -186,8 +186,15 @@ fn a_stale_update_is_refused_with_both_versions() {
     let web = cell.service(50, spec("web"));
     let version = get(&cell, web).meta.version;
     cell.update(web, |spec| spec.mode = ServiceMode::Replicated { replicas: 3 }).expect("accepted");
-    let body =
-        Body::UpdateService { id: web, version, spec: Arc::new(spec("web")), auth: None, rollback: false, revision: 0 };
+    let body = Body::UpdateService {
+        id: web,
+        version,
+        spec: Arc::new(spec("web")),
+        auth: None,
+        rollback: false,
+        revision: 0,
+        accept_data: Vec::new(),
+    };
     match cell.run(body) {
         Err(Refusal::Stale { at, from, .. }) => assert!(at > from && from == version),
         other => panic!("{other:?}"),
@@ -316,6 +323,7 @@ fn stack(services: &[(u128, ServiceSpec)], prune: bool) -> Body {
             .collect(),
         prune,
         source: None,
+        ..Default::default()
     }))
 }
 

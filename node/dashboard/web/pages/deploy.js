@@ -97,7 +97,11 @@ function changed(isDraft) {
 
 function request() {
   const flags = { prunes: state.prunes, rolls_back: state.rollsBack, is_draft: state.isDraft, opened: state.opened };
-  return { action: "stack.deploy", object: state.stack, values: { ...values(), ...flags, is_compose: state.isCompose } };
+  return {
+    action: "stack.deploy",
+    object: state.stack,
+    values: { ...values(), ...flags, is_compose: state.isCompose },
+  };
 }
 
 /** Asks for the plan. Only one question is on its way at a time. */

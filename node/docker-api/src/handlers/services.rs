@@ -170,7 +170,13 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
     };
     let is_anew = is_written_anew(&given);
     let mut spec = if rollback { now.as_ref().clone() } else { service_spec(given, Some(now))? };
-    let kept = if is_anew { keep_labelled(&mut spec, now) } else { Vec::new() };
+    let mut with_labels = spec.clone();
+    let mut kept = if is_anew { keep_labelled(&mut with_labels, now) } else { Vec::new() };
+    if !kept.is_empty() && has_history(engine, now.stack().unwrap_or_default()).await? {
+        spec = with_labels;
+    } else {
+        kept.clear();
+    }
     if spec.name != now.name {
         let text = "rpc error: code = Unimplemented desc = renaming services is not supported";
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text));
@@ -188,6 +194,7 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
         registry_auth: (!auth.is_empty()).then_some(auth),
         rollback,
         revision: 0,
+        accept_data: Vec::new(),
     };
     let changed = engine.daemon.change(request, |mut c, r| async move { c.update_service(r).await }).await;
     let mut changed = changed.map_err(|status| not_stored(status, &spec.task.resources).into_invalid())?;
@@ -203,4 +210,14 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
 pub async fn remove(engine: &Engine, name: &str) -> Result<Response, ApiError> {
     engine.daemon.change(reference(name), |mut c, r| async move { c.remove_service(r).await }).await?;
     Ok(empty(StatusCode::OK))
+}
+
+/// Returns whether rswarm's own client has deployed a stack. Otherwise, its labels come from the file that Docker's
+/// client reads, and a missing one is meant to go.
+async fn has_history(engine: &Engine, stack: &str) -> Result<bool, ApiError> {
+    match engine.daemon.stack_history(stack).await {
+        Ok(history) => Ok(!history.deploys.is_empty()),
+        Err(error) if error.code() == tonic::Code::Unimplemented => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }

@@ -89,6 +89,7 @@ fn mount(given: GivenMount) -> Read<Mount> {
             create_source: bind.create_mountpoint.unwrap_or_default(),
             writable_below: bind.read_only_non_recursive.unwrap_or_default(),
             project_path: String::new(),
+            volume: Default::default(),
         },
         volume: VolumeOptions {
             no_copy: volume.no_copy.unwrap_or_default(),

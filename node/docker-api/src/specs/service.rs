@@ -481,6 +481,7 @@ mod tests {
                     create_source: true,
                     writable_below: true,
                     project_path: String::new(),
+                    volume: Default::default(),
                 },
                 ..Mount::default()
             },

@@ -50,6 +50,22 @@ fn only_changed_blocks_are_sent_and_other_files_keep_their_inodes_and_times() {
 }
 
 #[test]
+fn a_single_file_is_the_only_entry_of_its_volume_and_returns_into_the_same_inode() {
+    let (folder, mut pair) = pair();
+    let (file, copied) = (pair.data.join("app.db"), pair.copy.volume_folder("data").join(rswarm_copier::FILE_ENTRY));
+    fs::write(&file, noise(1, MIB)).unwrap();
+    pair.order.volumes[0].folder.clone_from(&file);
+    pair.transfer(PAUSED, "1");
+    patch(&pair, "app.db", 100_000, b"change");
+    assert!(pair.transfer(Kind::Still, "2").sent_bytes < 9000);
+
+    let before = (fs::read(&file).unwrap(), file.metadata().unwrap().ino());
+    fs::write(&file, noise(2, 2 * MIB)).unwrap();
+    rswarm_copier::refill(&copied, &file, &folder.path().join("scratch")).unwrap();
+    assert!((fs::read(&file).unwrap(), file.metadata().unwrap().ino()) == before);
+}
+
+#[test]
 fn an_interrupted_transfer_continues_in_the_middle_of_a_file() {
     let (_folder, pair) = pair();
     // The first file goes straight into the folder, and the second one into a journal.

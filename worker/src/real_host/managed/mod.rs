@@ -2,6 +2,7 @@
 
 mod folders;
 mod hooks;
+mod in_place;
 mod link;
 mod transfer;
 
@@ -75,7 +76,13 @@ impl Marks {
             Some(marked) => drop(marks.insert(group, marked)),
             None => drop(marks.remove(&group)),
         });
-        Ok(())
+        self.guard_folders()
+    }
+
+    /// Tells the runtime which bind mounts count as volumes. Blocks the thread.
+    fn guard_folders(&self) -> io::Result<()> {
+        let folders = lock(&self.known).0.values().flat_map(|marked| marked.mark.in_place.clone()).collect();
+        self.runtime.guard_folders(folders)
     }
 
     /// Changes the marks or the allowed groups, and tells the runtime which volumes are closed.
@@ -112,7 +119,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 impl Managed {
     /// Reads the marks, and closes their volumes. On a node without a cluster, all volumes are ordinary ones.
     pub async fn open(runtime: &Runtime, volumes: &Volumes, is_alone: bool) -> Result<Self, String> {
-        let folders = Folders(volumes.path().to_owned());
+        let folders = Folders(volumes.path().to_owned(), runtime.host_paths());
         let (known, claimed, changing) = Default::default();
         let marks = Arc::new(Marks { runtime: runtime.clone(), folders: folders.clone(), known, claimed, changing });
         volumes.set_alone(is_alone);
@@ -130,7 +137,7 @@ impl Managed {
                     false => own.update(|marks, _| drop(marks.insert(group, marked))),
                 }
             }
-            Ok(())
+            own.guard_folders()
         });
         opening.await?;
         let (sender, receiver) = mpsc::channel(OFFERS_QUEUE);
@@ -143,8 +150,12 @@ impl Managed {
         self.hooks.clone().keep()
     }
 
-    /// Fails if a managed volume has lost its folder, so that nobody replaces it with an empty one.
+    /// Fails if a managed volume has lost its folder or is a folder in place, so that nobody replaces it with an empty one.
     pub fn check_exists(&self, name: &str) -> Result<(), String> {
+        if let Some((_, folder)) = self.folder_of(name) {
+            let path = folder.path;
+            return Err(format!("the data of volume {name} is still in {path}; mount that path, or move the volume"));
+        }
         let volume = self.folders.volume(name);
         let has_existed = self.marks.owning(name).is_some_and(|marked| marked.existing.iter().any(|own| own == name));
         if has_existed && !(volume.data().is_dir() && volume.group_file().exists()) {
@@ -234,14 +245,17 @@ impl VolumeHost for RealHost {
             let is_known = |mark: &Mark| lock(&marks.known).0.get(&mark.group).is_some_and(|own| own.mark == *mark);
             let changed = holdings.values().filter_map(|holding| holding.mark.as_ref()).filter(|mark| !is_known(mark));
             changed.map(|mark| mark.group).try_for_each(|group| marks.read(group))?;
+            // An earlier attempt may have failed.
+            marks.guard_folders()?;
             Ok(holdings)
         });
         holdings.await
     }
 
     async fn size(&self, volumes: &[String]) -> Result<Bytes, String> {
-        let all: Vec<PathBuf> = volumes.iter().map(|name| self.managed.folders.volume(name).data()).collect();
-        let sizes = move || all.iter().filter(|data| data.is_dir()).map(|data| rswarm_copier::usage(data)).sum();
+        let sources = self.managed.sources(volumes).await?;
+        let all: Vec<PathBuf> = sources.volumes.iter().map(|volume| volume.folder.clone()).collect();
+        let sizes = move || all.iter().map(|data| rswarm_copier::usage(data)).sum();
         blocking(move || rswarm_copier::Result::map_err(sizes(), io::Error::other)).await.map(Bytes)
     }
 
@@ -389,6 +403,15 @@ impl VolumeHost for RealHost {
         result
     }
 
+    async fn save_folders(
+        &self,
+        orders: &VolumeOrders,
+        restore: &Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        self.save_in_place(orders, restore, progress).await
+    }
+
     async fn restore(
         &self,
         orders: Arc<VolumeOrders>,
@@ -396,11 +419,15 @@ impl VolumeHost for RealHost {
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
         let (group, began) = (orders.group.id, restore.began);
-        let is_backup = !matches!(restore.source, RestoreSource::Kept { .. });
+        let is_backup = matches!(restore.source, RestoreSource::Backup { .. } | RestoreSource::Snapshot(_));
         let volumes = match &restore.source {
             RestoreSource::Snapshot(source) => source.volumes.clone(),
+            RestoreSource::Folder { volume } => vec![volume.clone()],
             _ => orders.group.volumes.clone(),
         };
+        if orders.group.owner == Some(self.node) {
+            self.check_journals(&volumes, in_place::LOG).await.map_err(TransferError::Failed)?;
+        }
         let emptied = self.managed.work(move |folders| {
             folders.remove_restore(group)?;
             let root = folders.restore(group);
@@ -415,10 +442,12 @@ impl VolumeHost for RealHost {
         let root = emptied.await.map_err(TransferError::Failed)?;
         match &restore.source {
             RestoreSource::Backup { .. } | RestoreSource::Snapshot(_) => {
-                self.run_restore(&orders, &restore, &root, progress).await?
+                self.run_restore(&orders, &restore, &root, progress.clone()).await?
             }
-            RestoreSource::Kept { id, volume } => self.copy_kept(&orders, (*id, volume), progress).await?,
+            RestoreSource::Kept { id, volume } => self.copy_kept(&orders, (*id, volume), progress.clone()).await?,
+            RestoreSource::Folder { .. } => {}
         }
+        self.save_in_place(&orders, &restore, progress).await?;
         self.managed.work(move |folders| folders.finish_restore(group, began)).await.map_err(TransferError::Failed)
     }
 }

@@ -11,13 +11,14 @@ use rswarm_api::{Wire, pb};
 use rswarm_copier::{Kind, Order, Pause, Stage, Volume};
 use rswarm_runtime::volume::{VolumeFolder, check_quotas, size_limit};
 use rswarm_runtime::{Frozen, Runtime, uptime};
-use rswarm_types::volume::{CopyId, Progress};
+use rswarm_types::volume::{CopyId, CopyLabel, Progress};
 use rswarm_types::{Bytes, GroupId, NodeId};
 use tokio::process::Command;
 use tokio::sync::watch;
 
 use super::folders::{decoded, make_folder};
 use super::hooks::Due;
+use super::in_place::{LOG, LOG_AND_JOURNAL};
 use super::{Managed, RealHost, blocking, link};
 use crate::enter::{Caller, tell};
 use crate::host::Host;
@@ -33,7 +34,7 @@ fn copier(exe: &Path) -> Command {
 }
 
 /// Returns the volumes that exist, as the copier needs them.
-fn volumes(folders: impl Iterator<Item = (String, VolumeFolder)>) -> io::Result<Vec<Volume>> {
+pub(super) fn volumes(folders: impl Iterator<Item = (String, VolumeFolder)>) -> io::Result<Vec<Volume>> {
     let existing = folders.filter(|(_, folder)| folder.data().is_dir());
     existing.map(|(name, folder)| Ok(Volume { name, folder: folder.data(), metadata: folder.settings()? })).collect()
 }
@@ -57,10 +58,14 @@ impl RealHost {
         progress: watch::Sender<Progress>,
     ) -> Result<Option<String>, TransferError> {
         let (managed, began) = (&self.managed, uptime());
-        // An empty folder in the place of a lost one must never replace a copy.
-        transfer.volumes.iter().try_for_each(|name| managed.check_exists(name)).map_err(TransferError::Failed)?;
-        let folders = transfer.volumes.iter().map(|name| (name.clone(), managed.folders.volume(name)));
-        let volumes = volumes(folders).map_err(|error| TransferError::Failed(error.to_string()))?;
+        let sources = managed.sources(&transfer.volumes).await.map_err(TransferError::Failed)?;
+        let (runtime, names) = (self.runtime.clone(), transfer.volumes.clone());
+        blocking(move || runtime.check_mounted_folders(&names)).await.map_err(TransferError::Failed)?;
+        let volumes = sources.volumes.clone();
+        if transfer.kind == TransferKind::Draft {
+            // The tasks must not stop for a move whose last pass may fail.
+            self.check_journals(&transfer.volumes, LOG).await.map_err(TransferError::Failed)?;
+        }
         let is_local = transfer.to == self.node;
         let mut caller = self.connect(&transfer, &volumes).await?;
         let order = Order {
@@ -75,8 +80,7 @@ impl RealHost {
             limit_bytes_per_s: Some(transfer.limit.0).filter(|limit| *limit > 0),
             is_compressed: !is_local,
         };
-        let mut writers =
-            Writers { host: self, transfer: &transfer, began, frozen: None, after: None, hook_errors: (None, None) };
+        let mut writers = Writers::new(self, &transfer, began);
         let mut end = None;
         let stream = link::bytes(&mut caller, &mut end);
         let sent = rswarm_copier::send(copier(&managed.exe), &order, stream, &mut writers, |p| show(&progress, &p));
@@ -91,11 +95,11 @@ impl RealHost {
                     pause
                 });
                 progress.send_modify(|shown| *shown = Progress { done: total, total, last_pass, ..*shown });
-                return Ok(writers.hook_errors.1);
+                return Ok(writers.after_error);
             }
             Err(error) => error,
         };
-        if let Some(why) = writers.hook_errors.0 {
+        if let Some(why) = writers.refusal {
             return Err(TransferError::Failed(why));
         }
         if end.is_none()
@@ -105,6 +109,31 @@ impl RealHost {
             end = Some(last);
         }
         Err(end.filter(|end| !end.error.is_empty()).map_or_else(|| link::judged(&error), |end| link::error_of(&end)))
+    }
+
+    /// Copies folders in place into the folder of a restore. Without `is_still`, it sends drafts beside the containers.
+    pub(super) async fn save_copy(
+        &self,
+        group: GroupId,
+        volumes: Vec<Volume>,
+        is_still: bool,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let transfer = Transfer {
+            group,
+            volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
+            to: self.node,
+            label: CopyLabel::default(),
+            kind: if is_still { TransferKind::Still } else { TransferKind::Draft },
+            limit: Bytes(0),
+            before: None,
+            after: None,
+        };
+        let folder = self.managed.folders.saved(group);
+        let (state, kind) = (folder.with_extension("sent"), if is_still { Kind::Still } else { Kind::Draft });
+        let order = Order { volumes, state, kind, limit_bytes_per_s: None, is_compressed: false };
+        let mut writers = Writers::new(self, &transfer, uptime());
+        self.managed.copy_within(&order, &folder, &mut writers, &progress).await
     }
 
     /// Returns a connection to a receiver that has accepted the transfer.
@@ -144,15 +173,38 @@ struct Writers<'a> {
     began: Duration,
     frozen: Option<Frozen>,
     after: Option<Due>,
-    /// Errors of the `before` and `after` hooks.
-    hook_errors: (Option<String>, Option<String>),
+    is_in_last_pass: bool,
+    /// Why the last pass cannot begin, if another attempt would not help.
+    refusal: Option<String>,
+    /// Error of the `after` hook.
+    after_error: Option<String>,
+}
+
+impl<'a> Writers<'a> {
+    fn new(host: &'a RealHost, transfer: &'a Transfer, began: Duration) -> Self {
+        Self {
+            host,
+            transfer,
+            began,
+            frozen: None,
+            after: None,
+            is_in_last_pass: false,
+            refusal: None,
+            after_error: None,
+        }
+    }
 }
 
 impl Pause for Writers<'_> {
     async fn freeze(&mut self, at_most: Duration) -> Result<(), String> {
         let (runtime, volumes): (Runtime, _) = (self.host.runtime.clone(), self.transfer.volumes.clone());
         let frozen = blocking(move || runtime.freeze_writers(&volumes, at_most)).await;
-        self.frozen = Some(frozen.map_err(|why| format!("cannot pause the containers: {why}"))?);
+        let frozen = frozen.map_err(|why| format!("cannot pause the containers: {why}"))?;
+        if self.is_in_last_pass {
+            // The pause may have hit a transaction. The error thaws the containers, and the node retries.
+            self.host.check_journals(&self.transfer.volumes, LOG_AND_JOURNAL).await?;
+        }
+        self.frozen = Some(frozen);
         Ok(())
     }
 
@@ -170,18 +222,22 @@ impl Pause for Writers<'_> {
             if let Some((task, hook)) = &self.transfer.after {
                 self.after = Some(hooks.remember(self.transfer.group, *task, hook).await?);
             }
-            let Some((task, hook)) = &self.transfer.before else { return Ok(()) };
-            hooks.run("before", *task, hook).await
+            if let Some((task, hook)) = &self.transfer.before {
+                hooks.run("before", *task, hook).await?;
+            }
+            // The hook may have emptied a log.
+            let suffixes = if self.transfer.kind == TransferKind::Still { LOG_AND_JOURNAL } else { LOG };
+            self.host.check_journals(&self.transfer.volumes, suffixes).await
         };
         let result: Result<(), String> = result.await;
-        self.hook_errors.0 = result.clone().err();
+        (self.is_in_last_pass, self.refusal) = (true, result.clone().err());
         result
     }
 
     async fn after_last_pass(&mut self) -> Result<(), String> {
         if let Some(due) = self.after.take() {
             // The copy is good even if this hook fails.
-            self.hook_errors.1 = due.run().await.err();
+            self.after_error = due.run().await.err();
         }
         Ok(())
     }
@@ -233,16 +289,31 @@ impl Managed {
         }
         let (state, folder) = (into.join("sent"), into.join("copy"));
         let order = Order { volumes, state, kind: Kind::Still, limit_bytes_per_s: None, is_compressed: false };
-        let ((one, other), mut nobody) = (tokio::io::duplex(LOCAL_BUFFER_BYTES), Nobody);
-        let sent = rswarm_copier::send(copier(&self.exe), &order, one, &mut nobody, |p| show(&progress, &p));
-        let (sent, received) = tokio::join!(sent, rswarm_copier::receive(copier(&self.exe), &folder, other));
-        sent.and(received).map_err(|error| TransferError::Failed(error.to_string()))?;
+        self.copy_within(&order, &folder, &mut Nobody, &progress).await?;
         let moved = blocking(move || {
             let copy = rswarm_copier::Copy::new(folder);
             copy.take().map_err(io::Error::other)?;
             ["volumes", "metadata"].iter().try_for_each(|part| std::fs::rename(copy.root().join(part), into.join(part)))
         });
         moved.await.map_err(TransferError::Failed)
+    }
+
+    /// Runs both ends of a transfer into the copy in `folder`.
+    async fn copy_within(
+        &self,
+        order: &Order,
+        folder: &Path,
+        writers: &mut impl Pause,
+        progress: &watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let (one, other) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
+        let sent = rswarm_copier::send(copier(&self.exe), order, one, writers, |now| show(progress, &now));
+        match tokio::join!(sent, rswarm_copier::receive(copier(&self.exe), folder, other)) {
+            (Ok(_), Ok(_)) => Ok(()),
+            // The sender would blame another node.
+            (Err(rswarm_copier::Error::Peer(why)), _) => Err(TransferError::Failed(why)),
+            (Err(error), _) | (_, Err(error)) => Err(TransferError::Failed(error.to_string())),
+        }
     }
 
     /// Passes a transfer on to the code that decides whether to accept it.

@@ -7,6 +7,9 @@ use rswarm_types::{KeptId, NodeId};
 
 use super::{Holding, Leftover, Source};
 
+mod folders;
+pub(super) use folders::plan_with_folders;
+
 /// What a node should do for a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
@@ -65,6 +68,10 @@ pub(super) enum Job {
         began: EntryId,
     },
     Restore {
+        began: EntryId,
+    },
+    /// Copies the last changes of the folders in place that a restore replaces or converts.
+    SaveFolders {
         began: EntryId,
     },
     BackUp {
@@ -181,7 +188,7 @@ pub(super) fn plan_unknown(holding: &Holding, era: u64, is_replaced: bool) -> Pl
 
 /// Returns whether volumes whose group is not in the orders must stay closed for now. See [`plan_unknown`].
 pub(super) fn is_unsettled(holding: &Holding, era: u64, is_replaced: bool) -> bool {
-    !is_replaced && in_place(holding).is_some() && !plan_unknown(holding, era, false).may_start
+    !is_replaced && owners_mark(holding).is_some() && !plan_unknown(holding, era, false).may_start
 }
 
 /// Returns why a node that should [`Job::Receive`] refuses a copy.
@@ -200,18 +207,18 @@ fn changing(change: Change) -> Plan {
 }
 
 /// Returns the mark if the node has the volumes in place.
-fn in_place(holding: &Holding) -> Option<&Mark> {
+fn owners_mark(holding: &Holding) -> Option<&Mark> {
     holding.mark.as_ref().filter(|mark| mark.role != MarkRole::Standby)
 }
 
 fn new_mark(group: &VolumeGroup, role: MarkRole, sent: CopyId) -> Mark {
     let (name, volumes) = (group.name.clone(), group.volumes.clone());
     let needs_lease = group.needs_lease && role != MarkRole::Standby;
-    Mark { group: group.id, name, volumes, role, entry: group.entry, sent, needs_lease }
+    Mark { group: group.id, name, volumes, role, entry: group.entry, sent, needs_lease, in_place: Vec::new() }
 }
 
 fn owner(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan {
-    let Some(mark) = in_place(holding).filter(|mark| mark.sent.owned_since == group.owned_since) else {
+    let Some(mark) = owners_mark(holding).filter(|mark| mark.sent.owned_since == group.owned_since) else {
         return new_owner(group, holding);
     };
     if mark.sent < group.sent && Invariant::NoticesLostDisk.is_on() {
@@ -251,12 +258,12 @@ fn new_owner(group: &VolumeGroup, holding: &Holding) -> Plan {
     match group.origin {
         _ if group.is_marked => {}
         Origin::Adopted => return changing(Change::Mark(mark)),
-        Origin::Confirmed if in_place(holding).is_some_and(|own| own.sent >= group.sent) => {
+        Origin::Confirmed if owners_mark(holding).is_some_and(|own| own.sent >= group.sent) => {
             return changing(Change::Mark(mark));
         }
         Origin::Moved { copy } if has_seal(&copy) => return changing(Change::TakeOver(mark, Source::Copy)),
         Origin::Promoted { copy } if has_copy(copy) => return changing(Change::TakeOver(mark, Source::Copy)),
-        Origin::Restored { entry } if holding.restored == Some(entry) => {
+        Origin::Restored { entry } | Origin::Converted { entry } if holding.restored == Some(entry) => {
             return changing(Change::TakeOver(mark, Source::Restored(entry)));
         }
         _ => {}
@@ -314,7 +321,7 @@ fn standby(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan {
     if !group.holders.contains(&node) {
         return Plan::default();
     }
-    if let Some(mark) = in_place(holding) {
+    if let Some(mark) = owners_mark(holding) {
         return step_down(group, mark);
     }
     if holding.mark.as_ref().is_none_or(|mark| mark.volumes != group.volumes) {
@@ -327,7 +334,8 @@ fn standby(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan {
 fn step_down(group: &VolumeGroup, mark: &Mark) -> Plan {
     let leftover = match group.origin {
         Origin::Moved { copy } if mark.role == MarkRole::Sealed && copy.seal == Some(mark.entry) => {
-            Leftover::Copy(copy)
+            // Folders in place stay with the user, so the rest is no copy for a failover.
+            Leftover::Copy(CopyLabel { is_unpaused: !mark.in_place.is_empty(), ..copy })
         }
         _ if !Invariant::KeepsUnsealedData.is_on() => Leftover::Copy(CopyLabel { id: mark.sent, ..Default::default() }),
         Origin::Promoted { .. } => Leftover::Kept("a failover left this data behind".into()),
@@ -335,13 +343,14 @@ fn step_down(group: &VolumeGroup, mark: &Mark) -> Plan {
         _ if group.owner.is_none() => Leftover::Kept("a restore replaced this data".into()),
         _ => Leftover::Kept("another node became the owner".into()),
     };
-    let next = Mark { role: MarkRole::Standby, entry: group.entry, needs_lease: false, ..mark.clone() };
+    let next =
+        Mark { role: MarkRole::Standby, entry: group.entry, needs_lease: false, in_place: Vec::new(), ..mark.clone() };
     Plan { kills: mark.volumes.clone(), ..changing(Change::StepDown(next, leftover)) }
 }
 
 /// Starts and overwrites nothing. Containers continue only if their data may be the newest.
 fn unconfirmed(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan {
-    let kills = match in_place(holding) {
+    let kills = match owners_mark(holding) {
         Some(mark) if mark.sent < group.sent => mark.volumes.clone(),
         None if group.owner == Some(node) && group.is_marked => group.volumes.clone(),
         _ => Vec::new(),
@@ -365,7 +374,7 @@ fn releasing(node: NodeId, group: &VolumeGroup, holding: &Holding, removes_data:
         let change = has_any.then_some(Change::Release { removes_data });
         return Plan { change, may_start: !has_any && !removes_data, ..Plan::default() };
     }
-    if let Some(mark) = in_place(holding).filter(|_| group.holders.contains(&node)) {
+    if let Some(mark) = owners_mark(holding).filter(|_| group.holders.contains(&node)) {
         return step_down(group, mark);
     }
     // Copies stay until the owner has answered, because a failed owner would leave them as the only data.

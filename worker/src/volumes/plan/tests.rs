@@ -1,5 +1,5 @@
 use rswarm_types::GroupId;
-use rswarm_types::volume::{Move, Replica};
+use rswarm_types::volume::{FolderInPlace, Move, Replica, Restore, VolumeOrders};
 
 use super::*;
 
@@ -172,4 +172,39 @@ fn a_protected_copy_is_neither_overwritten_nor_deleted() {
     let releasing = VolumeGroup { phase: Phase::Releasing { removes_data: false }, ..group };
     assert_eq!(plan(A, &releasing, &holding(MarkRole::Owner, 10, 4)).change, None);
     assert_eq!(plan(B, &VolumeGroup { owner: None, ..releasing }, &disk).change, Some(Change::KeepCopy));
+}
+
+fn folder(path: &str) -> Vec<FolderInPlace> {
+    vec![FolderInPlace { volume: "db".into(), path: path.into(), is_file: false }]
+}
+
+fn with_folder(path: &str, holding: Holding) -> Holding {
+    Holding { mark: holding.mark.map(|mark| Mark { in_place: folder(path), ..mark }), ..holding }
+}
+
+#[test]
+fn a_mark_follows_a_renamed_folder_but_never_just_forgets_it() {
+    let [old, new] = ["/old", "/new"].map(|path| with_folder(path, holding(MarkRole::Owner, 10, 3)));
+    let change =
+        |in_place| plan_with_folders(A, &VolumeOrders { group: group(), in_place, ..Default::default() }, &old).change;
+    assert_eq!(change(folder("/new")), new.mark.map(Change::Mark));
+    assert_eq!([change(folder("/old")), change(Vec::new())], [None, None]);
+}
+
+#[test]
+fn a_sealed_owner_saves_its_folders_before_a_restore_replaces_them() {
+    let began = entry(15);
+    let phase = Phase::Restoring(Restore { to: A, began, is_filled: true, ..Restore::default() });
+    let group = VolumeGroup { phase, entry: entry(20), ..group() };
+    let orders = VolumeOrders { group, in_place: folder("/data"), ..VolumeOrders::default() };
+    let sealed = Holding { restored: Some(began), ..with_folder("/data", holding(MarkRole::Sealed, 20, 4)) };
+    assert_eq!(plan_with_folders(A, &orders, &sealed).jobs, [Job::SaveFolders { began }]);
+}
+
+#[test]
+fn the_source_of_a_first_move_offers_no_copy_that_lacks_its_folders() {
+    let source = with_folder("/data", holding(MarkRole::Sealed, 20, 4));
+    let change = plan(A, &handed(Origin::Moved { copy: sealed(20) }), &source).change;
+    let Some(Change::StepDown(mark, Leftover::Copy(copy))) = change else { panic!("{change:?}") };
+    assert!(mark.in_place.is_empty() && copy.is_unpaused);
 }

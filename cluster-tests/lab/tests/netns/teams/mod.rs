@@ -51,7 +51,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
          PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback GetStackHome \
-         GetStackSource FollowStack GetFollow ResolveStackImage",
+         GetStackData GetStackSource FollowStack GetFollow ResolveStackImage",
     ),
     ("NodeApi", "ResolveImage"),
 ];

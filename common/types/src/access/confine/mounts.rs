@@ -52,7 +52,8 @@ impl Review<'_> {
     }
 
     fn bind(&mut self, source: &str, read_only: bool, options: &BindOptions) {
-        let BindOptions { propagation, non_recursive: _, create_source: _, writable_below, project_path: _ } = options;
+        let BindOptions { propagation, non_recursive: _, create_source: _, writable_below, project_path: _, volume: _ } =
+            options;
         let danger = if crate::spec::DOCKER_SOCKETS.contains(&source) { ", which gives root on the node" } else { "" };
         let field = format!("bind mount {source:?}{danger}");
         let Some(path) = container_path(source).filter(|path| !path.contains("{{")) else {

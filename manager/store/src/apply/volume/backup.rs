@@ -52,6 +52,12 @@ impl Draft {
                 user.name,
             )));
         }
+        if let Some(user) = self.state.stacks().find(|stack| stack.backup == name) {
+            return Err(Refusal::Conflict(format!(
+                "backup target \"{name}\" is in use by stack \"{0}\"\n       deploy it with --backup none, or: rswarm stack rm --forget {0}",
+                user.name,
+            )));
+        }
         self.changed.policies = true;
         self.state.remove_target(name);
         // A later target with this name is another place, without these repositories.

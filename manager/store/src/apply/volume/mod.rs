@@ -130,6 +130,7 @@ impl Draft {
         if matches!(group.phase, Phase::Releasing { .. }) {
             if group.holders.is_empty() && group.kept.is_empty() {
                 self.changed.groups.insert(group.id);
+                self.follow_group(&VolumeGroup { id: group.id, ..VolumeGroup::default() });
                 return self.state.remove_group(group.id);
             }
             // The record stays for the kept copies, but the names are free again.
@@ -150,7 +151,20 @@ impl Draft {
         if self.state.volume_group(group.id).is_none_or(|known| **known != group) {
             self.changed.groups.insert(group.id);
             self.locate_group(&group);
+            self.follow_group(&group);
             self.state.put_group(group);
+        }
+    }
+
+    /// Starts or ends the schedules of the groups that get their backup target from a stack.
+    pub(super) fn follow_stack_backup(&mut self, stack: &str) {
+        // The leader may have to manage new data.
+        self.changed.policies |= self.state.stack(stack).is_some_and(|record| !record.backup.is_empty());
+        if self.state.groups.is_empty() {
+            return;
+        }
+        for group in self.state.groups_of_stack(stack).into_iter().cloned().collect::<Vec<_>>() {
+            self.put_group(VolumeGroup::clone(&group));
         }
     }
 

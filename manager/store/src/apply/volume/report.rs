@@ -192,7 +192,14 @@ impl Draft {
             }
             Phase::Copying(moving) if is_target => moving.has_images |= is_done,
             Phase::Stopping(_) if is_owner => advance(group, progress, self.at),
-            Phase::Restoring(restore) if restore.is_filled => restore.is_sealed |= is_owner && is_sealed,
+            Phase::Restoring(restore) if restore.is_filled => {
+                // After its seal, the owner still copies the last changes of its folders in place.
+                let has_last_pass = is_owner && is_target && !self.state.folders_in_place(group).is_empty();
+                if has_last_pass {
+                    advance(group, progress, self.at);
+                }
+                restore.is_sealed |= is_owner && is_sealed && (is_done || !has_last_pass);
+            }
             Phase::Restoring(restore) if is_target => {
                 advance(group, progress, self.at);
                 if is_done {

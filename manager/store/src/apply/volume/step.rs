@@ -6,8 +6,9 @@ use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::limits::{FENCING_MS, VOLUME_GROUPS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
+use rswarm_types::stack::FolderState;
 use rswarm_types::volume::{
-    CopyId, EntryId, FormerGroups, Invariant, MarkRole, Move, Origin, Outcome, Phase, Progress, Purpose, Replica,
+    CopyId, EntryId, FormerGroups, Invariant, Mark, MarkRole, Move, Origin, Outcome, Phase, Progress, Purpose, Replica,
     Restore, RestoreSource, SnapshotSource, Step, VolumeGroup,
 };
 use rswarm_types::{GroupId, NodeId, Refusal};
@@ -24,6 +25,7 @@ impl Draft {
         }
         let (entry, at) = (self.entry(), self.at);
         let is_owned = group.owner.is_some();
+        let converted = self.converted_by(&group, step);
         match (step, group.phase.clone()) {
             (Step::Extend { volumes }, Phase::Ready) => self.extend(&mut group, volumes)?,
             (Step::Split { id, volumes }, Phase::Ready) if is_owned && group.is_marked => {
@@ -48,12 +50,16 @@ impl Draft {
             }
             (Step::Switch, Phase::Stopping(moving)) => self.switch(&mut group, &moving)?,
             (Step::Switch, Phase::Restoring(restore)) if restore.is_filled && (restore.is_sealed || !is_owned) => {
-                let message = format!("restored on node {}", self.state.node_name(restore.to));
+                let node = self.state.node_name(restore.to);
+                let (origin, message) = match restore.converts() {
+                    Some(_) => (Origin::Converted { entry: restore.began }, format!("now a volume on node {node}")),
+                    None => (Origin::Restored { entry: restore.began }, format!("restored on node {node}")),
+                };
                 // An owner keeps its own folders, which are newer than all copies.
                 if !is_owned {
                     self.protect_newer(&mut group, None);
                 }
-                self.hand_over(&mut group, restore.to, Origin::Restored { entry: restore.began });
+                self.hand_over(&mut group, restore.to, origin);
                 group.outcome = Some(Outcome { began: restore.began, at, is_success: true, message });
             }
             (Step::Cancel { reason }, _) if group.target().is_some() => self.cancel(&mut group, reason),
@@ -76,7 +82,32 @@ impl Draft {
             _ => return Err(self.out_of_turn(&group)),
         }
         self.put_group(group);
+        if !converted.is_empty() {
+            self.convert_folders(&converted);
+        }
         Ok(())
+    }
+
+    /// Returns the folders in place that are real volumes after a step.
+    fn converted_by(&self, group: &VolumeGroup, step: &Step) -> Vec<String> {
+        let names = self.state.folders_in_place(group).into_iter().map(|folder| folder.volume);
+        match (step, &group.phase) {
+            (Step::Switch, Phase::Restoring(restore)) if group.owner == Some(restore.to) => {
+                restore.converts().cloned().into_iter().collect()
+            }
+            (Step::Switch | Step::Promote { .. }, _) => names.collect(),
+            (Step::Confirm { owner }, _) => names.filter(|name| self.has_real_volume(group, *owner, name)).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns whether a node of an unconfirmed group would continue with a real volume instead of a folder in place.
+    /// Its mark decides, because a restored record may be from before a move or a conversion.
+    fn has_real_volume(&self, group: &VolumeGroup, node: NodeId, name: &String) -> bool {
+        match group.answer(node).and_then(|answer| answer.mark.as_ref()) {
+            Some(mark) if mark.role != MarkRole::Standby && mark.volumes.contains(name) => mark.folder(name).is_none(),
+            _ => group.owner.is_some_and(|owner| self.state.host_of(owner) != Some(node)),
+        }
     }
 
     /// Ends the move, restore or failover that is under way. The owner stays.
@@ -187,6 +218,14 @@ impl Draft {
             RestoreSource::Backup { target, .. } | RestoreSource::Snapshot(SnapshotSource { target, .. }) => {
                 self.state.backup_target(target).ok_or_else(|| Refusal::not_found("backup target", target))?;
             }
+            RestoreSource::Folder { volume } => {
+                if group.phase != Phase::Ready || group.owner != Some(to) {
+                    return Err(self.out_of_turn(group));
+                }
+                if self.state.folders_in_place(group).iter().all(|folder| folder.volume != *volume) {
+                    return Err(Refusal::Conflict(format!("volume \"{volume}\" is not a project's folder")));
+                }
+            }
             RestoreSource::Kept { id, .. } => {
                 let mut kept = self.state.volume_groups().flat_map(|group| &group.kept);
                 if !kept.any(|kept| kept.id == *id && kept.node == to && !kept.is_removing) {
@@ -262,7 +301,7 @@ impl Draft {
         Ok(())
     }
 
-    fn confirm(&self, group: &mut VolumeGroup, owner: NodeId) -> Result<(), Refusal> {
+    fn confirm(&mut self, group: &mut VolumeGroup, owner: NodeId) -> Result<(), Refusal> {
         let (name, node) = (&group.name, self.state.node_name(owner));
         let Some(answer) = group.answer(owner) else {
             return Err(Refusal::Conflict(format!("node {node} has not reported what it has of volume \"{name}\"")));
@@ -287,6 +326,7 @@ impl Draft {
         self.protect_newer(group, mark.as_ref().map(|mark| mark.sent));
         // The mark may be from a time that the record does not know, with more volumes.
         if let Some(mark) = mark {
+            self.recall_folders(&mark);
             let is_new = |name: &String| self.state.group_of_volume(name).is_none();
             let added: Vec<String> = mark.volumes.into_iter().filter(is_new).collect();
             if !added.is_empty() {
@@ -299,6 +339,20 @@ impl Draft {
         }
         self.hand_over(group, owner, origin);
         Ok(())
+    }
+
+    /// Records the folders in place of a mark. A restored state may be from before they joined a group.
+    fn recall_folders(&mut self, mark: &Mark) {
+        let state = self.state.clone();
+        for old in state.stacks() {
+            let mut stack = old.clone();
+            for folder in &mut stack.folders {
+                if folder.state == FolderState::Plain && mark.folder(&old.volume_of(folder)).is_some() {
+                    folder.state = FolderState::InPlace;
+                }
+            }
+            self.put_stack(stack);
+        }
     }
 
     fn release(&mut self, group: &mut VolumeGroup, removes_data: bool) -> Result<(), Refusal> {
@@ -430,6 +484,7 @@ impl Draft {
             Phase::Ready if !group.is_in_place() => "its node has not taken it over yet".into(),
             Phase::Ready => "nothing is under way that this step could continue".into(),
             Phase::Copying(_) | Phase::Stopping(_) => format!("it is moving to node {to}"),
+            Phase::Restoring(restore) if restore.converts().is_some() => "a folder is becoming a volume".into(),
             Phase::Restoring(_) => format!("it is being restored on node {to}"),
             Phase::Fencing { .. } => format!("it is failing over to node {to}"),
             Phase::Unconfirmed { reason, .. } => format!("its owner is unconfirmed, because {reason}"),

@@ -169,12 +169,28 @@ impl Cell {
         let mut spec = service.spec.as_ref().clone();
         change(&mut spec);
         let version = service.meta.version;
-        self.run(Body::UpdateService { id, version, spec: Arc::new(spec), auth: None, rollback: false, revision: 0 })
+        self.run(Body::UpdateService {
+            id,
+            version,
+            spec: Arc::new(spec),
+            auth: None,
+            rollback: false,
+            revision: 0,
+            accept_data: Vec::new(),
+        })
     }
 
     pub fn rollback(&mut self, id: ServiceId) -> Result<Answer, Refusal> {
         let version = self.state.service(id).expect("the service exists").meta.version;
-        self.run(Body::UpdateService { id, version, spec: Default::default(), auth: None, rollback: true, revision: 0 })
+        self.run(Body::UpdateService {
+            id,
+            version,
+            spec: Default::default(),
+            auth: None,
+            rollback: true,
+            revision: 0,
+            accept_data: Vec::new(),
+        })
     }
 
     pub fn new_task(&self, id: u128, service: ServiceId, slot: u64) -> NewTask {

@@ -7,11 +7,14 @@
 //! _groups/ID/copy/        the copy that the node receives
 //! _groups/ID/sent/NODE/   what the node has sent to another one
 //! _groups/ID/restore/     the new folders of a restore; `restored` exists when they are complete
+//! _groups/ID/restore/saved/   the content of the folders in place that the restore replaces or converts
 //! _groups/ID/kept/ID/     a kept copy: the former folders of the volumes, and `.about`
 //! _groups/ID/hook         an `after` hook that has not run yet
 //! ```
 //!
 //! `_groups` is among the volumes, so that folders move with a rename. No volume can have that name.
+
+mod in_place;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,6 +25,7 @@ use prost::Message;
 use rswarm_api::pb::stored_change::Kind;
 use rswarm_api::{Wire, pb};
 use rswarm_copier::{Copy, remove_folder};
+use rswarm_runtime::HostPaths;
 use rswarm_runtime::volume::{VolumeFolder, is_plain_folder};
 use rswarm_types::errors::chain;
 use rswarm_types::sort::{CollectExt, SortExt};
@@ -38,9 +42,9 @@ const CHANGE: &str = "change";
 const RESTORED: &str = "restored";
 const ABOUT: &str = ".about";
 
-/// The folder of a node's volumes.
+/// The folder of a node's volumes, and the access to its folders in place.
 #[derive(Clone, Debug)]
-pub struct Folders(pub PathBuf);
+pub struct Folders(pub PathBuf, pub HostPaths);
 
 /// A mark, and the volumes that have had a folder under it.
 #[derive(Clone, Debug, Default)]
@@ -117,7 +121,9 @@ impl Folders {
         let mut all = BTreeMap::new();
         for group in self.groups()? {
             let holding = match self.complete_change(group) {
-                Err(error) if is_shortage(&error) => self.stuck_holding(group, &error),
+                Err(error) if is_shortage(&error) || in_place::is_unwritable(&error) => {
+                    self.stuck_holding(group, &error)
+                }
                 completed => completed.and_then(|()| self.holding(group)),
             };
             // One damaged group must not keep the others from their work. It counts as lost, and its folders stay.
@@ -127,7 +133,7 @@ impl Folders {
         Ok(all)
     }
 
-    /// Returns what a group has after a shortage has stopped its change.
+    /// Returns what a group has after a shortage or a folder in place has stopped its change.
     fn stuck_holding(&self, group: GroupId, error: &io::Error) -> io::Result<Holding> {
         let Some(change) = read::<pb::StoredChange>(&self.of(group).join(CHANGE))? else { return self.holding(group) };
         let problem = format!("cannot move the folders of the volume: {}", chain(error));
@@ -169,7 +175,7 @@ impl Folders {
             return Err(io::Error::other(format!("volume name {problem}")));
         }
         let mut existing = Vec::new();
-        for name in mark.volumes.iter().filter(|_| mark.role != MarkRole::Standby) {
+        for name in mark.volumes.iter().filter(|name| has_real_volume(mark, name)) {
             let volume = self.volume(name);
             if !is_plain_folder(&volume.settings()?) {
                 return Err(io::Error::other(format!("volume {name} belongs to a plugin or has a mount")));
@@ -183,8 +189,8 @@ impl Folders {
         }
         // Writing the same role again must not hide that a volume has disappeared.
         let before = self.marked(mark.group)?.filter(|before| before.mark.sent.owned_since == mark.sent.owned_since);
-        let before = before.filter(|_| mark.role != MarkRole::Standby).map(|before| before.existing);
-        let lost = before.into_iter().flatten().find(|name| mark.volumes.contains(name) && !existing.contains(name));
+        let before = before.map(|before| before.existing);
+        let lost = before.into_iter().flatten().find(|name| has_real_volume(mark, name) && !existing.contains(name));
         if let Some(name) = lost {
             return Err(io::Error::other(format!("the folder of volume {name} is gone")));
         }
@@ -223,15 +229,22 @@ impl Folders {
         };
         let (mark, kept): (Mark, KeptCopy) = (decoded(change.mark)?, decoded(change.kept)?);
         let kind = change.kind.ok_or(ErrorKind::InvalidData)?;
+        let former = unless_damaged(group, self.marked(group))?.unwrap_or_default().mark;
         match &kind {
             Kind::FromCopy(_) => self.put_in_place(&mark, &self.copy(group).root(), &kept, false)?,
-            Kind::FromRestore(_) => self.put_in_place(&mark, &self.restore(group), &kept, true)?,
+            // Once the new mark exists, the restore's folder may be half deleted.
+            Kind::FromRestore(_) if former == mark => {}
+            Kind::FromRestore(_) => {
+                self.restore_in_place(&mark, &kept)?;
+                self.put_in_place(&mark, &self.restore(group), &kept, true)?;
+            }
             Kind::ToCopy(label) => self.turn_into_copy(&mark, label)?,
             Kind::ToKept(_) => mark.volumes.iter().try_for_each(|name| self.set_aside(group, name, &kept))?,
             Kind::CopyToKept(_) => return self.keep_copy(group, kept).and_then(|()| self.remove_file(group, CHANGE)),
         }
+        self.leave_hints(&former, &mark);
         // The volumes of the former mark are no longer expected.
-        let is_placed = |name: &&String| mark.role != MarkRole::Standby && self.volume(name).data().is_dir();
+        let is_placed = |name: &&String| has_real_volume(&mark, name) && self.volume(name).data().is_dir();
         let existing = mark.volumes.iter().filter(is_placed).cloned().collect();
         write(&self.of(group).join(MARK), &pb::StoredMark { mark: Some(mark.to_pb()), existing }.encode_to_vec())?;
         match kind {
@@ -247,7 +260,7 @@ impl Folders {
 
     /// Makes the folders below `root` the node's volumes. A restore leaves the group's other volumes as they are.
     fn put_in_place(&self, mark: &Mark, root: &Path, kept: &KeptCopy, is_restore: bool) -> io::Result<()> {
-        for name in &mark.volumes {
+        for name in mark.volumes.iter().filter(|name| mark.folder(name).is_none()) {
             if self.placed(name)?.is_some_and(|(_, text)| text == stamp(mark)) {
                 continue;
             }
@@ -281,19 +294,25 @@ impl Folders {
         if !self.volume(name).0.exists() {
             return Ok(());
         }
+        let folder = self.list_as_kept(group, name, &self.volume(name).data(), kept)?;
+        // A user may have created the volume again since the last attempt.
+        let places = (0..).map(|n| folder.join(if n == 0 { name.to_owned() } else { format!("{name}~{n}") }));
+        let mut free = places.filter(|place| !place.exists());
+        rename(&self.volume(name).0, &free.next().ok_or(ErrorKind::AlreadyExists)?)
+    }
+
+    /// Adds a volume to the description of a kept copy, and returns the folder of that copy.
+    fn list_as_kept(&self, group: GroupId, name: &str, data: &Path, kept: &KeptCopy) -> io::Result<PathBuf> {
         let folder = self.kept(group, kept.id);
         let known = read::<pb::KeptCopy>(&folder.join(ABOUT))?;
         let mut about = known.map_or_else(|| Ok(kept.clone()), |about| decoded(Some(about)))?;
         if !about.volumes.iter().any(|other| other == name) {
             about.volumes.push(name.to_owned());
             // The size is only for display.
-            about.size = Bytes(about.size.0 + rswarm_copier::usage(&self.volume(name).data()).unwrap_or(0));
+            about.size = Bytes(about.size.0 + rswarm_copier::usage(data).unwrap_or(0));
             write(&folder.join(ABOUT), &about.to_pb().encode_to_vec())?;
         }
-        // A user may have created the volume again since the last attempt.
-        let places = (0..).map(|n| folder.join(if n == 0 { name.to_owned() } else { format!("{name}~{n}") }));
-        let mut free = places.filter(|place| !place.exists());
-        rename(&self.volume(name).0, &free.next().ok_or(ErrorKind::AlreadyExists)?)
+        Ok(folder)
     }
 
     /// Moves the volumes of the node's copy into a kept copy.
@@ -467,6 +486,11 @@ fn unless_damaged<T: Default>(group: GroupId, read: io::Result<T>) -> io::Result
         }
         other => other,
     }
+}
+
+/// Returns whether the node has the data of this name among its volumes, according to a mark.
+fn has_real_volume(mark: &Mark, name: &String) -> bool {
+    mark.role != MarkRole::Standby && mark.volumes.contains(name) && mark.folder(name).is_none()
 }
 
 /// Returns the content of a volume's file `group`.

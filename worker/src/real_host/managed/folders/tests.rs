@@ -1,10 +1,12 @@
+use rswarm_types::volume::FolderInPlace;
+
 use super::*;
 
 const GROUP: GroupId = GroupId(7);
 
 fn disk() -> (tempfile::TempDir, Folders) {
     let dir = tempfile::tempdir().unwrap();
-    let folders = Folders(dir.path().to_owned());
+    let folders = Folders(dir.path().to_owned(), HostPaths(dir.path().join("containers")));
     (dir, folders)
 }
 
@@ -243,4 +245,87 @@ fn a_removal_deletes_files_only_in_the_part_that_needs_no_lock() {
     folders.purge(GROUP).unwrap();
     assert!(!folders.of(GROUP).join("former").exists());
     assert!(holding(&folders).invalid_mark.is_some(), "the next daemon would not complete the removal");
+}
+
+/// Returns a mark whose volume `va` is a folder in place.
+fn mark_with(path: &Path, role: MarkRole, index: u64) -> Mark {
+    let folder = FolderInPlace { volume: "va".into(), path: path.display().to_string(), is_file: false };
+    Mark { in_place: vec![folder], ..mark(role, index) }
+}
+
+/// Does what the last pass of a restore does for `va`.
+fn save(folders: &Folders, content: &str) {
+    let folder = folders.0.join("draft");
+    fill(&folder, content);
+    let volume = rswarm_copier::Volume { name: "va".into(), folder, metadata: Vec::new() };
+    Copy::from_folders(folders.saved(GROUP), &[volume], &[]).unwrap();
+}
+
+#[test]
+fn a_restore_waits_for_its_folder_in_place_and_writes_through_its_link() {
+    let ((_dir, folders), project) = (disk(), tempfile::tempdir().unwrap());
+    let (link, real) = (project.path().join("data"), project.path().join("real"));
+    std::os::unix::fs::symlink(&real, &link).unwrap();
+    folders.write_mark(&mark_with(&link, MarkRole::Sealed, 1)).unwrap();
+    fill(&folders.restored_data(GROUP, "va"), "restored");
+    save(&folders, "present");
+    let next = mark_with(&link, MarkRole::Owner, 2);
+    folders.change(&next, Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap_err();
+    assert!(holding(&folders).stuck.unwrap().problem.contains("put it back"));
+
+    fill(&real.join("later"), "present");
+    assert_eq!(holding(&folders).mark, Some(next));
+    assert_eq!((text(&real), names(&real).unwrap().len(), link.is_symlink()), ("restored".into(), 1, true));
+    assert_eq!(text(&folders.kept(GROUP, KeptId(1)).join("va/_data")), "present");
+    folders.release(GROUP, true).unwrap();
+    assert_eq!(text(&link), "restored");
+}
+
+#[test]
+fn a_repeated_restore_does_not_clear_what_it_has_written_back() {
+    let ((_dir, folders), project) = (disk(), tempfile::tempdir().unwrap());
+    fill(project.path(), "present");
+    save(&folders, "present");
+    for name in ["va", "vb"] {
+        fill(&folders.restored_data(GROUP, name), "restored");
+    }
+    write(&folders.of(GROUP).join("new/vb"), b"").unwrap();
+    let next = mark_with(project.path(), MarkRole::Owner, 2);
+    folders.change(&next, Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap_err();
+    fs::remove_file(folders.of(GROUP).join("new/vb")).unwrap();
+    assert_eq!((holding(&folders).mark, text(project.path())), (Some(next), "restored".into()));
+}
+
+#[test]
+fn a_converted_folder_stays_with_a_hint() {
+    let ((_dir, folders), project) = (disk(), tempfile::tempdir().unwrap());
+    fill(project.path(), "ours");
+    folders.write_mark(&mark_with(project.path(), MarkRole::Sealed, 1)).unwrap();
+    save(&folders, "ours");
+    folders.change(&mark(MarkRole::Owner, 2), Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap();
+    assert_eq!((text(&folders.volume("va").data()), holding(&folders).kept.len()), ("ours".into(), 0));
+    assert_eq!(names(project.path()).unwrap(), [".rswarm-moved", "file"]);
+}
+
+#[test]
+fn a_missing_or_replaced_folder_gives_no_copy_but_leaves_the_mark() {
+    let ((_dir, folders), project) = (disk(), tempfile::tempdir().unwrap());
+    let path = project.path().join("data");
+    let own = mark_with(&path, MarkRole::Owner, 1);
+    let problem = || folders.open_source(GROUP, &own.in_place[0]).err().map(|error| error.to_string());
+    fill(&path, "ours");
+    folders.write_mark(&own).unwrap();
+    assert_eq!(problem(), None);
+    fs::remove_file(path.join("file")).unwrap();
+    assert_eq!(problem(), None, "a service may empty its folder");
+    fs::rename(&path, project.path().join("renamed")).unwrap();
+    assert!(problem().unwrap().contains("does not exist"));
+    assert_eq!(holding(&folders).mark.as_ref(), Some(&own));
+    fs::create_dir(&path).unwrap();
+    assert!(problem().unwrap().contains("is empty"));
+}
+
+#[test]
+fn copies_have_a_single_file_where_containers_mount_it() {
+    assert_eq!(rswarm_copier::FILE_ENTRY, rswarm_types::spec::ARCHIVE_ROOT);
 }

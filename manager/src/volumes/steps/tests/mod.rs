@@ -10,6 +10,8 @@ use rswarm_types::{Bytes, Refusal};
 use super::*;
 use crate::orchestrate::harness::Lab;
 
+mod folders;
+
 const GROUP: GroupId = GroupId(1);
 const A: NodeId = NodeId(2);
 const B: NodeId = NodeId(3);

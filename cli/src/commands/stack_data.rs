@@ -1,0 +1,241 @@
+//! The commands `stack data`, `stack backup` and `stack move`, and the flags `--backup` and `--to-volume`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
+use rswarm_api::{Wire, pb};
+use rswarm_types::NodeId;
+use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
+
+use super::{check_nodes, cluster_volume};
+use crate::args::cluster_volume::Waiting;
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack_data::{Backup, Data, Move};
+use crate::client::{Client, reference};
+use crate::errors::{Error, Result};
+use crate::listing::ListArgs;
+use crate::output::{note, out};
+use crate::patience::waits_for;
+use crate::progress::volume::Goal;
+use crate::render;
+use crate::volume_wait::{patiently, until};
+
+const LOOK_PERIOD: Duration = Duration::from_millis(200);
+/// Time in which the leader manages data that has got a backup target.
+const MANAGED_WITHIN: Duration = Duration::from_secs(30);
+
+/// The record of a stack, and the list of its data.
+pub struct StackData {
+    pub record: StackRecord,
+    pub rows: Vec<pb::StackDataRow>,
+    pub has_lost_home: bool,
+}
+
+impl StackData {
+    pub async fn read(client: &Client, stack: &str) -> Result<Self> {
+        check_nodes(client, RECORD_LEVEL).await?;
+        let view = client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await?;
+        let record = StackRecord::from_pb(view.record.unwrap_or_default())?;
+        Ok(Self { has_lost_home: record.home.is_some() && view.home.is_empty(), record, rows: view.rows })
+    }
+
+    /// Returns one row of each group that has a backup target.
+    pub fn protected(&self) -> Vec<&pb::StackDataRow> {
+        let mut rows: Vec<&pb::StackDataRow> = Vec::new();
+        for row in self.rows.iter().filter(|row| row.no_backup.is_empty()) {
+            if row.group.is_empty() || rows.iter().all(|other| other.group != row.group) {
+                rows.push(row);
+            }
+        }
+        rows
+    }
+
+    /// Fails if nothing has a backup target.
+    pub fn check_protected(&self) -> Result<()> {
+        if self.protected().is_empty() {
+            let name = &self.record.name;
+            return Err(Error::Conflict(format!(
+                "no data of stack {name} has a backup target\n       deploy it with --backup TARGET, or look at: rswarm stack data {name}"
+            )));
+        }
+        Ok(())
+    }
+}
+
+pub async fn edit(client: &Client, stack: &str, verb: StackVerb, names: Vec<String>) -> Result<()> {
+    send(client, StackEdit { stack: stack.to_owned(), verb, names, node: None }).await
+}
+
+pub async fn set_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
+    send(client, StackEdit { stack: stack.to_owned(), verb: StackVerb::SetHome, names: Vec::new(), node: Some(node) })
+        .await
+}
+
+async fn send(client: &Client, edit: StackEdit) -> Result<()> {
+    check_nodes(client, RECORD_LEVEL).await?;
+    client.change(edit.to_pb(), async |mut c, r| c.edit_stack(r).await).await.map(drop)
+}
+
+pub async fn forget(client: &Client, stack: &str) -> Result<()> {
+    match edit(client, stack, StackVerb::Forget, Vec::new()).await {
+        Err(Error::NotFound(_)) => Ok(()),
+        result => result,
+    }
+}
+
+pub async fn list(client: &Client, args: &Data) -> Result<()> {
+    show(client, &args.stack, &args.list).await
+}
+
+async fn show(client: &Client, stack: &str, list: &ListArgs) -> Result<()> {
+    out(&render::stack_data::listing(&StackData::read(client, stack).await?.rows).show(list)?)
+}
+
+/// Returns the list as soon as the cluster manages all data with a backup target.
+async fn managed(client: &Client, stack: &str) -> Result<StackData> {
+    let deadline = tokio::time::Instant::now() + MANAGED_WITHIN;
+    loop {
+        let data = StackData::read(client, stack).await?;
+        let Some(row) = data.protected().into_iter().find(|row| row.group.is_empty()) else { return Ok(data) };
+        if tokio::time::Instant::now() > deadline {
+            return Err(Error::Failed(format!("the cluster does not manage {} yet; look at: rswarm status", row.name)));
+        }
+        waits_for(format!("the cluster begins to manage {}", row.name));
+        tokio::time::sleep(LOOK_PERIOD).await;
+    }
+}
+
+/// Waits until all data of a stack has a backup, and prints the list.
+pub async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Result<()> {
+    let (wait, mut failed) = (Waiting { detach: false, quiet: true, timeout: flags.timeout }, Vec::new());
+    // Only admins start backups. The leader makes the first ones in any case.
+    if !client.daemon().is_limited() {
+        let data = managed(client, stack).await?;
+        for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
+            note(&format!("Backing up {}\n", row.name));
+            failed.extend(first_backup(client, &row.volume, &wait).await.err());
+        }
+        save_cluster(client, &data.record.backup).await;
+    }
+    show(client, stack, &ListArgs::default()).await?;
+    Error::gather(failed)
+}
+
+async fn first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
+    let before = cluster_volume::record(client, volume).await?;
+    let idle = until(client, volume, &Goal::NoBackup, &before, wait.quiet);
+    patiently(idle, wait.timeout, "the backup continues; watch it: rswarm volume ls --cluster").await?;
+    let group = cluster_volume::record(client, volume).await?;
+    if group.backup.last_success.is_some_and(|last| last.entry >= group.extended) {
+        return Ok(());
+    }
+    cluster_volume::back_up(client, volume, wait).await
+}
+
+pub async fn backup(client: &Client, args: &Backup) -> Result<()> {
+    if args.skip {
+        return edit(client, &args.stack, StackVerb::SkipSavePoint, Vec::new()).await;
+    }
+    back_up_all(client, &args.stack, &args.wait).await
+}
+
+/// After a total loss, only the backup of the cluster tells which data and which images belong to a stack.
+async fn save_cluster(client: &Client, target: &str) {
+    if !target.is_empty()
+        && let Err(error) = super::backup_target::save_to(client, target).await
+    {
+        note(&format!(
+            "warning: {error}\n         save the stack's services too: rswarm backup-target save {target}\n"
+        ));
+    }
+}
+
+pub async fn back_up_all(client: &Client, stack: &str, wait: &Waiting) -> Result<()> {
+    let (data, mut failed) = (managed(client, stack).await?, Vec::new());
+    data.check_protected()?;
+    for row in data.protected() {
+        failed.extend(cluster_volume::back_up(client, &row.volume, wait).await.err());
+    }
+    if !wait.detach {
+        save_cluster(client, &data.record.backup).await;
+    }
+    show(client, stack, &ListArgs::default()).await?;
+    Error::gather(failed)
+}
+
+pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
+    let (stack, node) = (&args.stack, super::node::node_named(client, &args.node).await?.node);
+    let (data, name) = (StackData::read(client, stack).await?, node.display_name());
+    // Data that no node has needs a restore instead.
+    let away: Vec<&pb::StackDataRow> =
+        data.rows.iter().filter(|row| !row.node.is_empty() && row.node != name).collect();
+    let refusal = |row: &&pb::StackDataRow| {
+        Error::Conflict(format!("cannot move {} of stack {stack}: {}", row.name, row.no_move))
+    };
+    Error::gather(away.iter().filter(|row| !row.no_move.is_empty()).map(refusal).collect())?;
+    let volumes: Vec<&String> = away.iter().map(|row| &row.volume).filter(|volume| !volume.is_empty()).collect();
+    if !volumes.is_empty() {
+        edit(client, stack, StackVerb::ManageFolders, Vec::new()).await?;
+    }
+    // Nothing moves unless everything can.
+    let action = Action::BeginMove(request::Move { node: node.id.to_string(), limit: 0 });
+    for volume in &volumes {
+        cluster_volume::try_out(client, volume, action.clone()).await?;
+    }
+    for volume in volumes {
+        let before = cluster_volume::record(client, volume).await?;
+        if before.owner != Some(node.id) && !cluster_volume::begin(client, volume, action.clone()).await?.is_unchanged {
+            cluster_volume::finish(client, volume, Goal::Move, &before, &args.wait).await?;
+        }
+    }
+    move_home(client, stack, node.id).await?;
+    show(client, stack, &ListArgs::default()).await
+}
+
+/// Lets the home follow the data. Host paths and devices are not the same on another node, so their users keep it.
+async fn move_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
+    let data = StackData::read(client, stack).await?;
+    if data.record.home.is_none_or(|home| home == node) {
+        return Ok(());
+    }
+    let services = super::services_of_stack(client, stack).await?;
+    // A restored cluster has chosen a new home, but the old host may have returned with its folders.
+    let has_folders_there =
+        data.record.folders.iter().any(|folder| folder.state == FolderState::Plain && folder.is_written);
+    let staying = services.iter().find(|view| view.service.spec.is_at_home() && !has_folders_there);
+    let has_folders = data.record.folders.iter().any(|folder| folder.state == FolderState::InPlace);
+    match staying {
+        _ if data.has_lost_home => return set_home(client, stack, node).await,
+        Some(view) => {
+            note(&format!("note: {} stays on the stack's home, because it uses that host\n", view.service.spec.name))
+        }
+        None if has_folders => {
+            note("note: the stack keeps its home; repeat this command when its folders have moved\n")
+        }
+        None => return set_home(client, stack, node).await,
+    }
+    Ok(())
+}
+
+/// Carries out `--to-volume` for a path in the project.
+pub async fn convert(client: &Client, stack: &str, path: &Path, quiet: bool) -> Result<()> {
+    let path = path.components().collect::<PathBuf>().display().to_string();
+    let StackData { record, rows, .. } = StackData::read(client, stack).await?;
+    let volume = rswarm_types::spec::folder_volume(stack, Path::new(&path));
+    let folder = record.folders.iter().find(|folder| folder.path == path);
+    // A first deploy from another machine has made a volume at once.
+    if folder.map_or(rows.iter().any(|row| row.volume == volume), |folder| folder.state == FolderState::Volume) {
+        return Ok(());
+    }
+    edit(client, stack, StackVerb::ManageFolders, vec![path]).await?;
+    let Some(folder) = folder else { return Ok(()) };
+    let volume = record.volume_of(folder);
+    let before = cluster_volume::record(client, &volume).await?;
+    note(&format!("Copying {} to volume {volume}\n", folder.source));
+    cluster_volume::begin(client, &volume, Action::Convert(Plain {})).await?;
+    cluster_volume::finish(client, &volume, Goal::Move, &before, &Waiting { quiet, ..Waiting::default() }).await?;
+    note(&format!("volume {volume} has the data now; you can delete {}\n", folder.source));
+    Ok(())
+}

@@ -1,0 +1,232 @@
+//! The command `stack restore`, and the data of `stack rollback --with-data`.
+//!
+//! No task of the stack starts until all its restores have ended, so no program sees old and new data together.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
+use rswarm_types::stack::{SavePoint, SavedGroup, StackVerb};
+use rswarm_types::volume::Phase;
+
+use super::cluster_volume::{self, NS_PER_MS};
+use super::stack_data::{self, StackData};
+use crate::args::cluster_volume::Waiting;
+use crate::args::stack_data::Restore;
+use crate::client::Client;
+use crate::errors::{Error, Result};
+use crate::logs;
+use crate::output::{line, note};
+use crate::progress::volume::Goal;
+
+/// The restores that bring a stack's data back.
+pub struct Restores {
+    data: StackData,
+    /// The deploy whose images wrote the data; 0 = unknown.
+    pub deploy: u64,
+    /// One volume of each group, with its backup.
+    wanted: Vec<(String, request::Restore)>,
+}
+
+pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
+    if args.cancel {
+        return cancel(client, &args.stack).await;
+    }
+    let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, Timestamp::now())).transpose()?;
+    let restores = match args.deploy {
+        Some(_) => Restores::of_deploy(client, &args.stack, args.deploy).await?,
+        None => Restores::at(client, &args.stack, at.map(|at| at / NS_PER_MS)).await?,
+    };
+    if restores.data.has_lost_home && !args.dry_run {
+        let node = super::node::node_named(client, "self").await?.node;
+        stack_data::set_home(client, &args.stack, node.id).await?;
+        note(&format!("{} is the new home of stack {}\n", node.display_name(), args.stack));
+    }
+    restores.check(client, args.dry_run).await?;
+    if args.dry_run {
+        return Ok(());
+    }
+    restores.hold_tasks(client).await?;
+    let result = restores.begin_and_wait(client, &args.wait).await;
+    // While all data is as before, a failure is no reason to hold the tasks.
+    if matches!(result, Err(Error::Failed(_) | Error::Conflict(_))) && restores.has_changed_nothing(client).await? {
+        stack_data::edit(client, &args.stack, StackVerb::AwaitRestores, Vec::new()).await?;
+    }
+    restores.with_advice(client, result).await?;
+    line(&args.stack)
+}
+
+async fn cancel(client: &Client, stack: &str) -> Result<()> {
+    for volume in &StackData::read(client, stack).await?.record.restoring {
+        if matches!(cluster_volume::record(client, volume).await?.phase, Phase::Restoring(_)) {
+            cluster_volume::begin(client, volume, Action::Cancel(Plain {})).await?;
+        }
+    }
+    stack_data::edit(client, stack, StackVerb::AwaitRestores, Vec::new()).await?;
+    line(stack)
+}
+
+impl Restores {
+    /// Chooses the latest backups that are not newer than a wall time.
+    async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
+        let data = StackData::read(client, stack).await?;
+        data.check_protected()?;
+        let is_latest = |point: &&SavePoint| {
+            point.backups.iter().any(|saved| data.rows.iter().any(|row| row.backed_up == saved.wall.0))
+        };
+        if at.is_none() && data.record.save_points.last().filter(is_latest).is_some() {
+            note(
+                "warning: the latest backups are from before the last change of an image, so its migrations must run again\n",
+            );
+        }
+        let wanted = data
+            .protected()
+            .iter()
+            .map(|row| (row.volume.clone(), request::Restore { at, ..Default::default() }))
+            .collect();
+        Ok(Self { data, deploy: 0, wanted })
+    }
+
+    /// Chooses the save point of a deploy; `None` = the latest one.
+    pub async fn of_deploy(client: &Client, stack: &str, number: Option<u64>) -> Result<Self> {
+        let data = StackData::read(client, stack).await?;
+        let complete = || data.record.save_points.iter().filter(|point| !point.backups.is_empty() && point.deploy > 0);
+        // An older save point would silently undo more than the last change of an image.
+        let latest = data.record.save_points.last().map(|point| point.deploy);
+        let Some(point) = complete().rfind(|point| Some(point.deploy) == number.or(latest)).cloned() else {
+            // `down` has ended the history, but the backups from before the next `up` exist.
+            if let Some(time) =
+                data.record.save_points.last().filter(|point| point.deploy == 0 && number.is_none()).and_then(time_of)
+            {
+                return Err(Error::Conflict(format!(
+                    "stack {stack} has no history from before its last change of an image, but its data was saved\n       \
+                     rswarm down; rswarm stack restore --at {time} {stack}; then deploy the earlier files"
+                )));
+            }
+            let known: Vec<String> = complete().map(|point| point.deploy.to_string()).collect();
+            let known =
+                if known.is_empty() { "no deploy".to_owned() } else { format!("only deploy {}", known.join(", ")) };
+            return Err(Error::Conflict(format!(
+                "stack {stack} has the data of {known}; a stack with a backup target is saved before each change of an image\n       \
+                 choose other backups: rswarm stack restore --at TIME {stack}"
+            )));
+        };
+        let age = crate::human::ago(
+            point.backups.iter().map(|saved| saved.wall).min().unwrap_or_default(),
+            crate::human::now(),
+        );
+        if number.is_none() {
+            let history =
+                client.read(crate::client::reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
+            if point.deploy < history.previous {
+                return Err(Error::Conflict(format!(
+                    "stack {stack} was not saved before its last change; its last saved data is that of deploy {0}, from {age}\n       to go back that far, add: --to {0}",
+                    point.deploy
+                )));
+            }
+        }
+        note(&format!("The data of deploy {} was saved {age}\n", point.deploy));
+        let wanted = restores_of(client, &point).await?;
+        Ok(Self { data, deploy: point.deploy, wanted })
+    }
+
+    /// Fails unless all restores can begin, and names the data that they leave out.
+    pub async fn check(&self, client: &Client, prints_plan: bool) -> Result<()> {
+        let client = &client.waiting_for("looking for the data to restore".into());
+        for (volume, wanted) in &self.wanted {
+            let notes = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await?;
+            if prints_plan {
+                notes.iter().try_for_each(|text| line(text))?;
+            }
+        }
+        let rows = &self.data.rows;
+        let restored: Vec<_> =
+            rows.iter().filter(|row| self.wanted.iter().any(|(volume, _)| *volume == row.volume)).collect();
+        for row in rows
+            .iter()
+            .filter(|row| restored.iter().all(|own| own != row && (own.group.is_empty() || own.group != row.group)))
+        {
+            note(&format!("warning: {} is not in these backups, and stays as it is\n", row.name));
+        }
+        Ok(())
+    }
+
+    pub fn has_target(&self) -> bool {
+        !self.data.protected().is_empty()
+    }
+
+    pub async fn hold_tasks(&self, client: &Client) -> Result<()> {
+        let volumes = self.wanted.iter().map(|(volume, _)| volume.clone()).collect();
+        stack_data::edit(client, &self.data.record.name, StackVerb::AwaitRestores, volumes).await
+    }
+
+    /// Begins all restores, and waits for them. Call [`Self::hold_tasks`] first.
+    pub async fn run(&self, client: &Client, wait: &Waiting) -> Result<()> {
+        self.with_advice(client, self.begin_and_wait(client, wait).await).await
+    }
+
+    /// After an error, tells the user that the stack's tasks are still held.
+    pub async fn with_advice<T>(&self, client: &Client, result: Result<T>) -> Result<T> {
+        if result.is_err()
+            && StackData::read(client, &self.data.record.name).await.is_ok_and(|now| !now.record.restoring.is_empty())
+        {
+            note(&format!(
+                "No task of stack {0} starts until its data is restored. Repeat this command, or: rswarm stack restore --cancel {0}\n",
+                self.data.record.name
+            ));
+        }
+        result
+    }
+
+    async fn has_changed_nothing(&self, client: &Client) -> Result<bool> {
+        for (volume, _) in &self.wanted {
+            if matches!(cluster_volume::record(client, volume).await?.phase, Phase::Restoring(_)) {
+                return Ok(false);
+            }
+        }
+        let now = StackData::read(client, &self.data.record.name).await?.record;
+        Ok(self.data.record.restoring.is_empty() && now.restoring.len() == self.wanted.len())
+    }
+
+    async fn begin_and_wait(&self, client: &Client, wait: &Waiting) -> Result<()> {
+        let mut begun = Vec::new();
+        for (volume, wanted) in &self.wanted {
+            begun.push((volume, cluster_volume::record(client, volume).await?));
+            cluster_volume::begin_restore(client, volume, wanted.clone(), false).await?;
+        }
+        // Each wait includes the start of the tasks, which needs all restores. So the first failure must end them all.
+        let wait = &Waiting { quiet: wait.quiet || begun.len() > 1, ..*wait };
+        let waits =
+            begun.iter().map(|(volume, before)| cluster_volume::finish(client, volume, Goal::Restore, before, wait));
+        futures::future::try_join_all(waits).await.map(drop)
+    }
+}
+
+/// Returns a restore for each group that has volumes of a save point now, also if no service mounts them any more.
+async fn restores_of(client: &Client, point: &SavePoint) -> Result<Vec<(String, request::Restore)>> {
+    let (mut wanted, mut snapshots) = (Vec::new(), BTreeMap::new());
+    for SavedGroup { volumes, target, snapshot, .. } in &point.backups {
+        for volume in volumes {
+            let group = cluster_volume::record(client, volume).await?;
+            match snapshots.insert(group.volumes.first().unwrap_or(volume).clone(), snapshot) {
+                None => wanted.push((
+                    volume.clone(),
+                    request::Restore { target: target.clone(), snapshot: snapshot.clone(), ..Default::default() },
+                )),
+                Some(other) if other == snapshot => {}
+                Some(_) => {
+                    return Err(Error::Conflict(format!(
+                        "{volume} shares a task with other volumes now; restore them one by one: rswarm volume restore --snapshot {snapshot} {volume}"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(wanted)
+}
+
+/// Returns a value of `--at` that chooses the backups of a save point.
+fn time_of(point: &SavePoint) -> Option<String> {
+    let last = point.backups.iter().map(|saved| saved.wall.0).max()?;
+    Timestamp::from_second(i64::try_from(last / 1_000 + 1).ok()?).ok().map(|time| time.to_string())
+}

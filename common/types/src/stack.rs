@@ -1,0 +1,180 @@
+//! The record of a stack. It outlives the stack's services for as long as their data exists.
+
+use std::path::Path;
+
+use crate::NodeId;
+use crate::spec::{file_volume, folder_volume};
+use crate::units::TimestampMs;
+
+/// The value of `--backup` and of `x-rswarm.backup` that turns backups off.
+pub const NO_BACKUP: &str = "none";
+
+/// The facts about a stack that belong to none of its services.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StackRecord {
+    pub name: String,
+    pub meaning: Meaning,
+    /// The folder with the project's data, or else that of the last deploy from a folder.
+    pub origin: Option<ProjectOrigin>,
+    /// The services in the files of the last deploy.
+    pub services: Vec<ListedService>,
+    /// The node with the project's folders, host paths and devices. It may have been removed.
+    pub home: Option<NodeId>,
+    /// Something ties the stack to its home, so the next deploy must not choose another one.
+    pub uses_home: bool,
+    /// Sorted by path, so a folder comes before those inside it.
+    pub folders: Vec<ProjectFolder>,
+    /// The backup target for all data without settings of its own; empty = none.
+    pub backup: String,
+    /// The volumes with `backup: none`.
+    pub without_backup: Vec<String>,
+    /// Oldest first. Only the last one can be incomplete.
+    pub save_points: Vec<SavePoint>,
+    /// The volumes that a restore has not replaced yet. Until then, no task of the stack starts.
+    pub restoring: Vec<String>,
+}
+
+/// The rules by which a stack's files are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Meaning {
+    #[default]
+    Swarm,
+    Compose,
+}
+
+/// A project's folder on a client's machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProjectOrigin {
+    /// The machine's host name; empty = unknown.
+    pub host: String,
+    pub folder: String,
+    /// Stays the same when the folder is renamed; empty = unknown.
+    pub identity: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListedService {
+    pub name: String,
+    /// See [`crate::spec::ServiceSpec::image_name`].
+    pub image_name: String,
+}
+
+/// A folder or file of the project that services mount on the stack's home.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProjectFolder {
+    /// The path in the project, such as `./data`.
+    pub path: String,
+    /// The path on the home.
+    pub source: String,
+    pub is_file: bool,
+    /// A task has had it for writing.
+    pub is_written: bool,
+    pub state: FolderState,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FolderState {
+    /// The folder has no backups, and keeps its services on the home.
+    #[default]
+    Plain,
+    /// The folder is backed up where it is. Its first move turns it into a volume.
+    InPlace,
+    /// The volume has the data, and the folder is outdated.
+    Volume,
+}
+
+/// The backups of all data of a stack from before an image changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavePoint {
+    /// The entry of the history whose images wrote this data; 0 = the stack was down.
+    pub deploy: u64,
+    /// Versions of services from this log index on wait until the save point is complete.
+    pub holds_from: u64,
+    /// Only backups that start after this log index count.
+    pub asked: u64,
+    /// Empty until all backups have succeeded.
+    pub backups: Vec<SavedGroup>,
+}
+
+/// One backup of a group of volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavedGroup {
+    pub volumes: Vec<String>,
+    pub target: String,
+    pub snapshot: String,
+    pub wall: TimestampMs,
+}
+
+/// The facts that only a client with the project's folder knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProjectFacts {
+    pub origin: ProjectOrigin,
+    /// The user has chosen the stack's name. Otherwise, it is only the folder's name.
+    pub is_named: bool,
+    /// Other stacks whose origins no longer exist on the client's machine.
+    pub vanished: Vec<String>,
+    /// The project's data is now where the services of this deploy say, as after `--here`.
+    pub relocates: bool,
+    /// The paths in the project that are single files.
+    pub files: Vec<String>,
+}
+
+/// A change of a stack's record without a deploy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StackEdit {
+    pub stack: String,
+    pub verb: StackVerb,
+    /// Paths in the project for `ManageFolders`, and volumes for `AwaitRestores`.
+    pub names: Vec<String>,
+    /// The node for `SetHome`.
+    pub node: Option<NodeId>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StackVerb {
+    /// Lets these folders have backups and move; no names = all folders with data.
+    #[default]
+    ManageFolders,
+    SetHome,
+    /// Sets [`StackRecord::restoring`].
+    AwaitRestores,
+    /// Lets new images start without their save point.
+    SkipSavePoint,
+    /// Removes the record of a stack without services. Its data stays.
+    Forget,
+}
+
+impl StackRecord {
+    /// Returns the save point for which services wait.
+    #[must_use]
+    pub fn open_save_point(&self) -> Option<&SavePoint> {
+        self.save_points.last().filter(|point| point.backups.is_empty())
+    }
+
+    /// Returns whether the files of the last deploy had this service.
+    #[must_use]
+    pub fn lists(&self, service: &str) -> bool {
+        self.services.iter().any(|listed| listed.name == service)
+    }
+
+    /// Returns the name of the volume that stands for one of the stack's folders.
+    #[must_use]
+    pub fn volume_of(&self, folder: &ProjectFolder) -> String {
+        let path = Path::new(&folder.path);
+        if folder.is_file { file_volume(&self.name, path) } else { folder_volume(&self.name, path) }
+    }
+}
+
+impl ProjectOrigin {
+    /// Returns whether both are one folder, perhaps under two names.
+    #[must_use]
+    pub fn is_same_folder(&self, other: &Self) -> bool {
+        let is_renamed = !self.identity.is_empty() && self.identity == other.identity;
+        self.may_share_host(other) && (self.folder == other.folder || is_renamed)
+    }
+
+    #[must_use]
+    pub fn may_share_host(&self, other: &Self) -> bool {
+        self.host.is_empty() || other.host.is_empty() || self.host == other.host
+    }
+}

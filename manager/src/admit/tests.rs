@@ -1,0 +1,118 @@
+use std::sync::Arc;
+
+use rswarm_types::command::{StackChange, StackService};
+use rswarm_types::spec::{COMPOSE_LABEL, Mount, MountKind, STACK_LABEL};
+use rswarm_types::{NodeId, ServiceId};
+
+use super::*;
+use crate::orchestrate::harness::{Lab, replicated};
+
+const DB: ServiceId = ServiceId(50);
+const PATH: &str = "/var/lib/postgresql/data";
+
+/// Returns a service of the project `shop` with a volume, or with a folder if `source` is a path.
+fn service(name: &str, source: &str, target: &str) -> ServiceSpec {
+    let mut spec = replicated(&format!("shop_{name}"), 1);
+    spec.labels = [(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), NodeId(1).to_string())].into();
+    let kind = if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume };
+    spec.task.container.mounts = vec![Mount { kind, source: source.into(), target: target.into(), ..Mount::default() }];
+    spec.task.placement.volume_wait = Some(FOREVER);
+    spec
+}
+
+fn deploy(specs: &[ServiceSpec], accepted: &[&str]) -> Body {
+    let listed = |(spec, id): (&ServiceSpec, u128)| StackService {
+        id: ServiceId(id),
+        spec: Arc::new(spec.clone()),
+        auth: Default::default(),
+    };
+    let first = if specs[0].name == "shop_db" { DB.0 } else { 60 };
+    let (services, accept_data) =
+        (specs.iter().zip(first..).map(listed).collect(), accepted.iter().map(|path| (*path).into()).collect());
+    Body::DeployStack(Box::new(StackChange { name: "shop".into(), services, accept_data, ..StackChange::default() }))
+}
+
+fn admits(lab: &Lab, body: Body) -> bool {
+    admit(&lab.state, body, TimestampMs(lab.now)).is_ok()
+}
+
+/// Applies a command without `admit`, as after a race between two commands.
+fn force(lab: &mut Lab, body: Body) {
+    lab.run(body).unwrap();
+    lab.run_for(Duration::from_secs(30));
+}
+
+fn running(spec: ServiceSpec) -> Lab {
+    let mut lab = Lab::new(1);
+    force(&mut lab, deploy(&[spec], &[]));
+    lab
+}
+
+#[test]
+fn a_renamed_service_is_refused_while_its_predecessor_would_keep_running() {
+    let mut spec = service("db", "rows", "/rows");
+    spec.labels.remove(COMPOSE_LABEL);
+    let lab = running(spec.clone());
+    spec.name = "shop_pg".into();
+    let accepts = |spec: &ServiceSpec, prune| {
+        let Body::DeployStack(change) = deploy(std::slice::from_ref(spec), &[]) else { unreachable!() };
+        let single = Body::CreateService { id: ServiceId(60), spec: Arc::new(spec.clone()), auth: Default::default() };
+        [admits(&lab, Body::DeployStack(Box::new(StackChange { prune, ..*change }))), admits(&lab, single)]
+    };
+    assert_eq!([accepts(&spec, false), accepts(&spec, true)], [[false, false], [true, false]]);
+    spec.task.container.hostname = "pg".into();
+    spec.task.container.image.push_str("@sha256:1");
+    assert_eq!(accepts(&spec, false), [false, false]);
+    spec.task.container.env.push("ROLE=other".into());
+    assert_eq!(accepts(&spec, false), [false, true]);
+    spec.task.container.args = vec!["backup".into()];
+    assert_eq!(accepts(&spec, false), [true, true]);
+}
+
+#[test]
+fn a_consent_holds_for_one_change() {
+    let [old, new] = ["/old", "/new"].map(|folder| [service("db", folder, PATH)]);
+    let mut lab = running(old[0].clone());
+    assert!(!admits(&lab, deploy(&new, &[&format!("web:{PATH}")])));
+    force(&mut lab, deploy(&old, &[PATH]));
+    assert!(!admits(&lab, deploy(&new, &[])));
+    force(&mut lab, deploy(&new, &[&format!("db:{PATH}")]));
+    assert_eq!(lab.running(DB).len(), 1);
+    assert!(!admits(&lab, deploy(&old, &[])));
+}
+
+#[test]
+fn a_new_name_of_a_volume_is_consent_but_a_rollback_and_other_updates_are_not() {
+    let mut lab = running(service("db", "old", PATH));
+    let renamed = deploy(&[service("db", "new", PATH)], &[]);
+    assert!(admits(&lab, renamed.clone()));
+    force(&mut lab, renamed);
+    lab.rollback(DB);
+    lab.update(DB, |spec| spec.task.force_update += 1);
+    lab.run_for(Duration::from_secs(30));
+    assert!(lab.running(DB).is_empty());
+    assert!(lab.tasks(DB).iter().any(|task| task.status.error.contains(&format!("--accept-data {PATH}"))));
+}
+
+#[test]
+fn services_of_one_file_share_a_volume_unless_they_are_databases() {
+    for (path, tasks) in [("/uploads", 2), (PATH, 1)] {
+        let (mut lab, both) =
+            (Lab::new(1), deploy(&[service("db", "shared", path), service("worker", "shared", path)], &[]));
+        assert_eq!(admits(&lab, both.clone()), tasks == 2);
+        force(&mut lab, both);
+        assert_eq!(lab.running(DB).len() + lab.running(ServiceId(51)).len(), tasks);
+    }
+}
+
+#[test]
+fn an_unnamed_volume_gets_its_name_without_a_restart_and_survives_a_snapshot() {
+    let spec = service("db", "", PATH);
+    let mut lab = running(spec.clone());
+    force(&mut lab, deploy(&[spec], &[]));
+    assert_eq!(lab.tasks(DB).len(), 1);
+    assert_eq!(lab.tasks(DB)[0].spec.volume_names(DB, Slot::Number(1)), ["shop_db.1.var.lib.postgresql.data"]);
+    let records =
+        lab.state.records().map(|record| rswarm_api::Wire::from_pb(rswarm_api::Wire::to_pb(&record)).unwrap());
+    assert_eq!(State::from_records(records).unwrap().digest(), lab.state.digest());
+}

@@ -1,0 +1,142 @@
+//! The gate before each start: a task waits if a path would get other data than last time, or a second writer.
+//!
+//! The rules are in the store, and `admit` applies them beforehand. The gate also covers what no command causes or
+//! foresees: a removed node, an automatic rollback, autoscaling, two commands at once, and the content of an image.
+
+use std::collections::BTreeMap;
+
+use rswarm_scheduler::{Cluster, Decision, Outcome};
+use rswarm_store::{Obstacle, State, Twin};
+use rswarm_types::message::{HELD, WAITS_FOR_BACKUP};
+use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::task::{Slot, Task};
+use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::{NodeId, ServiceId, TaskId};
+
+use super::proposal::Proposal;
+
+/// A task for which the scheduler has chosen a node.
+struct Start<'a> {
+    service: &'a Service,
+    slot: Slot,
+    spec: &'a ServiceSpec,
+    spec_version: u64,
+    node: NodeId,
+}
+
+/// Takes back the placements that must not start.
+pub(super) fn check_placements(p: &Proposal<'_>, cluster: &mut Cluster, decisions: &mut [Decision]) {
+    let state = p.state;
+    if decisions.is_empty() || state.stacks().next().is_none() {
+        return;
+    }
+    let born: BTreeMap<TaskId, _> = p.born.iter().map(|born| (born.task.id, born)).collect_tree();
+    let (mut twins, mut passed) = (BTreeMap::<ServiceId, Vec<Twin<'_>>>::new(), Vec::new());
+    for decision in decisions {
+        let Outcome::Node(node) = decision.outcome else { continue };
+        let (id, slot, spec, spec_version) = match (born.get(&decision.task), state.task(decision.task)) {
+            (Some(born), _) => (born.task.service, born.task.slot, &born.spec, born.spec_version),
+            (None, Some(task)) => (task.service, task.slot, &task.spec, task.spec_version),
+            (None, None) => continue,
+        };
+        let Some(service) = state.service(id) else { continue };
+        let start = Start { service, slot, spec, spec_version, node };
+        let twins = twins.entry(id).or_insert_with(|| forbidden_twins(state, service));
+        let writer = twins.iter().find(|twin| is_writing(p, twin, &start, &passed)).map(|twin| twin.obstacle.clone());
+        let obstacle = writer.or_else(|| lost_data(state, &start));
+        match awaited_restore(state, spec).or_else(|| Some(held(spec, &obstacle?))) {
+            Some(why) => {
+                cluster.remove_task(decision.task);
+                decision.outcome = Outcome::Unplaced { explanation: why.into() };
+            }
+            None if twins.is_empty() => {}
+            None => passed.push(start),
+        }
+    }
+}
+
+/// Returns the twins beside which a service must not start.
+pub(crate) fn forbidden_twins<'a>(state: &'a State, service: &Service) -> Vec<Twin<'a>> {
+    let mut twins = state.twins(service);
+    twins
+        .retain(|twin| !twin.is_tolerated && (state.is_guarded(&service.spec) || state.is_guarded(&twin.service.spec)));
+    twins
+}
+
+/// Returns whether a twin has a task on the node. The node itself waits for tasks that were told to stop.
+fn is_writing(p: &Proposal<'_>, twin: &Twin<'_>, start: &Start<'_>, passed: &[Start<'_>]) -> bool {
+    let (twin, is_on_server) = (twin.service, twin.is_on_server);
+    let is_rival = |slot: Slot, node: Option<NodeId>| {
+        (twin.id, slot) != (start.service.id, start.slot) && (is_on_server || node == Some(start.node))
+    };
+    let stays =
+        |task: &Task| task.is_live() && task.status.state >= TaskState::Assigned && !p.stopped.contains(&task.id);
+    p.state.tasks_of_service(twin.id).any(|task| stays(task) && is_rival(task.slot, task.node))
+        || passed.iter().any(|other| other.service.id == twin.id && is_rival(other.slot, Some(other.node)))
+}
+
+fn lost_data(state: &State, start: &Start<'_>) -> Option<Obstacle> {
+    if !state.is_guarded(start.spec) {
+        return None;
+    }
+    // A slot that an update has not reached restarts with the mounts that it had.
+    let mut all =
+        if start.spec_version == start.service.spec_version { state.other_data(start.spec) } else { Vec::new() };
+    all.extend(state.data_elsewhere(start.service.id, start.slot, start.spec, Some(start.node)));
+    all.into_iter().next()
+}
+
+fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> String {
+    let Obstacle { problem, remedy, .. } = obstacle;
+    format!("{HELD}{problem}; {remedy}; or start anyway: rswarm service update {} {}", obstacle.flag(), spec.name)
+}
+
+fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<String> {
+    let stack = state.stack_of(spec).filter(|stack| !stack.restoring.is_empty())?;
+    Some(format!("waits until the data of its stack is restored: {}", stack.restoring.join(", ")))
+}
+
+/// Returns whether a prepared task may start. Only its node can tell where a new image has its `VOLUME`s.
+pub(super) fn may_start(state: &State, task: &Task) -> bool {
+    let is_known = task.status.state >= TaskState::Ready || !state.awaits_image(&task.spec);
+    is_known && awaited_restore(state, &task.spec).is_none() && moved_volume(state, task).is_none()
+}
+
+fn moved_volume(state: &State, task: &Task) -> Option<Obstacle> {
+    let is_waiting = task.desired == DesiredState::Ready && state.is_guarded(&task.spec);
+    if is_waiting { state.moved_volume(task) } else { None }
+}
+
+/// Returns why a service's present version waits for the save point of its stack.
+pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<String> {
+    let stack = state.stack_of(&service.spec)?;
+    let point = stack.open_save_point().filter(|point| service.spec_version >= point.holds_from)?;
+    let is_rollback = |state| matches!(state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted);
+    if service.update.as_ref().is_some_and(|update| is_rollback(update.state)) && state.has_run_image(&service.spec) {
+        return None;
+    }
+    let failure = state.unsaved_groups(stack).into_iter().find_map(|group| {
+        Some((group.name.clone(), crate::volumes::backups::failure_since(state, group, point.asked)?))
+    });
+    let unmanageable = || {
+        state.unmanaged_data(stack).into_iter().find_map(|name| {
+            let why = crate::volumes::usage::unmanaged(state, &name)
+                .map(|(_, node)| node.is_none().then(|| "no node has it".to_owned()));
+            Some((name, why.unwrap_or_else(Some)?))
+        })
+    };
+    let Some((volume, why)) = failure.or_else(unmanageable) else { return Some(WAITS_FOR_BACKUP.to_owned()) };
+    Some(format!(
+        "{HELD}the new version waits for a backup of {volume}, but {why}; \
+         try again: rswarm stack backup {0}; or go on without it: rswarm stack backup --skip {0}",
+        stack.name
+    ))
+}
+
+/// Returns the text that explains to users why a task on a node, or its update, waits at the gate.
+pub(crate) fn remark(state: &State, task: &Task) -> Option<String> {
+    let service = state.service(task.service).filter(|_| task.is_live())?;
+    awaited_backup(state, service).or_else(|| Some(held(&task.spec, &moved_volume(state, task)?)))
+}

@@ -1,0 +1,135 @@
+//! Tells users what the records of stacks and their data show. Stacks without the gate get lasting findings instead.
+
+use rswarm_store::{Replacement, State};
+use rswarm_types::message::HELD;
+use rswarm_types::service::Service;
+use rswarm_types::service_data::{Consent, DataKind, Risk};
+use rswarm_types::shell;
+use rswarm_types::task::Slot;
+
+use super::{Finding, finding};
+use crate::orchestrate::gate;
+
+/// Returns the lasting problems with the data of a service.
+pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
+    let Some(stack) = state.stack_of(&service.spec) else { return Vec::new() };
+    let mut found = replaced_data(state, service);
+    found.extend(held_task(state, service));
+    for twin in state.twins(service).into_iter().filter(|twin| twin.service.id != service.id) {
+        let advice =
+            format!("{}; if this is intended: {}", twin.obstacle.remedy, accept(service, &twin.obstacle.consent.path));
+        found.push(finding("volume-writers", false, service, &twin.obstacle.problem, advice));
+    }
+    if !stack.restoring.is_empty() {
+        let problem = format!("no task starts until a restore has replaced {}", stack.restoring.join(", "));
+        let advice = format!(
+            "if the restore has failed, repeat it; or start with the present data: rswarm stack restore --cancel {}",
+            stack.name
+        );
+        found.push(finding("task-held", false, service, &problem, advice));
+    }
+    found.extend(lost_home(state, service));
+    found
+}
+
+fn accept(service: &Service, path: &str) -> String {
+    format!("rswarm service update --accept-data {} {}", shell::word(path), service.spec.name)
+}
+
+/// Reports the data that a service has left, and the data that it loses with each task.
+fn replaced_data(state: &State, service: &Service) -> Vec<Finding> {
+    let (spec, mut found) = (&service.spec, Vec::new());
+    let Some(data) = state.data_of(spec) else { return found };
+    for old in data.left.iter().filter(|old| state.exists(data, old)) {
+        let path = &old.mount.target;
+        let problem =
+            format!("{path} has other data than before; its earlier data is in {}", state.describe(&spec.name, old));
+        let advice = format!("mount it there again; or accept the present data: {}", accept(service, path));
+        found.push(finding("data-replaced", false, service, &problem, advice));
+    }
+    for path in data.paths.iter().filter(|own| own.kind == DataKind::Temporary).map(|own| &own.mount.target) {
+        // `volume-covered` reports a path inside a named volume.
+        let is_covered = spec.named_volumes().any(|mount| std::path::Path::new(path).starts_with(&mount.target));
+        if !is_covered && !spec.is_compose() && !state.has_consent(spec, &Consent::new(path, Risk::Temporary, "")) {
+            let problem = format!("the volume at {path} has no name, so its data ends with each task");
+            let advice = format!(
+                "save its files, and mount a named volume there; if it is only a cache: {}",
+                accept(service, path)
+            );
+            found.push(finding("volume-unnamed", false, service, &problem, advice));
+        }
+    }
+    found
+}
+
+fn held_task(state: &State, service: &Service) -> Option<Finding> {
+    state.tasks_of_service(service.id).filter(|task| task.is_live()).find_map(|task| {
+        let why = gate::remark(state, task).unwrap_or_else(|| task.status.error.clone());
+        let advice = format!("rswarm stack data {}", service.spec.stack()?);
+        why.starts_with(HELD)
+            .then(|| finding("task-held", true, service, &format!("{} {why}", task.short_name()), advice))
+    })
+}
+
+fn lost_home(state: &State, service: &Service) -> Option<Finding> {
+    let stack = state.stack_of(&service.spec).filter(|_| service.spec.is_at_home())?;
+    let home = stack.home.filter(|home| state.host_of(*home).is_none())?;
+    let problem = format!("it needs the home of its stack, the removed node {}", home.short());
+    let advice = format!("let that host join again, or choose another home: rswarm stack move {} NODE", stack.name);
+    Some(finding("task-held", true, service, &problem, advice))
+}
+
+/// Returns a warning for each path at which the new tasks of a service do not find what the old ones have written.
+pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<String> {
+    let (name, mut all) = (&service.spec.name, Vec::new());
+    // Below feature level 6, only `before` has records, and no spec names its unnamed volumes.
+    let has_records = after.level() == before.level();
+    let state = if has_records { after } else { before };
+    for Replacement { old, new } in state.replacements(&service.spec) {
+        let change = match new.map(|new| new.data_name()).filter(|name| !name.is_empty()) {
+            _ if old.kind == DataKind::Temporary || old.kind == DataKind::Unnamed && !has_records => continue,
+            Some(other) => format!("changes to {other}"),
+            None => "starts empty".to_owned(),
+        };
+        let settings = if state.volume_policy(&old.mount.source).is_some() { ", and so do its settings" } else { "" };
+        all.push(format!(
+            "service {name}: {} {change}; its data stays in {}{settings}",
+            old.mount.target,
+            state.describe(name, old)
+        ));
+    }
+    if let Some(data) = before.data_of(&service.spec) {
+        let ending = data.paths.iter().filter(|old| old.kind == DataKind::Temporary && before.exists(data, old));
+        for path in ending
+            .map(|old| &old.mount.target)
+            .filter(|path| !data.consents.contains(&Consent::new(path, Risk::Temporary, "")))
+        {
+            all.push(format!("service {name}: the volume at {path} has no name, so its data ends with the old task"));
+        }
+    }
+    if before.service(service.id).is_none() {
+        all.extend(possible_renames(before, after, service));
+    }
+    all
+}
+
+/// Warns about the services of a stack that a new one may be under another name and with other settings.
+fn possible_renames(before: &State, after: &State, new: &Service) -> Vec<String> {
+    let (spec, first) = (&new.spec, Slot::Number(1));
+    let names = spec.volume_names(new.id, first);
+    let is_decided = !names.is_empty() && names.iter().all(|name| after.writers(name).is_some());
+    let is_alike = |old: &Service| {
+        after.service_named(&old.spec.name).is_some_and(|own| own.id == old.id)
+            && old.spec.image_name() == spec.image_name()
+            && spec.writes_with((new.id, first), &old.spec, (old.id, first))
+    };
+    let others =
+        before.members(spec.stack().unwrap_or_default()).into_iter().filter(|old| !is_decided && is_alike(old));
+    let told = |old: &str| {
+        format!(
+            "service {}: {old} runs the same image on its data; if this is a rename: rswarm service rm {old}",
+            spec.name
+        )
+    };
+    others.map(|old| told(&old.spec.name)).collect()
+}

@@ -1,0 +1,126 @@
+//! Lists the data of a stack: where it is, whether it has a backup, and whether it can move. Pure.
+
+use std::path::Path;
+
+use rswarm_api::pb;
+use rswarm_store::State;
+use rswarm_types::TimestampMs;
+use rswarm_types::command::Body;
+use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
+use rswarm_types::stack::{StackEdit, StackRecord, StackVerb};
+
+use super::usage::Survey;
+use super::{backups, requests, target, usage};
+
+/// Returns a row for each volume, folder and host path that the stack's services have written.
+pub(crate) fn rows(state: &State, stack: &StackRecord) -> Vec<pb::StackDataRow> {
+    // Folders get the names of their volumes as in `stack move`. This cannot fail for a stack that exists.
+    let (mut state, verb) = (state.clone().without_logs(), StackVerb::ManageFolders);
+    requests::try_out(
+        &mut state,
+        Body::EditStack(StackEdit { stack: stack.name.clone(), verb, ..StackEdit::default() }),
+        TimestampMs(0),
+    );
+    let list = List { state: &state, survey: Survey::of(&state), stack };
+    let mut rows: Vec<pb::StackDataRow> = Vec::new();
+    for data in state.data_of_stack(&stack.name) {
+        for row in data.paths.iter().flat_map(|path| list.of_path(data, path)) {
+            if rows.iter().all(|known| (&known.name, &known.volume) != (&row.name, &row.volume)) {
+                rows.push(row);
+            }
+        }
+    }
+    rows
+}
+
+struct List<'a> {
+    state: &'a State,
+    survey: Survey<'a>,
+    stack: &'a StackRecord,
+}
+
+impl List<'_> {
+    fn of_path(&self, data: &ServiceData, path: &DataPath) -> Vec<pb::StackDataRow> {
+        let mount = &path.mount;
+        let why = match path.kind {
+            DataKind::Host => "a path of the host".to_owned(),
+            DataKind::Foreign => "a file server, device or plugin".to_owned(),
+            DataKind::Temporary => "it has no name, and ends with its task".to_owned(),
+            DataKind::Project if mount.volume_source().starts_with('/') => {
+                let outer =
+                    self.stack.folders.iter().find(|own| Path::new(&mount.bind.project_path).starts_with(&own.path));
+                outer
+                    .and_then(|own| self.state.why_unmanageable(self.stack, own))
+                    .unwrap_or_else(|| "a path of the host".to_owned())
+            }
+            DataKind::Named | DataKind::Unnamed | DataKind::Project => {
+                let volumes = self.state.volumes_behind(path).into_iter();
+                return volumes.map(|volume| self.of_volume(data, path, volume)).collect();
+            }
+        };
+        // Every node can reach a file server, and nothing waits for an anonymous volume.
+        let is_free = path.kind == DataKind::Temporary || path.kind == DataKind::Foreign;
+        vec![pb::StackDataRow {
+            name: self.name(data, path, &mount.source),
+            node: self.node_of(data, &mount.source),
+            no_move: if is_free { String::new() } else { why.clone() },
+            no_backup: why,
+            ..pb::StackDataRow::default()
+        }]
+    }
+
+    fn of_volume(&self, data: &ServiceData, path: &DataPath, volume: String) -> pb::StackDataRow {
+        let (state, group) = (self.state, self.state.group_of_volume(&volume));
+        let together = self.survey.group(&volume).map(|(volumes, _)| volumes);
+        let is_used = !usage::services(state, std::slice::from_ref(&volume)).is_empty();
+        let no_backup = match (group, &together) {
+            (Some(group), _) if state.volume_settings(group).backup.is_some() => String::new(),
+            _ if self.stack.backup.is_empty() => "the stack has no backup target".to_owned(),
+            _ if state.protector_of(&volume).is_none() => "it has backup: none".to_owned(),
+            (_, Err(why)) => why.clone(),
+            _ if !is_used => "no service uses it".to_owned(),
+            _ => String::new(),
+        };
+        let no_move = match together {
+            Ok(_) if !is_used && group.is_none() && !path.mount.is_named_volume() => "no service uses it".to_owned(),
+            Ok(volumes) => self.anchor(&volumes).unwrap_or_default(),
+            Err(why) => why,
+        };
+        let node = match group {
+            Some(group) => group.owner.map(|owner| state.node_name(owner)).unwrap_or_default(),
+            None => self.node_of(data, if path.mount.is_named_volume() { &volume } else { &path.mount.source }),
+        };
+        pb::StackDataRow {
+            name: self.name(data, path, &volume),
+            group: group.map(|group| group.name.clone()).unwrap_or_default(),
+            backed_up: group.and_then(|group| backups::last_whole(group)).map_or(0, |last| last.wall.0),
+            volume,
+            node,
+            no_backup,
+            no_move,
+        }
+    }
+
+    /// Returns why the services of these volumes cannot leave their node.
+    fn anchor(&self, volumes: &[String]) -> Option<String> {
+        let mut at_home = usage::services(self.state, volumes).into_iter().filter(|own| own.spec.is_at_home());
+        let need = at_home.find_map(|own| Some(format!("{} uses {}", own.spec.name, self.state.home_need(&own.spec)?)));
+        need.or_else(|| target::anchor(self.state, volumes))
+    }
+
+    /// Returns the name by which the stack's files know some data.
+    fn name(&self, data: &ServiceData, path: &DataPath, source: &str) -> String {
+        let short = |name: &str| name.strip_prefix(&format!("{}_", self.stack.name)).unwrap_or(name).to_owned();
+        let folder = self.stack.folders.iter().find(|own| own.source == source || self.stack.volume_of(own) == source);
+        match (path.kind, folder) {
+            (DataKind::Unnamed | DataKind::Temporary, _) => format!("{}:{}", short(&data.service), path.mount.target),
+            (_, Some(folder)) => folder.path.clone(),
+            _ => short(source),
+        }
+    }
+
+    fn node_of(&self, data: &ServiceData, source: &str) -> String {
+        let uses = self.state.locations_of(source).max_by_key(|one| (one.service == data.service, one.has_run));
+        uses.and_then(|one| self.state.host_of(one.node)).map(|id| self.state.node_name(id)).unwrap_or_default()
+    }
+}

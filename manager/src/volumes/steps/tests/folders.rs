@@ -1,0 +1,66 @@
+//! Tests of the steps that turn a folder in place into a real volume.
+
+use rswarm_types::ServiceId;
+use rswarm_types::command::{StackChange, StackService};
+use rswarm_types::parse::parse_mount;
+use rswarm_types::spec::{COMPOSE_LABEL, STACK_LABEL};
+use rswarm_types::stack::StackEdit;
+use rswarm_types::volume::{FolderInPlace, RestoreSource};
+
+use super::*;
+use crate::orchestrate::harness::replicated;
+
+const DATA: &str = "shop_folder.data";
+
+impl World {
+    /// Returns a cluster in which `A` has the folder `./data` in place.
+    fn with_folder() -> Self {
+        let mut mount = parse_mount("type=bind,src=/srv/shop/data,dst=/data").unwrap();
+        mount.bind.project_path = "./data".into();
+        let mut spec = replicated("shop_web", 1);
+        spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), A.to_string())]);
+        spec.task.placement.constraints.push(format!("node.id=={A}"));
+        spec.task.container.mounts.push(mount);
+        let services = vec![StackService { id: ServiceId(50), spec: spec.into(), auth: Default::default() }];
+
+        let mut lab = Lab::new(2);
+        lab.run(Body::DeployStack(Box::new(StackChange { name: "shop".into(), services, ..Default::default() })))
+            .unwrap();
+        lab.settle();
+        lab.run(Body::EditStack(StackEdit { stack: "shop".into(), ..Default::default() })).unwrap();
+        let mut world = Self { lab, memory: Memory::default() };
+        world.change(VolumeChange::Adopt { id: GROUP, volumes: vec![DATA.into()], owner: Some(A) }).unwrap();
+        world.report(A, world.marked(1));
+        assert_eq!(world.folders().len(), 1);
+        world
+    }
+
+    fn folders(&self) -> Vec<FolderInPlace> {
+        self.lab.state.folders_in_place(&self.group())
+    }
+}
+
+#[test]
+fn a_conversion_waits_for_the_last_pass_after_the_seal() {
+    let mut world = World::with_folder();
+    world.step(Step::BeginRestore { to: A, source: RestoreSource::Folder { volume: DATA.into() } }).unwrap();
+    let done = Some((world.group().entry, Work::Done(Progress::default())));
+    world.report(A, VolumeReport { work: done.clone(), ..world.marked(1) });
+    let mark = world.marked(2).mark.map(|mark| Mark { role: MarkRole::Sealed, entry: world.group().entry, ..mark });
+    world.report(A, VolumeReport { mark: mark.clone(), ..world.plain() });
+    assert_eq!(world.folders().len(), 1);
+    world.report(A, VolumeReport { mark, work: done, ..world.plain() });
+    assert_eq!((world.folders(), world.group().phase), (Vec::new(), Phase::Ready));
+}
+
+#[test]
+fn the_mark_of_a_confirmed_owner_decides_whether_it_has_a_folder() {
+    for has_folder in [true, false] {
+        let mut world = World::with_folder();
+        let in_place = if has_folder { world.folders() } else { Vec::new() };
+        world.report(A, VolumeReport { doubt: "has lost its disk".into(), ..world.plain() });
+        let mark = Mark { volumes: vec![DATA.into()], in_place: in_place.clone(), ..world.marked(1).mark.unwrap() };
+        world.report(A, VolumeReport { mark: Some(mark), ..world.plain() });
+        assert_eq!((world.folders(), world.group().phase), (in_place, Phase::Ready));
+    }
+}

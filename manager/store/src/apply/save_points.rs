@@ -1,0 +1,78 @@
+//! Save points: a stack with a backup target is saved before a new image touches its data.
+
+use rswarm_types::command::Body;
+use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord};
+use rswarm_types::volume::VolumeGroup;
+
+use super::Draft;
+use crate::State;
+
+impl Draft {
+    /// Opens a save point in each stack in which a command has changed an image. Rollbacks never wait for one.
+    pub(super) fn open_save_points(&mut self, before: &State, body: &Body) {
+        let moves_on = matches!(
+            body,
+            Body::DeployStack(_)
+                | Body::CreateService { .. }
+                | Body::UpdateService { rollback: false, .. }
+                | Body::ReportImage(_)
+        );
+        if !moves_on || self.state.stacks.is_empty() {
+            return;
+        }
+        for id in self.changed.services.clone() {
+            let Some(spec) = self.state.service(id).map(|service| &service.spec) else { continue };
+            let Some(stack) = self.state.stack_of(spec).filter(|stack| !stack.backup.is_empty()) else { continue };
+            let running = before.service_named(&spec.name).map(|old| &old.spec.task.container.image);
+            let image = running.or(before.data_of(spec).map(|data| &data.image));
+            if image != Some(&spec.task.container.image) && !before.data_of_stack(&stack.name).is_empty() {
+                self.open_save_point(before, stack.clone());
+            }
+        }
+    }
+
+    fn open_save_point(&mut self, before: &State, mut stack: StackRecord) {
+        // No new image has started while a save point is open, so that one still belongs to its deploy.
+        let open = stack.save_points.pop_if(|point| point.backups.is_empty());
+        let point = open.unwrap_or_else(|| {
+            let deploy = self.entry_number(Self::scratch(before).present_entry(&stack.name));
+            SavePoint { deploy, holds_from: self.index, ..SavePoint::default() }
+        });
+        stack.save_points.push(SavePoint { asked: self.index, ..point });
+        self.put_stack(stack);
+    }
+
+    /// Completes the open save point when all backups have succeeded, and drops those whose deploys are forgotten.
+    pub(super) fn follow_save_points(&self, stack: &mut StackRecord) {
+        if stack.backup.is_empty() {
+            stack.save_points.retain(|point| !point.backups.is_empty());
+        }
+        if stack.open_save_point().is_some()
+            && self.state.unsaved_groups(stack).is_empty()
+            && self.state.unmanaged_data(stack).is_empty()
+        {
+            let backups: Vec<SavedGroup> =
+                self.state.groups_to_save(&stack.name).into_iter().filter_map(|group| self.saved(group)).collect();
+            if let Some(point) = stack.save_points.pop().filter(|_| !backups.is_empty()) {
+                // A second attempt saves what the first one has damaged, so the first save point of a deploy stays too.
+                let first =
+                    stack.save_points.iter().find(|older| older.deploy == point.deploy).map(|older| older.asked);
+                stack.save_points.retain(|older| older.deploy != point.deploy || Some(older.asked) == first);
+                stack.save_points.push(SavePoint { backups, ..point });
+            }
+        }
+        // `down` forgets the history, whose numbers then start again. The newest backups stay all the same.
+        let newest = stack.save_points.iter().rfind(|point| !point.backups.is_empty()).map(|point| point.asked);
+        stack.save_points.retain_mut(|point| {
+            if self.state.deploy(&stack.name, point.deploy).is_none() {
+                point.deploy = 0;
+            }
+            point.deploy > 0 || point.backups.is_empty() || Some(point.asked) == newest
+        });
+    }
+
+    fn saved(&self, group: &VolumeGroup) -> Option<SavedGroup> {
+        let (last, target) = (group.backup.last_success.as_ref()?, self.state.volume_settings(group).backup?.target);
+        Some(SavedGroup { volumes: group.volumes.clone(), target, snapshot: last.snapshot.clone(), wall: last.wall })
+    }
+}

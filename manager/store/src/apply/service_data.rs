@@ -1,0 +1,249 @@
+//! Keeps the record of the data that each path of a service has had, and the user's consents to change it.
+
+use std::sync::Arc;
+
+use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::service::Service;
+use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
+use rswarm_types::spec::{Mount, ServiceSpec};
+use rswarm_types::task::Task;
+use rswarm_types::volume::VolumeLocation;
+
+use super::Draft;
+use super::locations::has_started;
+
+impl Draft {
+    /// Records the data of a task that is about to be stored, when it starts and when it has become healthy.
+    pub(super) fn follow_task_data(&mut self, task: &Task) {
+        let has_data = !task.spec.task.container.mounts.is_empty()
+            || !task.status.image_volumes.is_empty()
+            || self.state.data_of(&task.spec).is_some();
+        if !has_data || !has_started(task) || self.state.level() < RECORD_LEVEL {
+            return;
+        }
+        let is_news = self.state.task(task.id).is_none_or(|old| !has_started(old) || old.has_run() != task.has_run());
+        // A restarted task of an earlier version must not undo what the present one has recorded.
+        let is_current = self.state.service(task.service).is_some_and(|own| own.spec_version == task.spec_version);
+        if is_news && (is_current || self.state.data_of(&task.spec).is_none()) {
+            self.record_start(task);
+        }
+    }
+
+    pub(super) fn record_start(&mut self, task: &Task) {
+        let spec = &task.spec;
+        let mut data = self.own_data(spec);
+        let present = paths_of(task, &data);
+        // A task that never becomes healthy serves nobody, so the service can still return to its earlier data.
+        if task.has_run() {
+            self.drop_replaced(task, &present, &mut data);
+            self.use_consents(task, &mut data);
+        }
+        if task.has_run() || data.image.is_empty() {
+            (data.image, data.program) = (spec.task.container.image.clone(), spec.program());
+        }
+        for new in present {
+            match data.paths.iter_mut().find(|old| old.mount.is_at(&new.mount.target)) {
+                Some(old) if task.has_run() => *old = new,
+                Some(_) => {}
+                None => data.paths.push(new),
+            }
+        }
+        self.put_service_data(data);
+    }
+
+    /// Removes the paths that a task no longer has. Data that it has left without consent stays on record.
+    fn drop_replaced(&self, task: &Task, present: &[DataPath], data: &mut ServiceData) {
+        let spec = &task.spec;
+        let is_mounted = |old: &DataPath| {
+            spec.mount_at(&old.mount.target).is_some_and(|now| now.data_name() == old.mount.data_name())
+        };
+        data.left.retain(|old| !is_mounted(old));
+        for obstacle in self.state.other_data(spec) {
+            let old = data.at(&obstacle.consent.path).filter(|old| old.kind != DataKind::Temporary).cloned();
+            data.left.extend(old.filter(|old| !data.stack.is_empty() && !data.left.contains(old)));
+        }
+        data.paths.retain(|old| is_mounted(old) || present.iter().any(|new| new.mount.is_at(&old.mount.target)));
+    }
+
+    /// Ends the consents that hold only once, when the last of the service's tasks has started with them.
+    fn use_consents(&mut self, task: &Task, data: &mut ServiceData) {
+        if !data.consents.iter().any(|consent| consent.risk.is_taken_once()) {
+            return;
+        }
+        for consent in data.consents.iter().filter(|consent| consent.risk == Risk::OtherNode) {
+            self.accept_present_node(&task.spec, &consent.path);
+        }
+        let is_behind = |other: &Arc<Task>| {
+            let is_misplaced = other.node.and_then(|id| self.state.node(id)).is_none_or(|node| !task.spec.allows(node));
+            !other.has_run() || other.spec_version != task.spec_version || is_misplaced
+        };
+        let mut others =
+            self.state.tasks_of_service(task.service).filter(|other| other.slot != task.slot && other.is_live());
+        if !others.any(is_behind) {
+            data.consents.retain(|consent| !consent.risk.is_taken_once());
+        }
+    }
+
+    /// Ends the report that a path's earlier data is on another node.
+    fn accept_present_node(&mut self, spec: &ServiceSpec, path: &str) {
+        let Some(mount) = spec.mount_at(path) else { return };
+        let is_meant = |one: &&VolumeLocation| {
+            one.left.is_some() && one.service == spec.name && crate::volumes::is_instance_of(&mount.source, &one.volume)
+        };
+        for location in self.state.volume_locations().filter(is_meant).cloned().collect::<Vec<_>>() {
+            self.state.locations.put(VolumeLocation { left: None, had_data: false, ..location });
+        }
+    }
+
+    /// Gives a new service the record of a removed one that ran the same program, as after a rename with `--prune`.
+    pub(super) fn inherit_data(&mut self, spec: &ServiceSpec) {
+        let Some(stack) = self.state.stack_of(spec).filter(|_| self.state.data_of(spec).is_none()) else { return };
+        let mut former = self.state.data_of_stack(&stack.name);
+        former.retain(|old| {
+            old.program == spec.program()
+                && !stack.lists(&old.service)
+                && self.state.service_named(&old.service).is_none()
+        });
+        // A service whose profile is off is not listed either, so a rename needs more: common data, or this very deploy.
+        let is_mounted = |path: &DataPath| {
+            !path.mount.source.is_empty()
+                && spec.mount_at(&path.mount.target).is_some_and(|own| own.source == path.mount.source)
+        };
+        let is_pruned = |name: &String| {
+            self.state
+                .services_labelled_with_stack(&stack.name)
+                .any(|own| own.spec.name == *name && own.meta.version == self.index)
+        };
+        if former.iter().any(|old| old.paths.iter().any(is_mounted)) {
+            former.retain(|old| old.paths.iter().any(is_mounted));
+        } else {
+            former.retain(|old| is_pruned(&old.service));
+        }
+        if let [old] = former[..] {
+            let old = old.clone();
+            self.state.service_data.remove(&old.service);
+            self.put_service_data(ServiceData { service: spec.name.clone(), ..old });
+        }
+    }
+
+    /// Stores the consents that a user's command gives for a service: the values of `--accept-data`, and in mounts that
+    /// the user has written, the new names of volumes.
+    pub(super) fn accept_data(&mut self, name: &str, values: &[String], has_new_mounts: bool) {
+        let Some(service) = self.state.service_named(name).cloned() else { return };
+        let spec = &service.spec;
+        if values.is_empty() && self.state.data_of(spec).is_none() {
+            return;
+        }
+        let mut data = self.own_data(spec);
+        let needed = self.needed_consents(&service);
+        // A consent must not wait for a later loss that the user never saw.
+        data.consents.retain(|consent| !consent.risk.is_taken_once() || needed.contains(consent));
+        for replacement in self.state.replacements(spec) {
+            if has_new_mounts && replacement.is_renamed_volume(spec) {
+                data.agree(replacement.consent());
+            }
+        }
+        for path in accepted_paths(values, spec) {
+            let is_meant = |consent: &&Consent| std::path::Path::new(&consent.path) == std::path::Path::new(path);
+            needed.iter().filter(is_meant).for_each(|consent| data.agree(consent.clone()));
+            data.left.retain(|old| !old.mount.is_at(path));
+            self.accept_present_node(spec, path);
+        }
+        self.put_service_data(data);
+    }
+
+    /// Returns all consents that would make a difference for a service now, including those that it has.
+    fn needed_consents(&self, service: &Service) -> Vec<Consent> {
+        let (spec, mut state) = (&service.spec, self.state.clone());
+        let data = ServiceData { consents: Vec::new(), ..self.own_data(spec) };
+        let mut needed = Vec::new();
+        for path in &data.paths {
+            if path.is_declared && data.image != spec.task.container.image {
+                needed.push(Consent::new(&path.mount.target, Risk::OtherImage, &spec.task.container.image));
+            }
+            if path.kind == DataKind::Temporary {
+                needed.push(Consent::new(&path.mount.target, Risk::Temporary, ""));
+            }
+        }
+        state.put_service_data(data);
+        let waiting = state.tasks_of_service(service.id).filter(|task| task.is_live() && !task.has_run());
+        needed.extend(waiting.filter_map(|task| state.moved_volume(task)).map(|obstacle| obstacle.consent));
+        needed.extend(state.obstacles(service).into_iter().map(|obstacle| obstacle.consent));
+        needed.extend(state.twins(service).into_iter().map(|twin| twin.obstacle.consent));
+        needed
+    }
+
+    /// Forgets the data of a removed service that no longer exists. Outside stacks, a folder counts only while its
+    /// location is known, which limits the number of records.
+    pub(super) fn forget_missing_data(&mut self, service: &str) {
+        let Some(old) = self.state.service_data.get(service).map(|row| Arc::clone(&row.record)) else { return };
+        let mut data = ServiceData::clone(&old);
+        data.left.retain(|path| self.state.exists(&old, path));
+        if self.state.service_named(service).is_none() {
+            let is_located =
+                |path: &DataPath| self.state.locations_of(&path.mount.source).any(|one| one.service == service);
+            data.paths.retain(|path| {
+                self.state.exists(&old, path)
+                    && (!old.stack.is_empty() || path.mount.is_named_volume() || is_located(path))
+            });
+            let has_data = !data.paths.is_empty();
+            data.consents.retain(|consent| has_data && !consent.risk.is_taken_once());
+        }
+        self.put_service_data(data);
+    }
+
+    pub(super) fn own_data(&self, spec: &ServiceSpec) -> ServiceData {
+        self.state.data_of(spec).cloned().unwrap_or_else(|| ServiceData {
+            service: spec.name.clone(),
+            stack: spec.stack().unwrap_or_default().to_owned(),
+            ..ServiceData::default()
+        })
+    }
+
+    /// Stores a record, or removes it if it is empty.
+    pub(super) fn put_service_data(&mut self, data: ServiceData) {
+        let is_empty = data.paths.is_empty() && data.left.is_empty() && data.consents.is_empty();
+        let known = self.state.service_data.get(&data.service);
+        if known.map_or(is_empty, |known| *known.record == data) {
+            return;
+        }
+        // The gate may let tasks through now.
+        if known.is_none_or(|known| known.record.consents != data.consents) && !data.consents.is_empty() {
+            self.changed.policies = true;
+            self.changed.services.extend(self.state.service_named(&data.service).map(|service| service.id));
+        }
+        self.touch_stack(&data.stack);
+        if is_empty {
+            self.state.service_data.remove(&data.service);
+        } else {
+            self.state.put_service_data(data);
+        }
+    }
+}
+
+/// Returns the paths that a task has for writing, including the `VOLUME`s of its image.
+fn paths_of(task: &Task, known: &ServiceData) -> Vec<DataPath> {
+    let (spec, declared) = (&task.spec, &task.status.image_volumes);
+    let is_free = |path: &&String| {
+        spec.mount_at(path).is_none() && spec.task.container.files.iter().all(|file| file.path() != **path)
+    };
+    let of_image = declared.iter().filter(is_free).map(|path| Mount { target: path.clone(), ..Mount::default() });
+    let mut paths = Vec::new();
+    for mut mount in spec.task.container.mounts.iter().cloned().chain(of_image) {
+        let Some(mut kind) = DataKind::of(spec, &mount) else { continue };
+        let unnamed = known.at(&mount.target).filter(|old| old.kind == DataKind::Unnamed);
+        if kind == DataKind::Unnamed {
+            // The node may mount the volume of another service here.
+            if !spec.task.container.host.volumes_from.is_empty() {
+                continue;
+            }
+            mount.source = spec.unnamed_volume_at(&mount.target);
+        } else if unnamed.is_some_and(|old| old.mount.source == mount.source) {
+            kind = DataKind::Unnamed;
+        }
+        mount.volume.labels.clear();
+        mount.volume.options.clear();
+        paths.push(DataPath { kind, is_declared: declared.iter().any(|path| mount.is_at(path)), mount });
+    }
+    paths
+}

@@ -1,0 +1,396 @@
+//! Keeps the record of each stack, and the specs in step with it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rswarm_types::command::{Answer, StackChange};
+use rswarm_types::history::Deploy;
+use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
+use rswarm_types::spec::{COMPOSE_LABEL, Mount, ServiceSpec};
+use rswarm_types::stack::{
+    FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, StackEdit, StackRecord, StackVerb,
+};
+use rswarm_types::task::Task;
+use rswarm_types::volume::{Origin, VolumeGroup};
+use rswarm_types::{NodeId, Refusal};
+
+use super::Draft;
+use crate::settle::settle_mount;
+
+impl Draft {
+    /// Records what a deploy says about its stack. Call this before its services change.
+    pub(super) fn record_deploy(&mut self, change: &StackChange) -> Result<(), Refusal> {
+        if self.state.level() < RECORD_LEVEL {
+            return Ok(());
+        }
+        let mut stack = self.own_stack(&change.name);
+        let specs: Vec<&ServiceSpec> = change.services.iter().map(|new| &*new.spec).collect();
+        let is_down = self.state.members(&stack.name).is_empty();
+        // Older clients do not say that they had `--here`, but it needs a stack that is down.
+        let relocates = change.project.as_ref().map_or(is_down, |project| project.relocates);
+        if let Some(home) = specs.iter().find_map(|spec| home_in_label(spec)) {
+            let is_lost = stack.home.and_then(|home| self.state.host_of(home)).is_none();
+            if relocates || stack.home.is_none() || !stack.uses_home && (is_down || is_lost) {
+                self.relocate(&mut stack, home)?;
+            }
+        }
+        let files = change.project.as_ref().map_or(&[][..], |project| &project.files);
+        for mount in specs.iter().flat_map(|spec| &spec.task.container.mounts) {
+            note_folder(&mut stack, mount, files.contains(&mount.bind.project_path), relocates);
+        }
+        stack.services = specs.iter().map(|spec| listed(spec)).collect();
+        if let Some(project) = &change.project {
+            // A deploy from another copy, as in CI, must not hide a later rename of the folder with the data.
+            let is_copy = stack.origin.as_ref().is_some_and(|old| !old.is_same_folder(&project.origin));
+            if !is_copy || relocates || stack.folders.iter().all(|folder| !folder.is_written) {
+                stack.origin = Some(project.origin.clone());
+            }
+        }
+        stack.without_backup.clone_from(&change.without_backup);
+        match change.backup.as_str() {
+            "" => {}
+            NO_BACKUP => stack.backup.clear(),
+            target if self.state.backup_target(target).is_some() => target.clone_into(&mut stack.backup),
+            target => return Err(Refusal::not_found("backup target", target)),
+        }
+        self.put_stack(stack);
+        self.settle_data(&change.name);
+        Ok(())
+    }
+
+    /// Makes a node the home, to which the user has copied the project's folders.
+    fn relocate(&mut self, stack: &mut StackRecord, home: NodeId) -> Result<(), Refusal> {
+        if stack.home.replace(home).is_none_or(|old| old == home) {
+            return Ok(());
+        }
+        for folder in stack.folders.iter().filter(|folder| folder.state != FolderState::Volume) {
+            if self.state.group_of_volume(&stack.volume_of(folder)).is_some() {
+                return Err(Refusal::Conflict(format!(
+                    "the cluster manages {} of stack {1}, so no copy can replace it\n       \
+                     move it: rswarm stack move {1} NODE; or if its node is lost: rswarm stack restore {1}",
+                    folder.path, stack.name
+                )));
+            }
+            let uses: Vec<_> = self
+                .state
+                .locations_of(&folder.source)
+                .filter(|one| one.stack == stack.name)
+                .map(crate::locations::key)
+                .collect();
+            uses.iter().for_each(|key| self.state.locations.remove(key));
+        }
+        Ok(())
+    }
+
+    pub(super) fn edit_stack(&mut self, edit: &StackEdit) -> Result<Answer, Refusal> {
+        let name = &edit.stack;
+        let mut stack = self.state.stack(name).cloned().ok_or_else(|| Refusal::not_found("stack", name))?;
+        match edit.verb {
+            StackVerb::ManageFolders => self.manage_folders(&mut stack, &edit.names)?,
+            StackVerb::SetHome => stack.home = Some(self.node(edit.node.unwrap_or_default())?.id),
+            StackVerb::AwaitRestores => stack.restoring.clone_from(&edit.names),
+            StackVerb::SkipSavePoint => stack.save_points.retain(|point| !point.backups.is_empty()),
+            StackVerb::Forget => stack = self.forget_stack(&stack)?,
+        }
+        self.put_stack(stack);
+        Ok(Answer::Done)
+    }
+
+    /// Removes the records of a stack's data, and returns an empty record for the stack.
+    fn forget_stack(&mut self, stack: &StackRecord) -> Result<StackRecord, Refusal> {
+        let name = &stack.name;
+        if !self.state.members(name).is_empty() {
+            return Err(Refusal::Conflict(format!("stack {name} still has services; first: rswarm stack rm {name}")));
+        }
+        let groups = self.state.groups_of_stack(name);
+        if let Some(group) = groups.iter().find(|group| !self.state.folders_in_place(group).is_empty()) {
+            return Err(Refusal::Conflict(format!(
+                "the cluster still manages folders of stack {name}; first: rswarm volume update --unmanage {}",
+                group.name
+            )));
+        }
+        let services: Vec<String> = self.state.data_of_stack(name).iter().map(|data| data.service.clone()).collect();
+        for service in &services {
+            self.state.service_data.remove(service);
+        }
+        Ok(StackRecord { name: name.clone(), ..StackRecord::default() })
+    }
+
+    /// Lets these folders belong to groups of volumes; no paths = all that can.
+    fn manage_folders(&self, stack: &mut StackRecord, paths: &[String]) -> Result<(), Refusal> {
+        if let Some(path) = paths.iter().find(|path| stack.folders.iter().all(|folder| folder.path != **path)) {
+            return Err(Refusal::invalid(
+                format!("folder \"{path}\""),
+                "no deploy of this stack has used such a folder; name it as the file does",
+            ));
+        }
+        for at in 0..stack.folders.len() {
+            let folder = &stack.folders[at];
+            if folder.state != FolderState::Plain || !paths.is_empty() && !paths.contains(&folder.path) {
+                continue;
+            }
+            match self.state.why_unmanageable(stack, folder) {
+                None => stack.folders[at].state = FolderState::InPlace,
+                Some(_) if paths.is_empty() => {}
+                Some(why) => return Err(Refusal::invalid(format!("folder \"{}\"", folder.path), why)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that these volumes have replaced the folders for which they stood.
+    pub(super) fn convert_folders(&mut self, volumes: &[String]) {
+        self.set_converted(volumes, FolderState::InPlace);
+    }
+
+    fn set_converted(&mut self, volumes: &[String], from: FolderState) {
+        let state = self.state.clone();
+        for old in state.stacks().filter(|stack| !stack.folders.is_empty()) {
+            let mut stack = old.clone();
+            for folder in stack
+                .folders
+                .iter_mut()
+                .filter(|folder| folder.state == from && volumes.contains(&old.volume_of(folder)))
+            {
+                folder.state = FolderState::Volume;
+            }
+            self.put_stack(stack);
+        }
+    }
+
+    /// Updates the stacks with data in a group that is about to be stored.
+    pub(super) fn follow_group(&mut self, group: &VolumeGroup) {
+        let old = self.state.volume_group(group.id).cloned().unwrap_or_default();
+        if (&old.volumes, old.owned_since, &old.backup.last) == (&group.volumes, group.owned_since, &group.backup.last)
+        {
+            return;
+        }
+        // An older client copies a folder itself, and then has the cluster manage the copy.
+        if group.owner.is_some() {
+            self.set_converted(&group.volumes, FolderState::Plain);
+        }
+        let is_restored = matches!(group.origin, Origin::Restored { .. }) && old.origin != group.origin;
+        let state = self.state.clone();
+        for stack in state
+            .stacks()
+            .filter(|stack| !stack.folders.is_empty() || !stack.backup.is_empty() || !stack.restoring.is_empty())
+        {
+            let mut stack = stack.clone();
+            stack.restoring.retain(|volume| !(is_restored && group.volumes.contains(volume)));
+            self.touch_stack(&stack.name);
+            self.put_stack(stack);
+        }
+    }
+
+    /// Gives the stacks of a host that has joined again its new node as their home.
+    pub(super) fn follow_rejoin(&mut self, node: NodeId, former: &[NodeId]) {
+        let has_moved = |home: NodeId| former.contains(&home) && self.state.host_of(home) == Some(node);
+        let moved: Vec<StackRecord> =
+            self.state.stacks().filter(|stack| stack.home.is_some_and(has_moved)).cloned().collect();
+        for stack in moved {
+            self.put_stack(StackRecord { home: Some(node), ..stack });
+        }
+    }
+
+    pub(super) fn own_stack(&self, name: &str) -> StackRecord {
+        self.state
+            .stack(name)
+            .cloned()
+            .unwrap_or_else(|| StackRecord { name: name.to_owned(), ..StackRecord::default() })
+    }
+
+    /// Has [`Self::refresh_stacks`] look at a stack at the end of this entry.
+    pub(super) fn touch_stack(&mut self, name: &str) {
+        if !name.is_empty() && self.state.level() >= RECORD_LEVEL {
+            self.touched_stacks.insert(name.to_owned());
+        }
+    }
+
+    pub(super) fn put_stack(&mut self, stack: StackRecord) {
+        let old = self.own_stack(&stack.name);
+        if self.state.stack(&stack.name) == Some(&stack) {
+            return;
+        }
+        let concerns_volumes = (&old.backup, &old.without_backup, &old.folders, &old.save_points, &old.restoring)
+            != (&stack.backup, &stack.without_backup, &stack.folders, &stack.save_points, &stack.restoring);
+        // Waiting services may go on now. A plan lists the changed services, so a new wait marks none.
+        let is_saved = old.open_save_point().is_some() && stack.open_save_point().is_none();
+        if is_saved || !old.restoring.is_empty() && stack.restoring.is_empty() {
+            self.changed.services.extend(self.state.members(&stack.name).iter().map(|service| service.id));
+        }
+        self.touch_stack(&stack.name);
+        self.state.put_stack(stack);
+        if concerns_volumes {
+            self.renew_groups(&old.name);
+        }
+    }
+
+    /// Lets the leader and the nodes read the settings of a stack's groups again.
+    fn renew_groups(&mut self, stack: &str) {
+        self.changed.policies = true;
+        self.changed.groups.extend(self.state.groups_of_stack(stack).iter().map(|group| group.id));
+    }
+
+    /// Brings the touched stacks up to date. A change of a record touches its stack again, until nothing changes.
+    pub(super) fn refresh_stacks(&mut self) {
+        while let Some(name) = self.touched_stacks.pop_first() {
+            let mut stack = self.own_stack(&name);
+            self.derive_folders(&mut stack);
+            let members = self.state.members(&name);
+            if let Some(member) = members.first() {
+                stack.meaning =
+                    if members.iter().any(|own| own.spec.is_compose()) { Meaning::Compose } else { Meaning::Swarm };
+                stack.home = stack.home.or_else(|| home_in_label(&member.spec));
+                stack.uses_home = members.iter().any(|own| own.spec.is_at_home())
+                    || stack.folders.iter().any(|folder| folder.state != FolderState::Volume);
+            } else if !self.has_remains(&stack) {
+                self.state.stacks.remove(&name);
+                continue;
+            }
+            self.follow_save_points(&mut stack);
+            let has_facts = stack.meaning == Meaning::Compose || !stack.folders.is_empty();
+            self.put_stack(stack);
+            if has_facts {
+                self.settle_data(&name);
+                self.settle_specs(&name);
+            }
+            self.follow_stack_backup(&name);
+        }
+    }
+
+    /// Returns whether a stack without services still needs its record.
+    fn has_remains(&self, stack: &StackRecord) -> bool {
+        let mut volumes = ["folder", "file"]
+            .iter()
+            .flat_map(|kind| self.state.locations_with_prefix(format!("{}_{kind}.", stack.name)));
+        stack.uses_home
+            || !stack.folders.is_empty()
+            || !self.state.data_of_stack(&stack.name).is_empty()
+            || self.state.services_labelled_with_stack(&stack.name).next().is_some()
+            || stack.meaning == Meaning::Compose && volumes.next().is_some()
+    }
+
+    /// Marks the folders that tasks have written, and forgets those without users and without data.
+    fn derive_folders(&self, stack: &mut StackRecord) {
+        if stack.folders.is_empty() {
+            return;
+        }
+        let (data, members) = (self.state.data_of_stack(&stack.name), self.state.members(&stack.name));
+        stack.folders.retain_mut(|folder| {
+            let is_own = |mount: &Mount| mount.bind.project_path == folder.path || mount.source == folder.source;
+            let is_mounted = members.iter().flat_map(|own| &own.spec.task.container.mounts).any(is_own);
+            folder.is_written |= data.iter().flat_map(|own| &own.paths).any(|path| is_own(&path.mount));
+            is_mounted || folder.is_written || folder.state != FolderState::Plain
+        });
+        if !stack.backup.is_empty() {
+            // Without paths, nothing is refused.
+            self.manage_folders(stack, &[]).unwrap_or_default();
+        }
+    }
+
+    /// Points the recorded paths to the present places of their folders.
+    fn settle_data(&mut self, name: &str) {
+        let state = self.state.clone();
+        for old in state.data_of_stack(name) {
+            let mut data = old.clone();
+            for path in data.paths.iter_mut().chain(&mut data.left) {
+                settle_mount(state.stack(name), &mut path.mount);
+                path.mount.volume.labels.clear();
+            }
+            self.put_service_data(data);
+        }
+    }
+
+    /// Settles all specs of a stack. They keep their versions, because each task keeps the data that it has.
+    fn settle_specs(&mut self, name: &str) {
+        let state = self.state.clone();
+        for old in state.services_labelled_with_stack(name) {
+            let mut service = Service::clone(old);
+            let revisions = service.revisions.iter_mut().map(|revision| &mut revision.spec);
+            for spec in revisions.chain(&mut service.previous).chain([&mut service.spec]) {
+                *spec = state.settled(spec);
+            }
+            if service.spec != old.spec {
+                self.settle_tasks(old, &service.spec);
+            }
+            if service != **old {
+                self.put_service(service);
+            }
+        }
+        for old in state.deploys_of(name) {
+            let mut deploy = Deploy::clone(old);
+            deploy.services.iter_mut().for_each(|own| own.spec = state.settled(&own.spec));
+            if deploy != **old {
+                self.state.put_deploy(deploy);
+            }
+        }
+    }
+
+    fn settle_tasks(&mut self, old: &Service, new: &Arc<ServiceSpec>) {
+        let mut tasks: Vec<Arc<Task>> = self.state.tasks_of_service(old.id).cloned().collect();
+        tasks.order_by_key(|task| std::cmp::Reverse((task.is_live(), task.created)));
+        for task in tasks {
+            let spec = if task.spec == old.spec { Arc::clone(new) } else { self.state.settled(&task.spec) };
+            let task = Task { spec, ..Task::clone(&task) };
+            if task.spec_version == old.spec_version {
+                self.locate_new_volumes(&task);
+            }
+            self.note_task(&task);
+            self.state.put_task(task);
+        }
+    }
+}
+
+impl crate::State {
+    /// Returns why a folder can have no backup and cannot move by itself.
+    pub fn why_unmanageable(&self, stack: &StackRecord, folder: &ProjectFolder) -> Option<String> {
+        let contains = |outer: &ProjectFolder, inner: &ProjectFolder| Path::new(&inner.path).starts_with(&outer.path);
+        let others = || stack.folders.iter().filter(|other| other.path != folder.path);
+        if let Some(outer) = others().find(|outer| contains(outer, folder)) {
+            return Some(format!("it is inside {}; name that folder", outer.path));
+        }
+        if let Some(inner) = others().find(|inner| contains(folder, inner) && inner.state != FolderState::Plain) {
+            return Some(format!("it contains {}, which is managed by itself", inner.path));
+        }
+        if !stack.folders.iter().any(|inner| contains(folder, inner) && inner.is_written) {
+            return Some("no task has written it".to_owned());
+        }
+        // The node copies as root, so a deployer could replace the folder with a link to any other one.
+        let mut open =
+            self.allowances().flat_map(|allowance| &allowance.allowed).filter_map(|allowed| allowed.writable_folder());
+        let open =
+            open.find(|open| Path::new(&folder.source).parent().is_some_and(|parent| parent.starts_with(open)))?;
+        Some(format!("deployers can write {open}"))
+    }
+}
+
+pub(super) fn home_in_label(spec: &ServiceSpec) -> Option<NodeId> {
+    spec.labels.get(COMPOSE_LABEL)?.parse().ok()
+}
+
+pub(super) fn listed(spec: &ServiceSpec) -> ListedService {
+    ListedService { name: spec.name.clone(), image_name: spec.image_name().to_owned() }
+}
+
+/// Adds a mounted path of the project to the record. Data stays where it is, unless the project `relocates`.
+pub(super) fn note_folder(stack: &mut StackRecord, mount: &Mount, is_file: bool, relocates: bool) {
+    let (path, source) = (&mount.bind.project_path, mount.source.clone());
+    if path.is_empty() {
+        return;
+    }
+    match stack.folders.binary_search_by(|folder| folder.path.cmp(path)) {
+        Err(at) => {
+            stack.folders.insert(at, ProjectFolder { path: path.clone(), source, is_file, ..ProjectFolder::default() })
+        }
+        Ok(at) => {
+            let known = &mut stack.folders[at];
+            let is_plain = known.state == FolderState::Plain;
+            known.is_file |= is_file && is_plain;
+            if relocates || is_plain && !known.is_written {
+                known.source = source;
+            }
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The bytes of the records of stacks and of the data of services.
+
+use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
+use rswarm_types::stack::{
+    FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, SavePoint, SavedGroup, StackRecord,
+};
+
+use super::Canonical;
+
+unit_enums! {
+    Meaning { Swarm = 0, Compose = 1 }
+    FolderState { Plain = 0, InPlace = 1, Volume = 2 }
+    DataKind { Named = 0, Unnamed = 1, Project = 2, Host = 3, Foreign = 4, Temporary = 5 }
+    Risk { OtherData = 0, OtherNode = 1, OtherImage = 2, SecondWriter = 3, OldSecondWriter = 4, Temporary = 5 }
+}
+
+records! {
+    StackRecord {
+        name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring
+    }
+    ProjectOrigin { host, folder, identity }
+    ListedService { name, image_name }
+    ProjectFolder { path, source, is_file, is_written, state }
+    SavePoint { deploy, holds_from, asked, backups }
+    SavedGroup { volumes, target, snapshot, wall }
+    ServiceData { service, stack, image, program, paths, left, consents }
+    DataPath { kind, mount, is_declared }
+    Consent { path, risk, subject }
+}

@@ -1,0 +1,268 @@
+//! Finds the reasons why a task would not get the data that its paths had last time.
+//!
+//! Commands ask beforehand, and the leader asks again before each start. `twins.rs` has the rule about second writers.
+
+use rswarm_types::service::Service;
+use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk};
+use rswarm_types::spec::{FOREVER, Mount, ServiceSpec};
+use rswarm_types::task::{Slot, Task};
+use rswarm_types::volume::VolumeLocation;
+use rswarm_types::{NodeId, ServiceId, shell};
+
+use crate::State;
+use crate::volumes::SLOT;
+
+/// Maximum number of slots per service that a command looks at. The leader looks at all of them.
+const SLOTS_MAX: u64 = 100;
+
+/// A reason why a task must not start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    /// The consent that removes it.
+    pub consent: Consent,
+    pub problem: String,
+    /// The way to keep the data safe.
+    pub remedy: String,
+}
+
+/// A path that gets other data than last time.
+pub struct Replacement<'a> {
+    pub old: &'a DataPath,
+    /// `None` = nothing is mounted there.
+    pub new: Option<&'a Mount>,
+}
+
+impl Obstacle {
+    /// Returns the flag that gives the consent.
+    #[must_use]
+    pub fn flag(&self) -> String {
+        format!("--accept-data {}", shell::word(&self.consent.path))
+    }
+}
+
+impl Replacement<'_> {
+    #[must_use]
+    pub fn consent(&self) -> Consent {
+        Consent::new(&self.old.mount.target, Risk::OtherData, &self.new.map(Mount::data_name).unwrap_or_default())
+    }
+
+    /// Returns whether the user has written the name of another volume. `stateful` changes names by itself.
+    pub(crate) fn is_renamed_volume(&self, spec: &ServiceSpec) -> bool {
+        let divided = |mount: &Mount| {
+            let mut mount = mount.clone();
+            mount.divide();
+            mount.source
+        };
+        let is_named = |kind| matches!(kind, DataKind::Named | DataKind::Foreign);
+        self.new.is_some_and(|new| {
+            is_named(self.old.kind)
+                && DataKind::of(spec, new).is_some_and(is_named)
+                && divided(new) != divided(&self.old.mount)
+        })
+    }
+}
+
+impl State {
+    /// Returns whether obstacles stop a service's tasks. Other services only get findings.
+    pub fn is_guarded(&self, spec: &ServiceSpec) -> bool {
+        self.stack_of(spec).is_some_and(|stack| spec.is_compose() || !stack.backup.is_empty())
+    }
+
+    pub fn has_consent(&self, spec: &ServiceSpec, consent: &Consent) -> bool {
+        self.data_of(spec).is_some_and(|data| data.consents.contains(consent))
+    }
+
+    /// Returns the obstacles that a service's tasks will meet, as far as the state shows them now.
+    pub fn obstacles(&self, service: &Service) -> Vec<Obstacle> {
+        let spec = &service.spec;
+        let mut all = self.other_data(spec);
+        for slot in (1..=spec.tasks_at_most().clamp(1, SLOTS_MAX)).map(Slot::Number) {
+            let home = self.data_home(service.id, slot, spec).and_then(|(node, _)| self.node(node));
+            let node = home.filter(|node| spec.allows(node)).map(|node| node.id);
+            for obstacle in self.data_elsewhere(service.id, slot, spec, node) {
+                if all.iter().all(|known| known.consent != obstacle.consent) {
+                    all.push(obstacle);
+                }
+            }
+        }
+        all
+    }
+
+    /// Returns the paths at which a spec mounts other data than the last start had, with or without consent.
+    pub fn replacements<'a>(&'a self, spec: &'a ServiceSpec) -> Vec<Replacement<'a>> {
+        let Some(data) = self.data_of(spec) else { return Vec::new() };
+        let mut found = Vec::new();
+        for old in &data.paths {
+            let new = spec.mount_at(&old.mount.target);
+            let is_same = |mount: &Mount| mount.data_name() == old.mount.data_name();
+            let is_kept = match new {
+                _ if old.kind == DataKind::Temporary => !spec.keeps_unnamed_volumes() && new.is_none_or(is_same),
+                // The user may write the name that the only slot's volume has.
+                Some(new) if spec.tasks_at_most() <= 1 && new.source == old.mount.source.replace(SLOT, "1") => {
+                    new.volume.subpath == old.mount.volume.subpath
+                }
+                Some(new) => is_same(new),
+                // The user may move data to another path, unless the image would put an empty volume in its place.
+                None => !old.is_declared && spec.task.container.mounts.iter().any(is_same),
+            };
+            if !is_kept && self.exists(data, old) {
+                found.push(Replacement { old, new });
+            }
+        }
+        found
+    }
+
+    /// Returns the replacements that nobody has agreed to.
+    pub fn other_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
+        let mut found = self.data_of_predecessors(spec);
+        for replacement in self.replacements(spec) {
+            let (consent, Replacement { old, .. }) = (replacement.consent(), replacement);
+            let overlaps = old.kind == DataKind::Unnamed && spec.has_overlapping_tasks() && consent.subject.is_empty();
+            // With a limited `volume_wait`, the user has said that the service can do without its unnamed volumes.
+            let is_dispensable = overlaps && spec.asked_wait().is_some_and(|wait| wait != FOREVER);
+            let is_given_up = self.has_consent(spec, &Consent::new(&consent.path, Risk::Temporary, ""));
+            if is_dispensable || is_given_up && old.kind == DataKind::Temporary || self.has_consent(spec, &consent) {
+                continue;
+            }
+            let first_volume = self.volumes_behind(old).into_iter().next().unwrap_or_default();
+            let remedy = match old.kind {
+                DataKind::Unnamed if overlaps => {
+                    "an unnamed volume cannot have start-first or canaries; remove them".to_owned()
+                }
+                DataKind::Unnamed => format!("to keep it, mount a volume with `name: {first_volume}` there"),
+                DataKind::Temporary => {
+                    format!("save it first: rswarm cp {} .", shell::word(&format!("{}:{}", spec.name, consent.path)))
+                }
+                _ => "mount it there again".to_owned(),
+            };
+            let gets = match consent.subject.as_str() {
+                "" => "start empty".to_owned(),
+                other => format!("get {other}"),
+            };
+            let problem =
+                format!("{} would {gets}, but its data is in {}", consent.path, self.describe(&spec.name, old));
+            found.push(Obstacle { consent, problem, remedy });
+        }
+        found
+    }
+
+    /// Finds the unnamed volumes that a service may have had under another name, before its first start.
+    fn data_of_predecessors(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
+        let is_new = self.data_of(spec).is_none_or(|own| own.paths.is_empty()) && spec.keeps_unnamed_volumes();
+        let Some(stack) = self.stack_of(spec).filter(|stack| is_new && stack.lists(&spec.name)) else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        for old in self.data_of_stack(&stack.name) {
+            if stack.lists(&old.service) || old.program.split(' ').next() != Some(spec.image_name()) {
+                continue;
+            }
+            for path in old.paths.iter().filter(|path| path.kind == DataKind::Unnamed) {
+                let consent = Consent::new(&path.mount.target, Risk::OtherData, "");
+                let starts_empty = spec.mount_at(&consent.path).map_or(path.is_declared, Mount::is_anonymous);
+                let Some(volume) = self.volumes_behind(path).into_iter().next() else { continue };
+                if starts_empty && !self.has_consent(spec, &consent) {
+                    found.push(Obstacle {
+                        problem: format!(
+                            "{} would start empty, but {} had its data in {}",
+                            consent.path,
+                            old.service,
+                            self.describe(&old.service, path)
+                        ),
+                        remedy: format!("if this is a rename, mount a volume with `name: {volume}` there"),
+                        consent,
+                    });
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the data that a slot would lack on a node; `None` stands for any node that has nothing. Managed volumes
+    /// do not count, because their tasks start only on the owner.
+    pub fn data_elsewhere(
+        &self,
+        service: ServiceId,
+        slot: Slot,
+        spec: &ServiceSpec,
+        node: Option<NodeId>,
+    ) -> Vec<Obstacle> {
+        if spec.asked_wait() != Some(FOREVER) || spec.mode.is_global() {
+            return Vec::new();
+        }
+        let mut found = Vec::new();
+        for mount in &spec.task.container.mounts {
+            let places = self.last_uses(service, slot, spec, mount);
+            let consent = Consent::new(&mount.target, Risk::OtherNode, "");
+            let is_here = node.is_some() && places.iter().any(|place| self.host_of(place.node) == node);
+            let Some(place) = places.first().filter(|_| !is_here && !self.has_consent(spec, &consent)) else {
+                continue;
+            };
+            let name = &place.volume;
+            let (whereabouts, remedy) = match self.host_of(place.node).map(|host| self.node_name(host)) {
+                None => (
+                    format!("was on the removed node {}", place.node.short()),
+                    "let that host join again, or restore a backup".to_owned(),
+                ),
+                Some(host) if mount.is_plain_volume() => (
+                    format!("is on node {host}"),
+                    format!("let the service run there, or move the data first: rswarm volume move {name} NODE"),
+                ),
+                Some(host) => (format!("is on node {host}"), "let the service run there".to_owned()),
+            };
+            let problem = format!("{} would start without its data: {name} {whereabouts}", mount.target);
+            found.push(Obstacle { consent, problem, remedy });
+        }
+        found
+    }
+
+    /// Returns where a slot has last used the unmanaged data of a mount, or else where other services have.
+    fn last_uses(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec, mount: &Mount) -> Vec<&VolumeLocation> {
+        let Some(volume) = spec.volume_name(mount, service, slot) else { return Vec::new() };
+        let Some(kind) = DataKind::of(spec, mount).filter(|_| self.group_of_volume(&volume).is_none()) else {
+            return Vec::new();
+        };
+        let name = match kind {
+            DataKind::Foreign => mount.volume.options.get("device").unwrap_or(&volume),
+            _ if mount.is_named_volume() => &volume,
+            _ => &mount.source,
+        };
+        if let Some(own) = self.location(name, &spec.name, slot).filter(|own| own.has_run) {
+            return vec![own];
+        }
+        // Each node has its own folder under the same path.
+        let mut others = if mount.is_plain_volume() { self.candidates(name, spec, slot) } else { Vec::new() };
+        others.retain(|other| other.has_run && !other.is_guest);
+        others
+    }
+
+    /// Returns whether a new task must first report the `VOLUME`s of its image; see [`Self::moved_volume`].
+    pub fn awaits_image(&self, spec: &ServiceSpec) -> bool {
+        self.data_of(spec).is_some_and(|data| {
+            data.image != spec.task.container.image
+                && data.paths.iter().any(|path| path.is_declared)
+                && self.is_guarded(spec)
+        })
+    }
+
+    /// Finds a `VOLUME` that a prepared task's image has moved: its program would start empty at the new path.
+    pub fn moved_volume(&self, task: &Task) -> Option<Obstacle> {
+        let (spec, declared) = (&task.spec, &task.status.image_volumes);
+        let data = self.data_of(spec).filter(|data| data.image != spec.task.container.image)?;
+        let new = declared.iter().find(|path| spec.mount_at(path).is_none() && data.at(path).is_none())?;
+        let consent = |old: &DataPath| Consent::new(&old.mount.target, Risk::OtherImage, &spec.task.container.image);
+        let old = data.paths.iter().find(|old| {
+            let is_dropped = old.is_declared && declared.iter().all(|path| !old.mount.is_at(path));
+            is_dropped && self.exists(data, old) && !data.consents.contains(&consent(old))
+        })?;
+        Some(Obstacle {
+            consent: consent(old),
+            problem: format!(
+                "the new image has its VOLUME at {new}, which would start empty; the data of {} is in {}",
+                old.mount.target,
+                self.describe(&spec.name, old)
+            ),
+            remedy: "return to the earlier image, or mount the data as the new image's instructions say".to_owned(),
+        })
+    }
+}

@@ -1,0 +1,176 @@
+//! Reads the records of stacks and of the data of services. `docs/internals/design/stacks.md` explains them.
+
+use std::sync::Arc;
+
+use rswarm_types::service::Service;
+use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::stack::{FolderState, StackRecord};
+use rswarm_types::task::Slot;
+use rswarm_types::volume::{BackupSettings, FolderInPlace, VolumeGroup};
+
+use crate::State;
+use crate::volumes::{SLOT, is_instance_of};
+
+impl State {
+    pub fn stack(&self, name: &str) -> Option<&StackRecord> {
+        self.stacks.get(name).map(|row| &*row.record)
+    }
+
+    /// Returns the records of all stacks, ordered by name. There are none below feature level 6.
+    pub fn stacks(&self) -> impl Iterator<Item = &StackRecord> {
+        self.stacks.values().map(|row| &*row.record)
+    }
+
+    pub fn stack_of(&self, spec: &ServiceSpec) -> Option<&StackRecord> {
+        self.stack(spec.stack()?)
+    }
+
+    /// Returns the service with exactly this name, unless it is being removed.
+    pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
+        self.service(*self.indexes.service_names.get(name)?).filter(|service| !service.removing)
+    }
+
+    /// Returns the services of a stack that are not being removed.
+    pub fn members(&self, stack: &str) -> Vec<&Arc<Service>> {
+        self.services_labelled_with_stack(stack).filter(|service| !service.removing).collect()
+    }
+
+    pub fn all_service_data(&self) -> impl Iterator<Item = &ServiceData> {
+        self.service_data.values().map(|row| &*row.record)
+    }
+
+    /// Returns the data of a service. The stacks `a` and `a_b` can both have had a service `a_b_db`.
+    pub fn data_of(&self, spec: &ServiceSpec) -> Option<&ServiceData> {
+        let data = &*self.service_data.get(&spec.name)?.record;
+        (data.stack == spec.stack().unwrap_or_default()).then_some(data)
+    }
+
+    /// Returns the data of a stack's services, including removed ones.
+    pub fn data_of_stack(&self, stack: &str) -> Vec<&ServiceData> {
+        let prefix = format!("{stack}_");
+        let near = self.service_data.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+        near.map(|(_, row)| &*row.record).filter(|data| data.stack == stack).collect()
+    }
+
+    /// Returns the names of the volumes behind a path that the cluster knows, for all slots.
+    pub fn volumes_behind(&self, path: &DataPath) -> Vec<String> {
+        let source = path.mount.volume_source();
+        if !path.mount.is_named_volume() && path.mount.bind.volume.is_empty() {
+            return Vec::new();
+        }
+        let Some((start, _)) = source.split_once(SLOT) else {
+            let is_known = self.group_of_volume(source).is_some() || self.locations_of(source).next().is_some();
+            return (is_known || !path.mount.bind.volume.is_empty()).then(|| source.clone()).into_iter().collect();
+        };
+        let mut names: Vec<&String> = self.locations_with_prefix(start.to_owned()).map(|one| &one.volume).collect();
+        names.dedup();
+        names.into_iter().filter(|name| is_instance_of(source, name)).cloned().collect()
+    }
+
+    /// Returns whether the data behind a path may still exist. No node reports the end of a folder.
+    pub fn exists(&self, data: &ServiceData, path: &DataPath) -> bool {
+        if path.kind == DataKind::Temporary {
+            let mut tasks = self.service_named(&data.service).into_iter().flat_map(|own| self.tasks_of_service(own.id));
+            return tasks.any(|task| task.is_live() && task.has_run());
+        }
+        !path.mount.is_named_volume() || !self.volumes_behind(path).is_empty()
+    }
+
+    /// Describes the data behind a path for users: `volume shop_db on node n1`.
+    pub fn describe(&self, service: &str, path: &DataPath) -> String {
+        if path.kind == DataKind::Temporary {
+            return "an anonymous volume, which ends with its task".to_owned();
+        }
+        let name = path.mount.source.replace(SLOT, "1");
+        let place = self.location(&name, service, Slot::Number(1)).or_else(|| self.locations_of(&name).last());
+        let node = place.map(|place| format!(" on node {}", self.node_name(place.node))).unwrap_or_default();
+        if path.mount.is_named_volume() { format!("volume {name}{node}") } else { format!("{name}{node}") }
+    }
+
+    /// Returns the stack whose backup target protects a volume.
+    pub fn protector_of(&self, volume: &str) -> Option<&StackRecord> {
+        let is_behind =
+            |path: &DataPath| path.kind != DataKind::Foreign && is_instance_of(path.mount.volume_source(), volume);
+        self.stacks().filter(|stack| !stack.backup.is_empty()).find(|stack| {
+            !stack.without_backup.iter().any(|name| is_instance_of(name, volume))
+                && self.data_of_stack(&stack.name).iter().flat_map(|data| &data.paths).any(is_behind)
+        })
+    }
+
+    /// Returns the settings for backups that these volumes get from a stack.
+    pub fn stack_backup(&self, volumes: &[String]) -> Option<BackupSettings> {
+        let stack = volumes.iter().find_map(|volume| self.protector_of(volume))?;
+        Some(BackupSettings::new(stack.backup.clone()))
+    }
+
+    /// Returns the groups with a stack's data, ordered by id.
+    pub fn groups_of_stack(&self, stack: &str) -> Vec<&Arc<VolumeGroup>> {
+        let paths = self.data_of_stack(stack).into_iter().flat_map(|data| &data.paths);
+        let volumes: Vec<String> = paths.flat_map(|path| self.volumes_behind(path)).collect();
+        self.volume_groups().filter(|group| group.volumes.iter().any(|name| volumes.contains(name))).collect()
+    }
+
+    /// Returns the members of a group that are still folders of a project.
+    pub fn folders_in_place(&self, group: &VolumeGroup) -> Vec<FolderInPlace> {
+        let mut found = Vec::new();
+        for stack in self.stacks() {
+            for folder in stack.folders.iter().filter(|folder| folder.state == FolderState::InPlace) {
+                let volume = stack.volume_of(folder);
+                if group.volumes.contains(&volume) {
+                    found.push(FolderInPlace { volume, path: folder.source.clone(), is_file: folder.is_file });
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the backups of a group that belong to save points. Retention keeps them.
+    pub fn pinned_backups(&self, group: &VolumeGroup) -> Vec<String> {
+        let all = self.stacks().flat_map(|stack| &stack.save_points).flat_map(|point| &point.backups);
+        let own = all.filter(|saved| saved.volumes.iter().any(|name| group.volumes.contains(name)));
+        own.map(|saved| saved.snapshot.clone()).collect()
+    }
+
+    /// Returns the groups whose backups a stack's open save point still lacks.
+    pub fn unsaved_groups(&self, stack: &StackRecord) -> Vec<&Arc<VolumeGroup>> {
+        let Some(point) = stack.open_save_point() else { return Vec::new() };
+        let mut groups = self.groups_to_save(&stack.name);
+        groups.retain(|group| group.backup.last_success.as_ref().is_none_or(|last| last.entry.index <= point.asked));
+        groups
+    }
+
+    /// Returns the data with the stack's backup target that the leader has yet to manage. It never manages a volume that
+    /// tasks use on several nodes.
+    pub fn unmanaged_data(&self, stack: &StackRecord) -> Vec<String> {
+        let is_due = |name: &String| {
+            let mut nodes = self.locations_of(name).filter(|one| one.has_run).map(|one| self.host_of(one.node));
+            let is_on_one_node = nodes.next().is_none_or(|first| first.is_some() && nodes.all(|other| other == first));
+            is_on_one_node && self.group_of_volume(name).is_none() && self.protector_of(name).is_some()
+        };
+        let members = self.members(&stack.name).into_iter().filter(|service| !service.spec.mode.is_global());
+        members.flat_map(|service| service.spec.volume_names(service.id, Slot::Number(1))).filter(is_due).collect()
+    }
+
+    /// Returns whether a service had this image before its stack's open save point, so that it need not wait for that.
+    pub fn has_run_image(&self, spec: &ServiceSpec) -> bool {
+        let Some(stack) = self.stack_of(spec) else { return true };
+        let Some(point) = stack.open_save_point() else { return true };
+        let earlier = self.deploys_of(&stack.name).into_iter().filter(|deploy| deploy.number <= point.deploy);
+        let images = earlier.filter_map(|deploy| deploy.spec(&spec.name)).map(|old| &old.task.container.image);
+        images.chain(self.data_of(spec).map(|data| &data.image)).any(|image| *image == spec.task.container.image)
+    }
+
+    /// Returns the groups of a save point. No new image touches the data of a removed service.
+    pub(crate) fn groups_to_save(&self, stack: &str) -> Vec<&Arc<VolumeGroup>> {
+        let used = self.data_of_stack(stack).into_iter().filter(|data| self.service_named(&data.service).is_some());
+        let mut volumes: Vec<String> =
+            used.flat_map(|data| &data.paths).flat_map(|path| self.volumes_behind(path)).collect();
+        volumes.extend(self.members(stack).iter().flat_map(|own| own.spec.volume_names(own.id, Slot::Number(1))));
+        let mut groups = self.groups_of_stack(stack);
+        groups.retain(|group| {
+            self.volume_settings(group).backup.is_some() && group.volumes.iter().any(|name| volumes.contains(name))
+        });
+        groups
+    }
+}

@@ -1,0 +1,86 @@
+//! Replaces the content of a folder or file that must keep its inode, because it may be a mount point or a link's target.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::apply::Applier;
+use crate::blocks::Key;
+use crate::error::Context as _;
+use crate::folder::remove_folder;
+use crate::index::Cursor;
+use crate::record::{Record, Sink, Type};
+use crate::scan::{Done, Pass};
+use crate::space::Space;
+use crate::{Copy, Result, Volume};
+
+/// Checks that [`refill`] may write `target`, and that its disk has room for `more_bytes`.
+pub fn check_refill(target: &Path, more_bytes: u64) -> Result<()> {
+    // Read-only and network file systems may refuse an owner. For a file, this would also clear its setuid bit.
+    let about = fs::metadata(target).cannot("examine", target.display())?;
+    if about.is_dir() {
+        std::os::unix::fs::chown(target, Some(about.uid()), Some(about.gid())).cannot("write", target.display())?;
+    } else {
+        File::options().write(true).open(target).cannot("write", target.display())?;
+    }
+    Space::new(target).claim(more_bytes)
+}
+
+/// Durably deletes everything in a folder. It follows no link in that folder.
+pub fn clear(folder: &Path) -> Result<()> {
+    entries(folder)?.iter().try_for_each(|name| remove_folder(&folder.join(name)))?;
+    sync_disk(folder)
+}
+
+/// Gives `target` the content and attributes of `source`, which may lose its entries. Both are files, or both are
+/// folders. Call [`clear`] once for a folder; after that, a crash only requires another call of this function.
+///
+/// `scratch` is a folder for temporary files, which the caller deletes.
+pub fn refill(source: &Path, target: &Path, scratch: &Path) -> Result<()> {
+    let spare = Copy::new(scratch);
+    spare.create()?;
+    let mut applier = Applier::new(&spare)?;
+    if source.is_dir() {
+        rename_entries(source, target)?;
+        applier.redirect(Type::Folder, File::open(target).cannot("open", target.display())?);
+    } else {
+        let file = File::options().write(true).truncate(true).open(target);
+        applier.redirect(Type::File, file.cannot("open", target.display())?);
+    }
+    let (key, done) = (Key::default(), &Done::default());
+    let pass = Pass { id: 1, key, barrier_s: None, is_weak: false, is_still: true, previous: None, scratch, done };
+    let volume = Volume { name: "restored".to_owned(), folder: source.to_owned(), metadata: Vec::new() };
+    pass.run(&[volume], Cursor::empty(), &mut Discard, Some(&mut applier))?;
+    applier.finish()?;
+    sync_disk(target)
+}
+
+/// Moves the entries of a folder without copying them, if both folders are on the same mount.
+fn rename_entries(source: &Path, target: &Path) -> Result<()> {
+    for name in entries(source)? {
+        match fs::rename(source.join(&name), target.join(&name)) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => break,
+            renamed => renamed.cannot("write", target.join(&name).display())?,
+        }
+    }
+    Ok(())
+}
+
+fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
+    let listing = fs::read_dir(folder).cannot("list", folder.display())?;
+    listing.map(|entry| Ok(entry.cannot("list", folder.display())?.file_name().into())).collect()
+}
+
+fn sync_disk(path: &Path) -> Result<()> {
+    File::open(path).and_then(|disk| Ok(rustix::fs::syncfs(disk)?)).cannot("sync", path.display())
+}
+
+/// Receives the hashes of a pass that no other pass follows.
+struct Discard;
+
+impl Sink for Discard {
+    fn put(&mut self, _: Record) -> Result<()> {
+        Ok(())
+    }
+}

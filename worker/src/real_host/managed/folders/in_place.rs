@@ -1,0 +1,215 @@
+//! A project's folders and data files on their owner. They belong to the user, so nothing here deletes or moves one.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rswarm_copier::{Copy, FILE_ENTRY};
+use rswarm_runtime::HostPath;
+use rswarm_runtime::volume::VolumeFolder;
+use rswarm_types::GroupId;
+use rswarm_types::volume::{FolderInPlace, KeptCopy, Mark};
+
+use super::{Folders, found, make_folder, rename, write};
+
+/// Name of the file that marks a folder whose data has moved to a volume.
+const MOVED: &str = ".rswarm-moved";
+
+/// A restore cannot write a folder in place. No data is lost, and the node retries.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot restore {path}: {cause}")]
+struct Unwritable {
+    path: String,
+    cause: io::Error,
+}
+
+pub fn is_unwritable(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Unwritable>())
+}
+
+impl Folders {
+    /// Returns the folder of the copy that saves the folders in place during a restore.
+    pub fn saved(&self, group: GroupId) -> PathBuf {
+        self.restore(group).join("saved")
+    }
+
+    /// Returns the folder with a volume's restored data. It is missing if the restore leaves that volume as it is.
+    pub fn restored_data(&self, group: GroupId, name: &str) -> PathBuf {
+        self.restore(group).join("volumes").join(name)
+    }
+
+    /// Opens a folder in place, if it exists.
+    pub fn find(&self, folder: &FolderInPlace) -> io::Result<Option<HostPath>> {
+        let path = &folder.path;
+        let opened = found(self.1.open(Path::new(path)));
+        let Some(opened) = opened.map_err(|error| io::Error::other(format!("cannot open {path}: {error}")))? else {
+            return Ok(None);
+        };
+        let about = fs::metadata(&opened.path)?;
+        let (kind, is_right) = if folder.is_file { ("file", about.is_file()) } else { ("folder", about.is_dir()) };
+        if !is_right {
+            return Err(io::Error::other(format!("{path} is not a {kind}; put the {kind} back in its place")));
+        }
+        if fs::canonicalize(&self.0)?.starts_with(fs::canonicalize(&opened.path)?) {
+            return Err(io::Error::other(format!("{path} contains the node's volumes; mount the folders inside it")));
+        }
+        Ok(Some(opened))
+    }
+
+    /// Opens a folder in place for a copy. Fails if its data is missing, so that no empty copy replaces a good one.
+    pub fn open_source(&self, group: GroupId, folder: &FolderInPlace) -> io::Result<HostPath> {
+        let FolderInPlace { volume, path, .. } = folder;
+        let advice = format!(
+            "mount its disk, run rswarm up where the project is now, or: rswarm volume restore {volume}; \
+             if you no longer need it: rswarm volume rm --cluster {volume}"
+        );
+        let opened = self.find(folder)?.ok_or_else(|| io::Error::other(format!("{path} does not exist; {advice}")))?;
+        // An unmounted disk leaves an empty folder, and a container's start creates one. Only the inode tells these
+        // from a folder that its service has emptied. Device numbers change between boots.
+        let about = fs::metadata(&opened.path)?;
+        let born = about.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+        let inode = format!("{} {}", about.ino(), born.unwrap_or_default().as_nanos());
+        let note = self.of(group).join("sent/inodes").join(format!("{volume}.inode"));
+        match (found(fs::read_to_string(&note))?, is_empty(&opened.path)?) {
+            (Some(known), _) if known == inode => {}
+            (Some(_), true) => {
+                return Err(io::Error::other(format!(
+                    "{path} is empty, and has replaced the one with the data; {advice}"
+                )));
+            }
+            (None, true) => {}
+            (_, false) => write(&note, inode.as_bytes())?,
+        }
+        Ok(opened)
+    }
+
+    /// Checks that the restored data can replace the content of these folders.
+    pub fn check_write_back(&self, group: GroupId, folders: &[FolderInPlace]) -> io::Result<()> {
+        let usage = |path: &Path| rswarm_copier::usage(path).map_err(io::Error::other);
+        let mut growth_by_disk: BTreeMap<u64, u64> = BTreeMap::new();
+        for folder in folders {
+            let new_bytes = usage(&self.restored_content(group, folder)?)?;
+            let (old_bytes, place) = match self.find(folder)? {
+                Some(opened) => (usage(&opened.path)?, opened),
+                None => (0, self.open_parent(folder)?.0),
+            };
+            let growth = growth_by_disk.entry(fs::metadata(&place.path)?.dev()).or_default();
+            *growth += new_bytes.saturating_sub(old_bytes);
+            rswarm_copier::check_refill(&place.path, *growth).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Carries out the part of a restore that concerns folders in place. Each step can be repeated.
+    pub(super) fn restore_in_place(&self, mark: &Mark, kept: &KeptCopy) -> io::Result<()> {
+        self.distribute_saved(mark, kept)?;
+        for folder in &mark.in_place {
+            if self.restored_data(mark.group, &folder.volume).try_exists()? {
+                let written = self.write_back(mark.group, folder, kept);
+                written.map_err(|cause| io::Error::other(Unwritable { path: folder.path.clone(), cause }))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves each saved folder into the kept copy if restored data replaces it. A converted folder has no such data,
+    /// and takes its place.
+    fn distribute_saved(&self, mark: &Mark, kept: &KeptCopy) -> io::Result<()> {
+        if !self.saved(mark.group).try_exists()? {
+            return Ok(());
+        }
+        let (_, volumes) = Copy::new(self.saved(mark.group)).take().map_err(io::Error::other)?;
+        for saved in volumes {
+            let mut place = self.restored_data(mark.group, &saved.name);
+            if place.try_exists()? {
+                let folder = self.list_as_kept(mark.group, &saved.name, &saved.folder, kept)?;
+                place = VolumeFolder(folder.join(&saved.name)).data();
+            }
+            make_folder(place.parent().ok_or(ErrorKind::InvalidInput)?)?;
+            rename(&saved.folder, &place)?;
+        }
+        Ok(())
+    }
+
+    fn write_back(&self, group: GroupId, folder: &FolderInPlace, kept: &KeptCopy) -> io::Result<()> {
+        let source = self.restored_content(group, folder)?;
+        let is_kept = VolumeFolder(self.kept(group, kept.id).join(&folder.volume)).data().try_exists()?;
+        let work = self.restore(group).join("writing").join(&folder.volume);
+        let is_cleared = work.try_exists()?;
+        if !is_kept && !is_cleared && self.find(folder)?.is_none() {
+            self.create(folder)?;
+        }
+        let target = self.find(folder)?.ok_or_else(|| io::Error::other("it has disappeared; put it back"))?;
+        if !is_cleared {
+            if !is_kept && !is_empty(&target.path)? {
+                return Err(io::Error::other(
+                    "it has appeared during the restore, and no copy has its content; rename it",
+                ));
+            }
+            if !folder.is_file {
+                rswarm_copier::clear(&target.path).map_err(io::Error::other)?;
+            }
+            // From now on, the folder may have the only instance of restored files.
+            make_folder(&work)?;
+        }
+        rswarm_copier::refill(&source, &target.path, &work).map_err(io::Error::other)
+    }
+
+    /// Returns the restored folder or file. A link in a backup must not make the node read another file.
+    fn restored_content(&self, group: GroupId, folder: &FolderInPlace) -> io::Result<PathBuf> {
+        let data = self.restored_data(group, &folder.volume);
+        let content = if folder.is_file { data.join(FILE_ENTRY) } else { data };
+        match found(fs::symlink_metadata(&content))? {
+            Some(about) if folder.is_file && about.is_file() || !folder.is_file && about.is_dir() => Ok(content),
+            _ => Err(io::Error::other(format!("the restored data lacks {}", folder.path))),
+        }
+    }
+
+    /// Returns the parent of a missing folder, and the folder's path through it. If more is missing, the project has
+    /// probably moved, or its disk is not mounted.
+    fn open_parent(&self, folder: &FolderInPlace) -> io::Result<(HostPath, PathBuf)> {
+        let path = Path::new(&folder.path);
+        let (parent, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::InvalidInput)?;
+        let missing = |what: String| io::Error::other(format!("{what} does not exist; mount its disk, or create it"));
+        let opened = found(self.1.open(parent))?.ok_or_else(|| missing(parent.display().to_string()))?;
+        let child = opened.path.join(name);
+        if child.is_symlink() {
+            return Err(missing(format!("the target of the link {}", folder.path)));
+        }
+        Ok((opened, child))
+    }
+
+    fn create(&self, folder: &FolderInPlace) -> io::Result<()> {
+        let (parent, path) = self.open_parent(folder)?;
+        if folder.is_file {
+            File::create_new(path)?;
+        } else {
+            fs::create_dir(path)?;
+        }
+        super::sync(&parent.path)
+    }
+
+    /// Marks the folders that a change leaves behind. The managers' record protects the data, so an error stops nothing.
+    pub(super) fn leave_hints(&self, former: &Mark, next: &Mark) {
+        for folder in former.in_place.iter().filter(|folder| !folder.is_file && next.folder(&folder.volume).is_none()) {
+            if let Err(error) = self.leave_hint(folder) {
+                tracing::warn!(path = folder.path, %error, "cannot mark a project's folder as outdated");
+            }
+        }
+    }
+
+    fn leave_hint(&self, folder: &FolderInPlace) -> io::Result<()> {
+        let Some(opened) = self.find(folder)? else { return Ok(()) };
+        match File::create_new(opened.path.join(MOVED)) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            file => writeln!(file?, "This folder is outdated. Its services now use the volume {}.", folder.volume),
+        }
+    }
+}
+
+fn is_empty(path: &Path) -> io::Result<bool> {
+    let about = fs::metadata(path)?;
+    Ok(if about.is_dir() { fs::read_dir(path)?.next().is_none() } else { about.len() == 0 })
+}

@@ -1,0 +1,147 @@
+//! Reads a project's folders and data files for copies, restores and conversions.
+
+use std::io;
+
+use rswarm_copier::Volume;
+use rswarm_runtime::HostPath;
+use rswarm_types::volume::{FolderInPlace, Progress, Restore, VolumeOrders};
+use rswarm_types::{GroupId, TaskId};
+use tokio::sync::watch;
+
+use super::folders::Folders;
+use super::{Managed, RealHost, blocking};
+use crate::volumes::TransferError;
+
+/// Suffix of SQLite's write-ahead log. It has commits for as long as the database is open.
+pub const LOG: &[&str] = &["-wal"];
+/// Also the suffix of SQLite's rollback journal, which exists during each transaction.
+pub const LOG_AND_JOURNAL: &[&str] = &["-wal", "-journal"];
+
+/// Volumes as the copier needs them. The paths work while this value exists.
+#[derive(Default)]
+pub struct Sources {
+    pub volumes: Vec<Volume>,
+    opened: Vec<HostPath>,
+}
+
+impl Sources {
+    fn add(&mut self, folders: &Folders, name: &str, opened: HostPath) -> io::Result<()> {
+        let metadata = folders.volume(name).settings()?;
+        self.volumes.push(Volume { name: name.to_owned(), folder: opened.path.clone(), metadata });
+        self.opened.push(opened);
+        Ok(())
+    }
+}
+
+impl Managed {
+    /// Returns the folder in place that has a volume's data on this node.
+    pub(super) fn folder_of(&self, name: &str) -> Option<(GroupId, FolderInPlace)> {
+        let mark = self.marks.owning(name)?.mark;
+        Some((mark.group, mark.folder(name)?.clone()))
+    }
+
+    /// Opens the data of these volumes. An empty folder in the place of a lost one must never replace a copy.
+    pub(super) async fn sources(&self, names: &[String]) -> Result<Sources, String> {
+        let (mut real, mut in_place) = (Vec::new(), Vec::new());
+        for name in names {
+            if let Some(folder) = self.folder_of(name) {
+                in_place.push(folder);
+            } else {
+                self.check_exists(name)?;
+                real.push((name.clone(), self.folders.volume(name)));
+            }
+        }
+        let opening = self.work(move |folders| {
+            let mut sources = Sources { volumes: super::transfer::volumes(real.into_iter())?, opened: Vec::new() };
+            for (group, folder) in in_place {
+                sources.add(folders, &folder.volume, folders.open_source(group, &folder)?)?;
+            }
+            Ok(sources)
+        });
+        opening.await
+    }
+}
+
+impl RealHost {
+    /// Fails if a container has a part of a single file's data beside that file, where no copy would include it.
+    pub(super) async fn check_journals(
+        &self,
+        volumes: &[String],
+        suffixes: &'static [&'static str],
+    ) -> Result<(), String> {
+        let (runtime, volumes) = (self.runtime.clone(), volumes.to_vec());
+        let checking = blocking(move || {
+            for volume in &volumes {
+                let Some((id, path)) = runtime.find_journal(volume, suffixes)? else { continue };
+                let id = id.parse::<TaskId>().map_or(id, |id| id.short());
+                return Err(io::Error::other(format!(
+                    "{volume} is a single file, and container {id} has more of its data in {path}; \
+                     stop its service cleanly first, or mount the folder around the file instead"
+                )));
+            }
+            Ok(())
+        });
+        checking.await
+    }
+
+    /// Copies the folders in place that a restore on their owner replaces or converts: as drafts while the tasks run,
+    /// and completely once the restore is filled and they have stopped.
+    pub(super) async fn save_in_place(
+        &self,
+        orders: &VolumeOrders,
+        restore: &Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let group = &orders.group;
+        if group.owner != Some(self.node) || group.volumes.iter().all(|name| self.managed.folder_of(name).is_none()) {
+            return Ok(());
+        }
+        let sources = self.folders_to_save(orders, restore).await.map_err(TransferError::Failed)?;
+        self.save_copy(group.id, sources.volumes.clone(), restore.is_filled, progress).await?;
+        if restore.is_filled {
+            return Ok(());
+        }
+        // The drafts have taken their space by now, perhaps on the same disk.
+        let (id, in_place) = (group.id, orders.in_place.clone());
+        let checked = self.managed.work(move |all| all.check_write_back(id, &replaced(all, id, in_place)?));
+        checked.await.map_err(TransferError::Failed)
+    }
+
+    async fn folders_to_save(&self, orders: &VolumeOrders, restore: &Restore) -> Result<Sources, String> {
+        let (id, in_place) = (orders.group.id, orders.in_place.clone());
+        // The next mark has only the folders in the orders. Without restored data, another one would become empty.
+        for (_, FolderInPlace { volume, path, .. }) in
+            orders.group.volumes.iter().filter_map(|name| self.managed.folder_of(name))
+        {
+            let is_ordered = in_place.iter().any(|folder| folder.volume == volume);
+            if !is_ordered && !self.managed.folders.restored_data(id, &volume).exists() {
+                return Err(format!("only {path} has the data of volume {volume}; first: rswarm volume move {volume}"));
+            }
+        }
+        if let Some(volume) = restore.converts() {
+            return self.managed.sources(std::slice::from_ref(volume)).await;
+        }
+        let opening = self.managed.work(move |folders| {
+            let mut sources = Sources::default();
+            for folder in replaced(folders, id, in_place)? {
+                // A restore brings a deleted folder back.
+                if let Some(opened) = folders.find(&folder)? {
+                    sources.add(folders, &folder.volume, opened)?;
+                }
+            }
+            Ok(sources)
+        });
+        opening.await
+    }
+}
+
+/// Returns the folders for which the group's restore has data.
+fn replaced(folders: &Folders, group: GroupId, in_place: Vec<FolderInPlace>) -> io::Result<Vec<FolderInPlace>> {
+    let mut replaced = Vec::new();
+    for folder in in_place {
+        if folders.restored_data(group, &folder.volume).try_exists()? {
+            replaced.push(folder);
+        }
+    }
+    Ok(replaced)
+}
