@@ -37,6 +37,7 @@ mod own_data;
 mod prepare;
 mod prometheus;
 mod readme;
+mod records;
 mod recovery;
 mod run;
 mod scripts;

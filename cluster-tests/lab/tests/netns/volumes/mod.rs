@@ -5,6 +5,7 @@
 
 mod backups;
 mod failovers;
+mod folders;
 mod moves;
 mod postgres;
 mod writer;

@@ -1,0 +1,141 @@
+//! The record of a stack and its data: the gate, renamed projects, and backups of a whole stack. They share one cluster.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use rswarm_lab::backup::restic;
+use rswarm_lab::cluster::{BUSYBOX, Cluster};
+
+use super::prepare::Project;
+
+const DOCKER: &str = "docker -H unix:///run/rswarm/docker.sock";
+const RESTART: std::time::Duration = std::time::Duration::from_secs(60);
+
+#[test]
+fn a_project_keeps_its_data_through_every_entrance() {
+    let cluster = Cluster::with(1, 1, &["--feature-level", "5"]);
+    cluster.run(&format!("create --name model {BUSYBOX} true"));
+    for (tag, path) in [(1, "/site"), (2, "/site"), (3, "/moved")] {
+        cluster.run(&format!("commit -c 'VOLUME {path}' -c 'ENV VERSION={tag}' model localhost:5999/app:{tag}"));
+    }
+    projects_get_their_records_without_a_restart(&cluster);
+    std::thread::scope(|scope| {
+        for part in [every_entrance_refuses_other_data, a_folder_and_its_name_stay_together, an_image_moves_its_volume]
+        {
+            let cluster = &cluster;
+            scope.spawn(move || part(cluster));
+        }
+    });
+    one_flag_protects_a_project(&cluster);
+}
+
+fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
+    let keys = "image: 'localhost:5999/app:1', volumes: ['./rows:/rows', 'db:/db']";
+    let [running, down] = ["running", "down"].map(|name| Project::new(cluster, name, keys, "volumes: {db: {}}"));
+    let in_task = |verb: &str| format!("rswarm exec $(basename $PWD)_web {verb} /rows/a /db/a /site/a");
+    for project in [&running, &down] {
+        project.says(&format!("rswarm up -q; {}", in_task("touch")), "");
+    }
+    running.refuses("rswarm service update --mount-rm /db running_web", "--accept-data /db");
+    down.says("rswarm down", "");
+    let container = cluster.container("m1", "running_web");
+    for host in ["w1", "m1"].map(|name| cluster.host(name)) {
+        host.stop_daemon(RESTART).unwrap();
+        host.spawn("daemon", &["rswarm", "daemon"]).unwrap();
+        host.await_socket(RESTART).unwrap();
+    }
+    cluster.until("the level rises", || down.try_sh("rswarm stack rm --forget unknown").is_ok());
+    for project in [&running, &down] {
+        project.says(&format!("rswarm stack deploy -q -c compose.yml $(basename $PWD); {}", in_task("ls")), "");
+        project.says("rswarm stack data -q $(basename $PWD) | LC_ALL=C sort", "./rows\ndb\nweb:/site\n");
+    }
+    assert_eq!(cluster.container("m1", "running_web"), container);
+}
+
+fn every_entrance_refuses_other_data(cluster: &Cluster) {
+    let shop = Project::new(cluster, "shop", "volumes: ['./old:/var/lib/postgresql']", "");
+    let refusal = "--accept-data /var/lib/postgresql";
+    shop.says(&format!("rswarm up -q; sed -i s/old:/new:/ compose.yml; rswarm up -q {refusal}"), "its data stays in");
+    shop.says("rswarm exec shop_web touch /var/lib/postgresql/rows", "");
+    let in_files = ["s/new:/other:/", "s/volumes:/x-volumes:/", "s/volumes:/scale: 2, volumes:/"];
+    for change in in_files {
+        shop.says(&format!("sed '{change}' compose.yml >changed.yml"), "");
+        for entrance in ["up -f changed.yml", "up --dry-run -f changed.yml", "stack deploy -c changed.yml shop"] {
+            shop.refuses(&format!("rswarm {entrance}"), refusal);
+        }
+        shop.refuses("rswarm stack deploy --checkout .. --checkout /shop -c changed.yml shop", refusal);
+        shop.refuses(&format!("EDITOR=\"sed -i '{change}'\" rswarm stack edit -y shop"), refusal);
+    }
+    for client in ["rswarm", DOCKER] {
+        for change in ["update --mount-rm /var/lib/postgresql shop_web", "scale shop_web=2", "rollback shop_web"] {
+            shop.refuses(&format!("{client} service {change}"), refusal);
+        }
+    }
+    shop.refuses("rswarm stack rollback shop", refusal);
+    shop.refuses("rswarm up -p second", refusal);
+    shop.refuses(
+        "rswarm down; sed s/new:/old:/ compose.yml >changed.yml; rswarm stack deploy -c changed.yml shop",
+        refusal,
+    );
+    shop.says("rswarm up -q; rswarm exec shop_web ls /var/lib/postgresql", "rows");
+    shop.says("rswarm stack rm --forget --detach=false shop; rswarm up --dry-run -f changed.yml", "shop_web");
+}
+
+fn a_folder_and_its_name_stay_together(cluster: &Cluster) {
+    let wiki = Project::new(cluster, "wiki", "volumes: ['./pages:/pages', 'db:/db']", "volumes: {db: {}}");
+    wiki.says("rswarm up -q; rswarm exec wiki_web touch /pages/home /db/rows", "");
+    let other =
+        Project::new(cluster, "other/wiki", "image: 'localhost:5999/app:1', volumes: ['db:/db']", "volumes: {db: {}}");
+    other.refuses("rswarm up", "belongs to the project in");
+    other.says("cp ../../wiki/compose.yml .; rswarm up -q", "this copy is not used");
+    other.refuses("cd ../..; mv wiki notes; cd notes; rswarm up", "rswarm up -p wiki");
+    other.refuses("cd ../../notes; rswarm up -p notes", "rswarm down -p wiki");
+    other.says("cd ../../notes; rswarm up -q -p wiki; rswarm exec wiki_web ls /pages/home /db/rows", "");
+}
+
+fn an_image_moves_its_volume(cluster: &Cluster) {
+    let mail = Project::new(cluster, "mail", "image: 'localhost:5999/app:${V}'", "");
+    mail.says("V=1 rswarm up -q; rswarm exec mail_web touch /site/inbox", "");
+    mail.says("V=1 rswarm up --dry-run", "Nothing would change");
+    mail.says("V=3 rswarm up --no-wait", "");
+    cluster
+        .until("the task is held", || mail.says("rswarm status || true", "").contains("--accept-data /site mail_web"));
+    mail.says("rswarm service update -q --accept-data /site mail_web; rswarm exec mail_web env", "VERSION=3");
+}
+
+fn one_flag_protects_a_project(cluster: &Cluster) {
+    let keys = "image: 'localhost:5999/app:${V}', volumes: ['./content:/content', '/etc/localtime:/etc/localtime:ro']";
+    let blog = Project::new(cluster, "blog", keys, "  db: {<<: *base, volumes: ['db:/db']}\nvolumes: {db: {}}");
+    let write = |word: &str| {
+        let web = format!("rswarm exec blog_web sh -c 'echo {word} | tee /site/a /content/a'");
+        blog.says(&format!("{web}; rswarm exec blog_db sh -c 'echo {word} >/db/a'"), "");
+    };
+    let expect = |word: &str| {
+        for service in ["blog_web", "blog_db"] {
+            cluster.await_running(service, 1);
+        }
+        blog.says(
+            "rswarm exec blog_web cat /site/a /content/a; rswarm exec blog_db cat /db/a",
+            &format!("{word}\n").repeat(3),
+        );
+    };
+    blog.says(&format!("ln -s {} /run/lab/bin/restic; mkdir ../spare", restic().unwrap().display()), "");
+    blog.says("rswarm backup-target create --node m1 spare $(realpath ../spare)", "");
+    let table = blog.says("V=1 rswarm up -q --backup spare", "web:/site");
+    assert_eq!(table.matches(" ago ").count(), 3, "{table}");
+
+    write("posts");
+    blog.refuses("cd ..; mv blog old; cp -a old blog; cd blog; V=1 rswarm up", "--accept-data /content");
+    blog.refuses("rswarm volume backup blog_folder.content", "still writes the earlier one");
+    blog.says("cd ..; rm -r blog; mv old blog", "");
+    blog.says("V=2 rswarm up -q; rswarm exec blog_web env", "VERSION=2");
+    write("migrated");
+    blog.says("rswarm stack rollback -q --with-data blog; rswarm exec blog_web env", "VERSION=1");
+    expect("posts");
+
+    write("later");
+    blog.says("rswarm stack move -q blog w1", "");
+    assert_eq!(blog.says("rswarm stack data --format '{{.Node}}' blog", ""), "w1\n".repeat(3));
+    expect("later");
+    blog.says("rswarm down; V=1 rswarm stack deploy -q -c compose.yml blog", "");
+    expect("later");
+}
