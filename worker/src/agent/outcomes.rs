@@ -60,7 +60,10 @@ impl Agent {
                         let local = self.local(task);
                         local.status.image_volumes = image_volumes;
                         (local.prepared, local.status.image_port) = (true, image_port);
-                        local.status.error.clear();
+                        // The task no longer waits. But its network may have failed meanwhile, and that reason stays.
+                        if !local.status.state.is_terminal() {
+                            local.status.error.clear();
+                        }
                     }
                     Err(PrepareError::Waiting(why)) => self.note_waiting(task, why),
                     Err(PrepareError::Rejected(why)) => self.fail(task, TaskState::Rejected, why, None),
