@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod, futimens,
-    linkat, mkdirat, mknodat, openat, readlinkat, statat, symlinkat, unlinkat,
+    linkat, mkdirat, mknodat, openat, readlinkat, renameat, statat, symlinkat,
 };
 use rustix::io::Errno;
 
@@ -27,6 +27,9 @@ const TEXT_BYTES_MAX: u64 = 4 * 1_024 * 1_024;
 const LINKS_MAX: u32 = 40;
 const DEPTH_MAX: usize = 256;
 const XATTR_BYTES_MAX: usize = 64 * 1_024;
+/// Names of the folder in a volume that has the copy of the image's files: while it is incomplete, and afterwards.
+const FILLING: &CStr = c".rswarm-filling";
+const FILLED: &CStr = c".rswarm-filled";
 
 /// The root folder of a container's files.
 pub struct Root(OwnedFd);
@@ -128,7 +131,8 @@ fn split(path: &str) -> (&str, &str) {
 /// Copies the folder `path` of the image into an empty volume, including owners, modes, times and extended attributes.
 ///
 /// A lock ensures that only one container at a time copies into a volume. A volume that is not empty is not changed.
-/// A failed copy leaves the volume empty, because the next start would take a part of the files for all of them.
+/// The files get their names only when all of them are on disk, because the next start would take a part for the whole.
+/// That start discards or completes a copy that a power cut has interrupted.
 pub fn fill_volume(root: &Root, path: &str, volume: &Path) -> io::Result<()> {
     let source = match root.open_in(path, OFlags::RDONLY | OFlags::DIRECTORY) {
         Ok(fd) => fd,
@@ -137,16 +141,56 @@ pub fn fill_volume(root: &Root, path: &str, volume: &Path) -> io::Result<()> {
     };
     let target = openat(CWD, volume, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     rustix::fs::flock(&target, rustix::fs::FlockOperation::LockExclusive)?;
-    if !entries(&target)?.is_empty() {
+    let mut names = entries(&target)?;
+    if let Some(at) = names.iter().position(|name| **name == *FILLING) {
+        remove_copy(volume, &names.swap_remove(at))?;
+    }
+    if names.iter().any(|name| **name == *FILLED) {
+        return publish_copy(&source, &target, volume);
+    }
+    if !names.is_empty() {
         return Ok(());
     }
+    if entries(&source)?.is_empty() {
+        return copy_attributes(&source, &target);
+    }
     check_space(volume, bytes_below(&source, &mut BTreeSet::new(), 0)?)?;
-    let mut copying = Copying { volume: &target, links: BTreeMap::new(), created: Vec::new() };
-    let Err(error) = copying.folder(&source, &target, Path::new(""), 0) else { return Ok(()) };
-    match copying.undo() {
+    mkdirat(&target, FILLING, Mode::RWXU)?;
+    let Err(error) = write_copy(&source, &target) else { return publish_copy(&source, &target, volume) };
+    match remove_copy(volume, FILLING) {
         Ok(()) => Err(error),
         Err(more) => Err(io::Error::new(error.kind(), format!("{error}; a part of the copy remains: {more}"))),
     }
+}
+
+/// Fills the volume's folder [`FILLING`], and renames it to [`FILLED`] once it is on disk.
+fn write_copy(source: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
+    let copy = open_folder(target, FILLING)?;
+    Copying { volume: &copy, links: BTreeMap::new() }.folder(source, &copy, Path::new(""), 0)?;
+    rustix::fs::syncfs(target)?;
+    Ok(renameat(target, FILLING, target, FILLED)?)
+}
+
+/// Moves the entries of [`FILLED`] up into the volume. It can be repeated.
+fn publish_copy(source: &OwnedFd, target: &OwnedFd, volume: &Path) -> io::Result<()> {
+    rustix::fs::fsync(target)?;
+    let copy = open_folder(target, FILLED)?;
+    for name in entries(&copy)? {
+        // A file that another container has written meanwhile stays. NFS lacks `RENAME_NOREPLACE`.
+        match statat(target, &name, AtFlags::SYMLINK_NOFOLLOW) {
+            Err(Errno::NOENT) => renameat(&copy, &name, target, &name)?,
+            existing => existing.map(drop)?,
+        }
+    }
+    copy_attributes(source, target)?;
+    rustix::fs::fsync(target)?;
+    remove_copy(volume, FILLED)?;
+    // The removal has changed the volume's times.
+    copy_attributes(source, target)
+}
+
+fn remove_copy(volume: &Path, name: &CStr) -> io::Result<()> {
+    std::fs::remove_dir_all(volume.join(OsStr::from_bytes(name.to_bytes())))
 }
 
 /// Fails unless the file system of `folder` has room for a copy of this size.
@@ -185,8 +229,6 @@ struct Copying<'a> {
     /// Files with several hard links that were already copied: their paths in the volume, by their device and inode
     /// number in the image.
     links: BTreeMap<(u64, u64), PathBuf>,
-    /// Paths in the volume that this copy has created, oldest first.
-    created: Vec<PathBuf>,
 }
 
 fn entries(folder: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
@@ -201,20 +243,6 @@ fn entries(folder: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
 }
 
 impl Copying<'_> {
-    /// Removes only what this copy has created, because a running container may have written to the volume meanwhile.
-    fn undo(&self) -> io::Result<()> {
-        for path in self.created.iter().rev() {
-            let (Some(above), Some(name)) = (path.parent(), path.file_name()) else { continue };
-            let above = Path::new("/").join(above);
-            let above = confined::open_in(self.volume, above.as_os_str().as_bytes(), OFlags::PATH | OFlags::DIRECTORY)?;
-            match unlinkat(&above, name, AtFlags::empty()) {
-                Err(Errno::ISDIR) => unlinkat(&above, name, AtFlags::REMOVEDIR)?,
-                removed => removed?,
-            }
-        }
-        Ok(())
-    }
-
     /// Copies the content of a folder. `path` is the folder's path in the volume.
     fn folder(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
@@ -236,7 +264,6 @@ impl Copying<'_> {
             match self.links.entry((stat.st_dev, stat.st_ino)) {
                 Entry::Occupied(first) => {
                     linkat(self.volume, first.get(), to, name, AtFlags::empty())?;
-                    self.created.push(path.to_owned());
                     return Ok(());
                 }
                 Entry::Vacant(free) => drop(free.insert(path.to_owned())),
@@ -247,7 +274,6 @@ impl Copying<'_> {
         match kind {
             FileType::Directory => {
                 mkdirat(to, name, Mode::RWXU)?;
-                self.created.push(path.to_owned());
                 let source = openat(from, name, read | OFlags::DIRECTORY, Mode::empty())?;
                 let target = openat(to, name, read | OFlags::DIRECTORY, Mode::empty())?;
                 self.folder(&source, &target, path, depth + 1)?;
@@ -256,19 +282,16 @@ impl Copying<'_> {
                 let source = openat(from, name, read, Mode::empty())?;
                 let write = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
                 let target = File::from(openat(to, name, write, Mode::RUSR | Mode::WUSR)?);
-                self.created.push(path.to_owned());
                 let mut reader = File::from(source);
                 io::copy(&mut reader, &mut &target)?;
                 copy_attributes(&OwnedFd::from(reader), &OwnedFd::from(target))?;
             }
             FileType::Symlink => {
                 symlinkat(readlinkat(from, name, Vec::new())?, to, name)?;
-                self.created.push(path.to_owned());
                 chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
             }
             FileType::Fifo | FileType::CharacterDevice | FileType::BlockDevice => {
                 mknodat(to, name, kind, Mode::from_raw_mode(stat.st_mode), stat.st_rdev)?;
-                self.created.push(path.to_owned());
                 chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
             }
             // A socket file is useless without the process that listens on it.
@@ -341,6 +364,32 @@ mod tests {
         root.make_file("/etc/conf").unwrap();
         assert!(dir.path().join("run/stub/conf").is_file() && dir.path().join("etc/conf").is_symlink());
         assert_eq!(root.make_dirs("/a").unwrap_err().raw_os_error(), Some(Errno::LOOP.raw_os_error()));
+    }
+
+    #[test]
+    fn the_next_start_repairs_an_interrupted_copy() {
+        for (left, expected) in [
+            (&[(".rswarm-filling/a", "wh")][..], "a=whole b=whole"),
+            (&[("a", "whole"), (".rswarm-filled/b", "whole")], "a=whole b=whole"),
+            (&[("a", "own"), (".rswarm-filled/a", "whole"), (".rswarm-filled/b", "whole")], "a=own b=whole"),
+            (&[("a", "own"), (".rswarm-filling/b", "wh")], "a=own"),
+        ] {
+            let (image, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            for name in ["a", "b"] {
+                fs::write(image.path().join(name), "whole").unwrap();
+            }
+            for (name, text) in left {
+                let path = volume.path().join(name);
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, text).unwrap();
+            }
+            fill_volume(&Root::open(image.path()).unwrap(), "/", volume.path()).unwrap();
+            let show = |entry: fs::DirEntry| {
+                format!("{}={}", entry.file_name().display(), fs::read_to_string(entry.path()).unwrap())
+            };
+            let found: BTreeSet<String> = fs::read_dir(volume.path()).unwrap().flatten().map(show).collect();
+            assert_eq!(Vec::from_iter(found).join(" "), expected);
+        }
     }
 
     #[test]
