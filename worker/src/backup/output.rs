@@ -12,6 +12,8 @@ pub const VOLUME_TAG: &str = "volume:";
 pub const CLUSTER_TAG: &str = "cluster:";
 pub const GROUP_TAG: &str = "group:";
 pub const ORDER_TAG: &str = "order:";
+/// Start of the tag with the bytes that the files occupied on disk. restic's own sizes include the holes of sparse files.
+pub const USAGE_TAG: &str = "usage:";
 /// Maximum length of a line, in bytes. The list of snapshots is one line, with about 1 KB for each.
 const LINE_BYTES_MAX: usize = 32 << 20;
 /// Number of restic's messages that an error shows. The first ones have the cause, and the last ones the result.
@@ -126,6 +128,19 @@ pub fn is_new_enough(text: &str) -> bool {
 pub fn summary(line: &str) -> Option<(String, u64)> {
     let json: Value = serde_json::from_str(line).ok()?;
     Some((json["snapshot_id"].as_str()?.to_owned(), json["total_bytes_processed"].as_u64().unwrap_or(0)))
+}
+
+/// Returns the value of [`USAGE_TAG`] from the output of `restic snapshots --json ID`.
+pub fn usage(line: &str) -> Option<u64> {
+    let json: Value = serde_json::from_str(line).ok()?;
+    json[0]["tags"].as_array()?.iter().find_map(|tag| tag.as_str()?.strip_prefix(USAGE_TAG)?.parse().ok())
+}
+
+/// Returns a size from a line of JSON. restic omits sizes that are 0.
+pub fn size(line: &str, key: &str) -> Result<u64, ResticError> {
+    let json: Value =
+        serde_json::from_str(line).map_err(|error| ResticError::Failed(format!("restic reported no size: {error}")))?;
+    Ok(json[key].as_u64().unwrap_or(0))
 }
 
 /// Reads the output of `restic snapshots --json`, and returns the oldest backup first.

@@ -8,7 +8,7 @@ use rswarm_types::limits::BACKUP_RUN_MS;
 use rswarm_types::volume::{EntryId, Retention};
 use rswarm_types::{Bytes, GroupId, TimestampMs};
 
-use super::output::{self, CLUSTER_TAG, GROUP_TAG, ORDER_TAG, Output, ResticError, VOLUME_TAG};
+use super::output::{self, CLUSTER_TAG, GROUP_TAG, ORDER_TAG, Output, ResticError, USAGE_TAG, VOLUME_TAG};
 use super::program::{Call, Runner, Watch};
 
 /// Host name in all snapshots. restic groups them by this name alone, so that a move does not split the history.
@@ -57,6 +57,11 @@ impl Repository {
         self.tags = vec![cluster.clone(), format!("--tag={GROUP_TAG}{group}"), format!("--tag={order}")];
         // Tags in one argument must all match.
         self.scope = vec![format!("{cluster},{GROUP_TAG}{group}"), format!("--keep-tag={order}")];
+    }
+
+    /// Records in the next snapshot how much space its files occupy. Call this after [`Self::set_origin`].
+    pub(crate) fn set_usage(&mut self, bytes: u64) {
+        self.tags.push(format!("--tag={USAGE_TAG}{bytes}"));
     }
 
     /// Checks that the repository exists and the password fits. Call this first: only it fails quickly.
@@ -176,13 +181,24 @@ impl Repository {
     /// # Errors
     /// Returns an error unless every file was restored.
     pub async fn restore(&self, id: &str, paths: &[String], progress: OnProgress<'_>) -> Result<(), ResticError> {
-        let mut arguments = words(&["restore", "--json", "--no-lock", "--sparse", "--target=.", id]);
-        // restic takes patterns.
-        let literal = |path: &String| {
-            ['\\', '*', '?', '['].iter().fold(path.clone(), |path, c| path.replace(*c, &format!("\\{c}")))
-        };
-        arguments.extend(paths.iter().map(|path| format!("--include=/{}", literal(path))));
-        self.run(arguments, &mut Output::default(), progress).await
+        self.run(restore_arguments(id, paths), &mut Output::default(), progress).await
+    }
+
+    /// Returns the space that a whole snapshot needs on disk. For a snapshot of an earlier release, this counts equal
+    /// data only once, so that its sparse files never prevent a restore.
+    pub(super) async fn usage(&self, id: &str) -> Result<u64, ResticError> {
+        let snapshot = self.quietly(words(&["snapshots", "--json", "--no-lock", id])).await?;
+        if let Some(bytes) = output::usage(&snapshot.answer) {
+            return Ok(bytes);
+        }
+        let stats = self.quietly(words(&["stats", "--json", "--no-lock", "--mode=raw-data", id])).await?;
+        output::size(&stats.answer, "total_uncompressed_size")
+    }
+
+    /// Returns the total length of the files that [`Self::restore`] would write.
+    pub(super) async fn length(&self, id: &str, paths: &[String]) -> Result<u64, ResticError> {
+        let trial = self.quietly([restore_arguments(id, paths), words(&["--dry-run"])].concat()).await?;
+        output::size(&trial.answer, "total_bytes")
     }
 
     /// Removes restic's container, if there is one.
@@ -244,6 +260,15 @@ impl Repository {
 
 fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+fn restore_arguments(id: &str, paths: &[String]) -> Vec<String> {
+    let mut arguments = words(&["restore", "--json", "--no-lock", "--sparse", "--target=.", id]);
+    // restic takes patterns.
+    let literal =
+        |path: &String| ['\\', '*', '?', '['].iter().fold(path.clone(), |path, c| path.replace(*c, &format!("\\{c}")));
+    arguments.extend(paths.iter().map(|path| format!("--include=/{}", literal(path))));
+    arguments
 }
 
 fn forget_arguments(keep: Retention) -> Option<Vec<String>> {

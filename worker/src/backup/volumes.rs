@@ -110,6 +110,7 @@ pub async fn restore(
     }
     let expected: Vec<_> = only.iter().zip(&paths).map(|(name, path)| (name.clone(), into.join(path))).collect();
     paths.extend(sources.iter().map(|name| format!("metadata/{name}")));
+    check_space(repository, &id, &paths, into).await?;
     repository.restore(&id, &paths, progress).await.map_err(|error| error.to_string())?;
     // restic also succeeds if a path matches nothing.
     for (name, path) in expected {
@@ -121,6 +122,27 @@ pub async fn restore(
         on_disk(move || rename(&root, &old, &new)).await?;
     }
     Ok(())
+}
+
+/// Fails unless these paths of a snapshot fit into a folder. A full disk would harm the services that still run.
+async fn check_space(repository: &Repository, id: &str, paths: &[String], into: &Path) -> Result<(), String> {
+    let has_room = |bytes| {
+        let into = into.to_owned();
+        on_disk(move || rswarm_copier::check_refill(&into, bytes).map_err(io::Error::other))
+    };
+    let whole = repository.usage(id).await.map_err(|error| error.to_string())?;
+    if has_room(whole).await.is_ok() {
+        return Ok(());
+    }
+    // The paths may be a small part of the snapshot. Finding that out takes longer.
+    let part = repository.length(id, paths).await.map_err(|error| error.to_string())?;
+    has_room(part.min(whole)).await
+}
+
+/// Returns the bytes that the copy for a backup occupies on disk.
+pub async fn usage(folder: &Path) -> Result<u64, String> {
+    let folder = folder.to_owned();
+    on_disk(move || rswarm_copier::usage(&folder).map_err(io::Error::other)).await
 }
 
 async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {

@@ -46,9 +46,13 @@ impl RealHost {
         let backing_up = async {
             let run = group.backup.running.as_ref().ok_or_else(|| "the backup was cancelled".to_owned())?;
             let access = self.repository_access(group.id, false).await.map_err(|error| error.to_string())?;
+            let usage = if self.keeps_files { Some(volumes::usage(folder).await?) } else { None };
             let mut repository = self.open_repository(&access, Files::Read(folder)).await?;
             if !access.cluster.is_empty() {
                 repository.set_origin(&access.cluster, group.id, run.entry);
+            }
+            if let Some(bytes) = usage {
+                repository.set_usage(bytes);
             }
             let job = Job { group, run, settings, access: &access, folder, pinned: &orders.pinned };
             let done = volumes::back_up(&repository, &job, &mut result, &reporter(&progress)).await;
